@@ -15,6 +15,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from statistics import median
 from urllib.parse import urlsplit
@@ -30,6 +31,10 @@ from cluster.errors import Refused
 from cluster.limits import MIB
 
 ORIGIN, MISS, HIT, NGINX = "from the origin", "edge, not cached", "edge, cached", "nginx, cached"
+RESTARTED = "edge, cached, first read after a restart"
+"""The edge then has no fingerprints, and verifies each block by its hash."""
+
+_RESTARTS = 5
 
 _FAR, _NEAR = 1, 2
 _EDGE, _PROXY = "127.0.0.1:9100", "127.0.0.1:9200"  # the namespace is new, so these ports are free
@@ -82,28 +87,39 @@ def run(folder: Path, size: int, link_mbit: int, clients: int, rounds: int) -> S
 
         stack.enter_context(entered(_NEAR))
         edge = [sys.executable, "-P", "-m", "api.cli.main", "edge", "run", str(folder / "edge"), "--port", "9100"]
-        stack.enter_context(_server(edge, _EDGE, folder / "edge.log", TRILITH_EDGE_TOKEN=token["token"]))
+        new_edge = partial(_server, edge, _EDGE, folder / "edge.log", TRILITH_EDGE_TOKEN=token["token"])
         (folder / "nginx.conf").write_text(_NGINX.format(folder=folder, listen=_PROXY, origin=origin))
         stack.enter_context(_server([nginx, "-c", str(folder / "nginx.conf")], _PROXY, folder / "nginx.log"))
 
         def rate(host: str, checksum: int | None = None) -> float:
             return size / _download(access, host, "one", checksum) / 1e6
 
-        mb_s = {ORIGIN: rate(origin, checksums["one"]), MISS: rate(_EDGE, checksums["one"])}
-        rate(_PROXY, checksums["one"])
-        turns = [(rate(_EDGE), rate(_PROXY)) for _ in range(rounds)]
-        mb_s |= {HIT: median(own for own, _ in turns), NGINX: median(other for _, other in turns)}
+        with new_edge():
+            mb_s = {ORIGIN: rate(origin, checksums["one"]), MISS: rate(_EDGE, checksums["one"])}
+            rate(_PROXY, checksums["one"])
+            turns = [(rate(_EDGE), rate(_PROXY)) for _ in range(rounds)]
+            mb_s |= {HIT: median(own for own, _ in turns), NGINX: median(other for _, other in turns)}
+            before = _sent_bytes()
+            crowd_s = _crowd(access, clients, checksums["crowd"])
+            transfers = (_sent_bytes() - before) / size
+        restarted = []
+        for _ in range(min(rounds, _RESTARTS)):
+            with new_edge():
+                _download(access, _EDGE, "crowd", None)  # the process's first request is slow for other reasons
+                restarted.append(rate(_EDGE))
+        return Speed(mb_s | {RESTARTED: median(restarted)}, crowd_s, transfers)
 
-        start = threading.Barrier(clients)
 
-        def join_crowd(_number: int) -> float:
-            start.wait()
-            return _download(access, _EDGE, "crowd", checksums["crowd"])
+def _crowd(access: Access, clients: int, checksum: int) -> float:
+    """The seconds until the last of the clients has the object."""
+    start = threading.Barrier(clients)
 
-        before = _sent_bytes()
-        with ThreadPoolExecutor(clients) as threads:
-            crowd_s = max(threads.map(join_crowd, range(clients)))
-        return Speed(mb_s, crowd_s, (_sent_bytes() - before) / size)
+    def download(_number: int) -> float:
+        start.wait()
+        return _download(access, _EDGE, "crowd", checksum)
+
+    with ThreadPoolExecutor(clients) as threads:
+        return max(threads.map(download, range(clients)))
 
 
 @contextmanager

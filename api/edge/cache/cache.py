@@ -11,6 +11,7 @@ import trio
 from api.edge.cache.download import Download, Sources
 from api.edge.cache.files import block_set
 from api.edge.cache.fills import Counters, Fills
+from api.edge.cache.fingerprints import Fingerprints
 from api.edge.cache.store import Store
 from api.edge.protocol import References
 from api.edge.upstream.hosts import Upstream
@@ -28,9 +29,12 @@ class Cache:
     def __init__(self, nursery: trio.Nursery, store: Store, upstream: Upstream, limits: Limits) -> None:
         self.store = store
         self.counters = Counters()
-        self._fills = Fills(nursery, store, upstream, self.counters)
+        fingerprints = Fingerprints()
+        self._fills = Fills(nursery, store, upstream, self.counters, fingerprints)
         threads = ThreadPoolExecutor(max(8, 2 * (os.cpu_count() or 1)), "cache")  # they also wait for the disk
-        self._sources = Sources(store, self._fills, upstream, threads, self.counters, limits.transfer_memory_bytes_max)
+        self._sources = Sources(
+            store, self._fills, fingerprints, upstream, threads, self.counters, limits.transfer_memory_bytes_max
+        )
 
     def close(self) -> None:
         """Wait for the reads in progress."""

@@ -1,8 +1,11 @@
 """Streams a body from the cache to one client: verified bytes in order, each once, with pauses of any length.
 
-A thread reads and verifies the next piece while the last one is sent. The bytes that are sent are the very bytes that
-were hashed, so there is no `sendfile`. A damaged block is fetched again. If the disk cannot store a block, or returns
-it damaged again, the block goes from the origin to the client without the disk.
+Blocks that are in the page cache and have fingerprints are read and verified at once. For all others a thread reads and
+hashes the next piece while the last one is sent. The bytes that are sent are the very bytes that were verified, so
+there is no `sendfile`.
+
+A damaged block is fetched again. If the disk cannot store a block, or returns it damaged again, the block goes from the
+origin to the client without the disk.
 """
 
 from bisect import bisect_right
@@ -16,6 +19,7 @@ import trio
 
 from api.edge.cache.files import Read, block_set, read_blocks, run_length
 from api.edge.cache.fills import SLICE_BLOCKS, Counters, Fills, slice_end
+from api.edge.cache.fingerprints import Fingerprints
 from api.edge.cache.store import Chunk, Store
 from api.edge.protocol import GetReferences, References, decode, encode
 from api.edge.upstream.hosts import Upstream
@@ -50,6 +54,7 @@ class Sources:
 
     store: Store
     fills: Fills
+    fingerprints: Fingerprints
     upstream: Upstream
     threads: ThreadPoolExecutor
     counters: Counters
@@ -71,7 +76,10 @@ class _Place(NamedTuple):
 
 
 class Download:
-    """The pieces of a span of a body. Iterating raises Unavailable or Corrupt: the bytes so far are then right."""
+    """The pieces of a span of a body. A piece is valid until the next one is requested.
+
+    Iterating raises Unavailable or Corrupt: the bytes so far are then right.
+    """
 
     def __init__(self, sources: Sources, references: References, span: Span) -> None:
         self._sources = sources
@@ -80,6 +88,8 @@ class Download:
         self._held: dict[int, tuple[Chunk, int]] = {}  # by the number of the reference
         self._next: Future[Read] | None = None
         self._piece: memoryview | None = None
+        self._buffer = bytearray()
+        self._needs_disk = False  # whether the page cache has lacked blocks of this download
         self._use(references)
 
     def _use(self, references: References) -> None:
@@ -88,8 +98,8 @@ class Download:
         self._starts = list(accumulate((one.length for one in references.chunks), initial=references.start))
 
     def release(self) -> None:
-        """Give up the chunks, and the piece that was read ahead."""
-        self._next = None
+        """Give up the chunks, and the memory for pieces."""
+        self._next, self._buffer = None, bytearray()
         while self._held:
             self._sources.store.release(self._held.popitem()[1][0])
 
@@ -143,7 +153,9 @@ class Download:
         else:
             counters.miss_bytes += new
         if self._at < min(self._stop, self._starts[-1]):
-            self._next = self._maybe_begin_read(self._place(self._at))
+            following = self._place(self._at)
+            if self._needs_disk or not self._sources.fingerprints.has(following.chunk, following.first):
+                self._next = self._maybe_begin_read(following)
         return piece
 
     def _place(self, at: int) -> _Place:
@@ -169,6 +181,9 @@ class Download:
         self._read_ahead()
         for _ in range(_READS_MAX):
             if reading is None and await fills.wait(chunk, place.ticket, place.first, place.stop):
+                if data := self._maybe_read_nowait(place):
+                    await trio.lowlevel.checkpoint()
+                    return data
                 reading = self._maybe_begin_read(place)
             if reading is None:
                 break
@@ -179,6 +194,7 @@ class Download:
                 self._sources.counters.damaged_blocks += damaged.bit_count()
                 self._sources.store.set_blocks(chunk, chunk.blocks & ~damaged)
             if read.data:
+                self._sources.fingerprints.add(chunk, place.first, read.data)
                 return read.data
         stop = slice_end(place.first, min(place.stop, place.first + self._piece_blocks()))
         async with aclosing(fills.fetch(chunk, place.ticket, place.first, stop)) as batches:
@@ -194,14 +210,29 @@ class Download:
             self._sources.fills.read_ahead(place.chunk, place.ticket, place.first, stop)
             at += place.end - place.offset
 
+    def _maybe_read_nowait(self, place: _Place) -> memoryview | None:
+        """The cached blocks at a place, if that needs neither the disk nor their hashes."""
+        chunk, fingerprints = place.chunk, self._sources.fingerprints
+        if not fingerprints.has(chunk, place.first):
+            return None
+        size = min(self._cached_blocks(place) * BLOCK_BYTES, chunk.length - place.first * BLOCK_BYTES)
+        if not size <= len(self._buffer) <= self._piece_blocks() * BLOCK_BYTES:
+            self._buffer = bytearray(size)
+        data = memoryview(self._buffer)[:size]
+        self._needs_disk = not fingerprints.read_nowait(chunk, place.first, data)
+        return None if self._needs_disk else data
+
     def _maybe_begin_read(self, place: _Place) -> Future[Read] | None:
         """Begin to read the cached blocks at a place, if there are any."""
-        chunk = place.chunk
-        count = min(run_length(chunk.blocks, place.first), place.stop - place.first, self._piece_blocks())
+        chunk, count = place.chunk, self._cached_blocks(place)
         if not count:
             return None
         arguments = chunk.path, chunk.chunk_id, chunk.length, chunk.hashes, place.first, place.first + count
         return self._sources.threads.submit(read_blocks, *arguments)
+
+    def _cached_blocks(self, place: _Place) -> int:
+        """How many blocks the piece at a place has, if it is read from the cache now."""
+        return min(run_length(place.chunk.blocks, place.first), place.stop - place.first, self._piece_blocks())
 
     def _piece_blocks(self) -> int:
         share = self._sources.memory_bytes_max // (2 * max(1, self._sources.downloads))

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 import trio
 
 from api.edge.cache.files import block_set, run_length, write_blocks
+from api.edge.cache.fingerprints import Fingerprints
 from api.edge.cache.store import Chunk, Store
 from api.edge.protocol import GetBlocks, encode
 from api.edge.upstream.hosts import Upstream
@@ -49,7 +50,10 @@ class _Fill:
 class Fills:
     """The fills in progress, which run in `nursery`."""
 
-    def __init__(self, nursery: trio.Nursery, store: Store, upstream: Upstream, counters: Counters) -> None:
+    def __init__(
+        self, nursery: trio.Nursery, store: Store, upstream: Upstream, counters: Counters, fingerprints: Fingerprints
+    ) -> None:
+        self._fingerprints = fingerprints
         self._nursery = nursery
         self._store = store
         self._upstream = upstream
@@ -153,6 +157,7 @@ class Fills:
                     await trio.to_thread.run_sync(write_blocks, *arguments)
                     stored = block_set(fill.first, fill.first + block_count(len(data)))
                     chunk.hashes, header = hashes, False
+                    self._fingerprints.add(chunk, fill.first, data)
                     self._store.set_blocks(chunk, chunk.blocks | stored)
                     fill.first += stored.bit_count()
                     fill.progress.set()

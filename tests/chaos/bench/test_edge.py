@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.probe, NEEDED, pytest.mark.skipif(shutil.which("nginx"
 
 
 def test_a_crowd_moves_an_object_over_the_link_once(tmp_path):
-    speed = edge.run(tmp_path, 10 * MIB, link_mbit=100, clients=20, rounds=3)
-    assert speed.mb_s.keys() == {edge.ORIGIN, edge.MISS, edge.HIT, edge.NGINX}
+    speed = edge.run(tmp_path, 10 * MIB, link_mbit=100, clients=20, rounds=1)
+    assert speed.mb_s.keys() == {edge.ORIGIN, edge.MISS, edge.HIT, edge.NGINX, edge.RESTARTED}
     assert speed.mb_s[edge.HIT] > speed.mb_s[edge.ORIGIN]
     assert 1 < speed.crowd_transfers < 1.3

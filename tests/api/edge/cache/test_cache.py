@@ -196,7 +196,7 @@ async def test_a_download_that_has_begun_outlasts_an_overwrite(tmp_path):
         references = await references_of(cluster, edge, "/objects/a")
         await cluster.put("/objects/a", DATA[1:])
         async with edge.cache.open(references) as download:
-            assert b"".join([piece async for piece in download]) == DATA
+            assert b"".join([bytes(piece) async for piece in download]) == DATA
         assert (await edge.get("/objects/a")).body == DATA[1:]
 
 
