@@ -1,7 +1,7 @@
 """Streams a body from the cache to one client: verified bytes in order, each once, with pauses of any length.
 
 Blocks that are in the page cache and have fingerprints are read and verified at once. For all others a thread reads and
-hashes the next piece while the last one is sent. The bytes that are sent are the very bytes that were verified, so
+verifies the next piece while the last one is sent. The bytes that are sent are the very bytes that were verified, so
 there is no `sendfile`.
 
 A damaged block is fetched again. If the disk cannot store a block, or returns it damaged again, the block goes from the
@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import trio
 
-from api.edge.cache.files import Read, block_set, read_blocks, run_length
+from api.edge.cache.files import Read, block_set, read_blocks, read_nowait, run_length
 from api.edge.cache.fills import SLICE_BLOCKS, Counters, Fills, slice_end
 from api.edge.cache.fingerprints import Fingerprints
 from api.edge.cache.store import Chunk, Store
@@ -154,7 +154,7 @@ class Download:
             counters.miss_bytes += new
         if self._at < min(self._stop, self._starts[-1]):
             following = self._place(self._at)
-            if self._needs_disk or not self._sources.fingerprints.has(following.chunk, following.first):
+            if self._needs_disk or not self._fingerprints(following):
                 self._next = self._maybe_begin_read(following)
         return piece
 
@@ -194,7 +194,7 @@ class Download:
                 self._sources.counters.damaged_blocks += damaged.bit_count()
                 self._sources.store.set_blocks(chunk, chunk.blocks & ~damaged)
             if read.data:
-                self._sources.fingerprints.add(chunk, place.first, read.data)
+                self._sources.fingerprints.add(chunk.chunk_id, chunk.length, place.first, read.fingerprints)
                 return read.data
         stop = slice_end(place.first, min(place.stop, place.first + self._piece_blocks()))
         async with aclosing(fills.fetch(chunk, place.ticket, place.first, stop)) as batches:
@@ -212,14 +212,14 @@ class Download:
 
     def _maybe_read_nowait(self, place: _Place) -> memoryview | None:
         """The cached blocks at a place, if that needs neither the disk nor their hashes."""
-        chunk, fingerprints = place.chunk, self._sources.fingerprints
-        if not fingerprints.has(chunk, place.first):
+        chunk, fingerprints = place.chunk, self._fingerprints(place)
+        if not fingerprints:
             return None
         size = min(self._cached_blocks(place) * BLOCK_BYTES, chunk.length - place.first * BLOCK_BYTES)
         if not size <= len(self._buffer) <= self._piece_blocks() * BLOCK_BYTES:
             self._buffer = bytearray(size)
         data = memoryview(self._buffer)[:size]
-        self._needs_disk = not fingerprints.read_nowait(chunk, place.first, data)
+        self._needs_disk = not read_nowait(chunk.path, place.first, data, fingerprints)
         return None if self._needs_disk else data
 
     def _maybe_begin_read(self, place: _Place) -> Future[Read] | None:
@@ -228,7 +228,11 @@ class Download:
         if not count:
             return None
         arguments = chunk.path, chunk.chunk_id, chunk.length, chunk.hashes, place.first, place.first + count
-        return self._sources.threads.submit(read_blocks, *arguments)
+        return self._sources.threads.submit(read_blocks, *arguments, self._fingerprints(place))
+
+    def _fingerprints(self, place: _Place) -> bytes:
+        stop = place.first + self._cached_blocks(place)
+        return self._sources.fingerprints.get(place.chunk.chunk_id, place.first, stop)
 
     def _cached_blocks(self, place: _Place) -> int:
         """How many blocks the piece at a place has, if it is read from the cache now."""

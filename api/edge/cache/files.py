@@ -1,8 +1,8 @@
-"""The files of cached chunks. All functions block.
+"""The files of cached chunks. All functions block, unless their names say otherwise.
 
 A file has the format of a chunk daemon's (`chunkd.protocol.chunk_format`), with holes for the blocks that were never
 fetched. Nothing is synced and nothing is trusted: each read verifies the header against the file's name, and the blocks
-against the header. So a kill or a power failure costs only the blocks that were being written.
+against the header or their fingerprints. So a kill or a power failure costs only the blocks that were being written.
 
 A set of blocks is an integer in which bit n stands for block n.
 """
@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
+from api.edge.cache.fingerprints import FINGERPRINT_BYTES, fingerprints_of
 from chunkd.protocol.chunk_format import (
     DATA_OFFSET,
     HASH_BYTES,
@@ -23,10 +24,12 @@ from chunkd.protocol.chunk_format import (
     hash_blocks,
     invalid,
 )
+from cluster.disk import Disk
 from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES
 
 _NAME = re.compile("[0-9a-f]{64}")
+_DISK = Disk()
 
 
 class Found(NamedTuple):
@@ -38,9 +41,11 @@ class Found(NamedTuple):
 
 
 class Read(NamedTuple):
-    """`data` is the verified blocks before the first of the `damaged` ones. `hashes` is empty if the header is bad."""
+    """`data` is the verified blocks before the first of the `damaged` ones, and `fingerprints` are theirs. `hashes` is
+    empty if the header is bad."""
 
     data: memoryview
+    fingerprints: bytes
     damaged: int
     hashes: bytes
 
@@ -62,8 +67,25 @@ def path_of(folder: str, chunk_id: bytes) -> str:
     return f"{folder}/{name[:2]}/{name}"
 
 
-def read_blocks(path: str, chunk_id: bytes, length: int, hashes: bytes, first: int, stop: int) -> Read:
-    """Read and verify the blocks [first, stop). `hashes` is the verified hash list, or empty if it is not known yet."""
+def read_nowait(path: str, first: int, into: memoryview, fingerprints: bytes) -> bool:
+    """Fill a buffer with the blocks from `first` on. Returns whether the page cache had them all, with these
+    fingerprints."""
+    try:
+        file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            count = _DISK.read_nowait(file, into, DATA_OFFSET + first * BLOCK_BYTES)
+        finally:
+            os.close(file)
+    except OSError:
+        return False
+    return count == len(into) and fingerprints_of(into) == fingerprints
+
+
+def read_blocks(path: str, chunk_id: bytes, length: int, hashes: bytes, first: int, stop: int, known: bytes) -> Read:
+    """Read and verify the blocks [first, stop).
+
+    `hashes` is the verified hash list, and `known` has the fingerprints of these blocks. Either may be empty.
+    """
     start = first * BLOCK_BYTES
     try:
         file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -76,13 +98,17 @@ def read_blocks(path: str, chunk_id: bytes, length: int, hashes: bytes, first: i
         finally:
             os.close(file)
     except (OSError, Corrupt):
-        return Read(memoryview(b""), block_set(0, block_count(length)), b"")
+        return Read(memoryview(b""), b"", block_set(0, block_count(length)), b"")
+    fingerprints = fingerprints_of(data)
+    if known and fingerprints == known:
+        return Read(data, fingerprints, 0, hashes)
     found, expected = hash_blocks(data), hashes[first * HASH_BYTES : stop * HASH_BYTES]
     if found == expected:
-        return Read(data, 0, hashes)
+        return Read(data, fingerprints, 0, hashes)
     places = range(0, len(expected), HASH_BYTES)
     wrong = [at // HASH_BYTES for at in places if found[at : at + HASH_BYTES] != expected[at : at + HASH_BYTES]]
-    return Read(data[: wrong[0] * BLOCK_BYTES], sum(1 << number for number in wrong) << first, hashes)
+    damaged = sum(1 << number for number in wrong) << first
+    return Read(data[: wrong[0] * BLOCK_BYTES], fingerprints[: wrong[0] * FINGERPRINT_BYTES], damaged, hashes)
 
 
 def write_blocks(path: str, length: int, hashes: bytes | None, first: int, data: bytes) -> None:

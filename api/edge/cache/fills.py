@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 import trio
 
 from api.edge.cache.files import block_set, run_length, write_blocks
-from api.edge.cache.fingerprints import Fingerprints
+from api.edge.cache.fingerprints import Fingerprints, fingerprints_of
 from api.edge.cache.store import Chunk, Store
 from api.edge.protocol import GetBlocks, encode
 from api.edge.upstream.hosts import Upstream
@@ -157,7 +157,7 @@ class Fills:
                     await trio.to_thread.run_sync(write_blocks, *arguments)
                     stored = block_set(fill.first, fill.first + block_count(len(data)))
                     chunk.hashes, header = hashes, False
-                    self._fingerprints.add(chunk, fill.first, data)
+                    self._fingerprints.add(chunk.chunk_id, chunk.length, fill.first, fingerprints_of(data))
                     self._store.set_blocks(chunk, chunk.blocks | stored)
                     fill.first += stored.bit_count()
                     fill.progress.set()

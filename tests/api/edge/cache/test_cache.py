@@ -9,14 +9,15 @@ import h11
 import pytest
 import trio
 
-from api.edge.cache import fills
+from api.edge.cache import files, fills, fingerprints
 from api.edge.origin import chunks
 from api.edge.protocol import CLIENT, CREDENTIAL, TICKET_S, References, decode
 from api.http.ranges import Span
-from chunkd.protocol.chunk_format import DATA_OFFSET
+from chunkd.protocol.chunk_format import DATA_OFFSET, hash_blocks
+from cluster.disk import Disk
 from cluster.errors import Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
-from tests.api.edge.running_edge import running_edge
+from tests.api.edge.running_edge import add_edge, running_edge
 from tests.api.whole_cluster import running_cluster
 from tests.polling import until
 
@@ -97,7 +98,12 @@ async def test_a_range_fetches_only_its_blocks_and_a_restart_keeps_them(tmp_path
             await until(lambda: sum(file.stat().st_blocks * 512 for file in files_in(tmp_path)) <= MIB)
 
 
-async def test_damaged_files_give_no_wrong_byte_and_are_mended(tmp_path):
+@pytest.mark.parametrize("verified_by", ["hashes", "fingerprints", "fingerprints without a thread"])
+async def test_damaged_files_give_no_wrong_byte_and_are_mended(tmp_path, monkeypatch, verified_by):
+    has_page_cache = verified_by.endswith("thread")
+    monkeypatch.setattr(Disk, "read_nowait", lambda _, file, view, at: has_page_cache and os.preadv(file, [view], at))
+    if verified_by == "hashes":
+        monkeypatch.setattr(fingerprints, "MEMORY_BYTES_MAX", 0)
     async with running_cluster() as cluster, running_edge(cluster, tmp_path) as edge:
         await cluster.put("/objects/b", DATA[::-1])
         await edge.get("/objects/b")
@@ -109,7 +115,7 @@ async def test_damaged_files_give_no_wrong_byte_and_are_mended(tmp_path):
             (lambda: [flip(file, DATA_OFFSET + at) for at in (0, 3 * BLOCK_BYTES)], 2 * BLOCK_BYTES),
             (lambda: flip(file, DATA_OFFSET + len(DATA) - 1), 100),
             (lambda: os.truncate(file, DATA_OFFSET + 2 * MIB - 1), BLOCK_BYTES + 100),
-            (lambda: flip(file, 50), len(DATA)),
+            (lambda: flip(file, 50), 0 if has_page_cache else len(DATA)),  # the header is then not needed
             (lambda: file.write_bytes(other.read_bytes()), len(DATA)),
             (lambda: (file.unlink(), other.parent == file.parent or file.parent.rmdir()), len(DATA)),
         ):
@@ -211,3 +217,16 @@ async def test_a_scan_in_ranges_leaves_the_popular_objects_cached(tmp_path):
                 await edge.get(f"/objects/{number}", range=wanted)
         assert edge.store.used_bytes <= MIB
         assert (await edge.get("/objects/0")).headers["cache-status"].endswith("hit")
+
+
+async def test_only_the_first_read_after_a_start_needs_the_hashes(tmp_path, monkeypatch):
+    hashed = []
+    monkeypatch.setattr(files, "hash_blocks", lambda data: hashed.append(len(data)) or hash_blocks(data))
+    async with running_cluster() as cluster:
+        await cluster.put("/objects/a", DATA)
+        secret = await add_edge(cluster, "near")
+        for expected in (0, len(DATA)):  # a fill has verified what it stores
+            async with running_edge(cluster, tmp_path, secret=secret) as edge:
+                for _ in range(2):
+                    assert (await edge.get("/objects/a")).body == DATA
+                    assert sum(hashed) == expected
