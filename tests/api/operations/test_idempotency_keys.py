@@ -93,7 +93,7 @@ REST: list[Vector] = [
 class AlwaysRoot:
     """Authentication for the REST dialect."""
 
-    async def authenticate(self, *_: object, **__: object) -> Principal:
+    async def sender(self, _request: object) -> Principal:
         return ROOT
 
 
