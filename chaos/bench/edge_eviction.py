@@ -80,7 +80,7 @@ def _lru(capacity: int) -> Callable[[bytes], bool]:
     return request
 
 
-def index_bytes_per_gib(folder: Path, chunk_bytes: int, *, chunks: int = 50_000) -> int:
+def index_bytes_per_gib(folder: Path, chunk_bytes: int, *, chunks: int = 20_000) -> int:
     """The memory of the index of a full cache that has evicted as much again. `folder` does not exist, so that the free
     space of a disk does not limit the cache."""
     random, count = Random(1), block_count(chunk_bytes)

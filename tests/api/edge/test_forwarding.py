@@ -2,10 +2,14 @@
 
 import json
 import ssl
+from contextlib import closing
+from io import BytesIO
 from random import Random
 
 import pytest
 import trio
+from botocore.config import Config
+from botocore.session import Session
 
 from api.edge.protocol import CALL, CLIENT, CREDENTIAL, GetBlocks, GetReferences, References, decode, encode
 from api.s3.protocol import long_responses
@@ -296,3 +300,22 @@ async def test_a_read_leaves_a_frozen_host_and_a_write_reports_its_unknown_outco
             assert silent.is_silent
             assert statuses["GET"].status == 200
             assert statuses["DELETE"].json["code"] == "OutcomeUnknown"
+
+
+@pytest.mark.exhaustive
+async def test_botocore_uploads_with_a_trailer_and_verifies_what_it_downloads(tmp_path):
+    certificate(tmp_path, "own")
+    tls = tls_context(str(tmp_path / "own.pem"), "")
+
+    def use(port):
+        keys = {"aws_access_key_id": ACCESS, "aws_secret_access_key": SECRET, "region_name": "us-east-1"}
+        where = {"endpoint_url": f"https://127.0.0.1:{port}", "verify": str(tmp_path / "own.crt")}
+        with closing(Session().create_client("s3", config=Config(proxies={}), **keys, **where)) as client:
+            client.put_object(Bucket="default", Key="a b/ü", Body=BytesIO(DATA * 9), ChecksumAlgorithm="CRC32")
+            for _ in range(2):
+                got = client.get_object(Bucket="default", Key="a b/ü", ChecksumMode="ENABLED")
+                assert (got["Body"].read(), "ChecksumCRC32" in got) == (DATA * 9, True)
+            return got["ResponseMetadata"]["HTTPHeaders"]["cache-status"]
+
+    async with running_cluster() as cluster, running_edge(cluster, tmp_path, tls=tls) as edge:
+        assert await trio.to_thread.run_sync(use, edge.port) == "near; fwd=stale; detail=hit"

@@ -18,7 +18,7 @@ from cluster.disk import Disk
 from cluster.errors import Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 from tests.api.edge.running_edge import add_edge, running_edge
-from tests.api.whole_cluster import running_cluster
+from tests.api.whole_cluster import KEY, running_cluster
 from tests.polling import until
 
 DATA = Random(2).randbytes(2 * MIB + 100)
@@ -27,6 +27,10 @@ LONG = DATA * 5
 
 def files_in(folder):
     return sorted(folder.glob("??/*"))
+
+
+def stored_bytes(folder):
+    return sum(file.stat().st_blocks * 512 for file in files_in(folder))
 
 
 def flip(file, offset):
@@ -95,7 +99,7 @@ async def test_a_range_fetches_only_its_blocks_and_a_restart_keeps_them(tmp_path
             assert not files_in(tmp_path)
             assert (await edge.get("/objects/a")).body == DATA
             assert edge.counters.fetched_bytes == len(DATA)
-            await until(lambda: sum(file.stat().st_blocks * 512 for file in files_in(tmp_path)) <= MIB)
+            await until(lambda: stored_bytes(tmp_path) <= MIB)
 
 
 @pytest.mark.parametrize("verified_by", ["hashes", "fingerprints", "fingerprints without a thread"])
@@ -230,3 +234,18 @@ async def test_only_the_first_read_after_a_start_needs_the_hashes(tmp_path, monk
                 for _ in range(2):
                     assert (await edge.get("/objects/a")).body == DATA
                     assert sum(hashed) == expected
+
+
+@pytest.mark.exhaustive
+async def test_a_client_that_stops_reading_holds_no_chunk_and_continues_at_its_byte(tmp_path):
+    async with running_cluster() as cluster, running_edge(cluster, tmp_path, size=MIB) as edge:
+        await cluster.put("/objects/a", LONG)
+        async with await edge.connect() as stream:
+            head = f"GET /objects/a HTTP/1.0\r\nAuthorization: {KEY['authorization']}\r\n\r\n"
+            await stream.send_all(head.encode())
+            received = bytearray(await stream.receive_some())
+            await until(lambda: edge.store.evicted_chunks and not files_in(tmp_path))
+            async for piece in stream:
+                received += piece
+        assert received.partition(b"\r\n\r\n")[2] == LONG
+        assert edge.counters.fetched_bytes > len(LONG)
