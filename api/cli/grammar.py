@@ -8,6 +8,7 @@ import click
 
 _SYNONYMS = {"ls": "list", "rm": "remove"}
 _FIRST_VERBS = ("list", "show", "add", "set", "remove")
+_SENTENCE_MAX = 200
 
 
 def load(source: str) -> click.Command:
@@ -55,6 +56,17 @@ class Verbs(click.Group):
             return load(self._sources[verb])
         return self.commands.get(verb) or self._unlisted.get(verb)
 
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the verbs, each with a whole sentence: click would cut it at the end of the line."""
+        with formatter.section("Commands"):
+            formatter.write_dl(
+                [(verb, command.get_short_help_str(_SENTENCE_MAX)) for verb, command in self._listed(ctx)]
+            )
+
+    def _listed(self, ctx: click.Context) -> list[tuple[str, click.Command]]:
+        found = ((verb, self.get_command(ctx, verb)) for verb in self.list_commands(ctx))
+        return [(verb, command) for verb, command in found if command is not None and not command.hidden]
+
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
@@ -62,8 +74,7 @@ class Verbs(click.Group):
         try:
             return super().resolve_command(ctx, args)
         except click.exceptions.NoSuchCommand as error:
-            found = ((verb, self.get_command(ctx, verb)) for verb in self.list_commands(ctx))
-            verbs = ", ".join(verb for verb, command in found if command is not None and not command.hidden)
+            verbs = ", ".join(verb for verb, _ in self._listed(ctx))
             message = f"No such command {error.command_name!r}. The commands of `{ctx.command_path}` are: {verbs}."
             raise click.exceptions.NoSuchCommand(error.command_name, message, ctx=ctx) from None
 

@@ -19,7 +19,7 @@ FORMED_S = 300
 
 
 class Host:
-    """`trilith host` on one host."""
+    """`trilith autojoin` on one host."""
 
     def __init__(self, folder: Path, host: int) -> None:
         names = ",".join(address_of(each) for each in HOSTS)

@@ -1,4 +1,4 @@
-"""Copies the settings that all hosts share from one file into a host's `cluster.toml`, for `trilith host --settings`.
+"""Copies the settings that all hosts share from a file into a host's `cluster.toml`, for `trilith autojoin --settings`.
 
 The file owns each section that it has. The folder keeps a copy of it, so that a section which was removed from the file
 returns to its defaults.

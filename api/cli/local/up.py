@@ -97,7 +97,7 @@ def _new_shape(options: dict[str, Any]) -> Shape:
 
 
 def _means_address(host: str, given: dict[str, Any]) -> bool:
-    """Whether `trilith init --listen HOST` stands for --address, and not for --s3-listen."""
+    """Whether the former option --listen HOST of `trilith init` stands for --address, and not for --s3-listen."""
     is_local = host in ("0.0.0.0", "::") or is_loopback(host)  # noqa: S104 - compared only
     return not (is_local or given.get("insecure_listen") or given.get("transport") == "unix")
 
@@ -205,7 +205,7 @@ def service(directory: str | None, user: str, edge: str | None) -> None:
 
 def _without_steward(config: Config) -> str:
     """Advice for a configuration that has no steward, because an older release wrote it."""
-    keys = f", and run `trilith node cert {STEWARD_NAME}`" if config.member[0].listen.startswith("tcp:") else ""
+    keys = f", and run `trilith process cert {STEWARD_NAME}`" if config.member[0].listen.startswith("tcp:") else ""
     return (
         f"there is no steward in {FILE_NAME}, so nothing frees disk space; "
         f'add a section [[steward]] with name = "{STEWARD_NAME}"{keys}'
@@ -258,13 +258,13 @@ def _with_chunkds(config: Config, count: int | None) -> Config:
         raise Refused(
             "ShapeFixed",
             f"this cluster has {present} chunk daemons, and --chunkds {count} removes none: start it without this "
-            "option; then `trilith node drain NAME` moves the chunks of one to the others, and `trilith node remove "
+            "option; then `trilith disk drain NAME` moves the chunks of one to the others, and `trilith disk remove "
             "NAME` removes it",
         )
     if local_nodes_only(config).chunkd != config.chunkd:
         raise Refused(
             "ShapeFixed",
-            "this cluster has several hosts: start it, and run `trilith node add` on the host of each new daemon",
+            "this cluster has several hosts: start it, and run `trilith disk add` on the host of each new daemon",
         )
     for _ in range(count - present):
         config, node = add_node(config, plan_node(config))
@@ -279,7 +279,7 @@ def _refuse_if_running(folder: Path) -> None:
         with locked(folder / RUN_NAME):
             pass
     except Refused as error:
-        raise Refused(error.code, f"{error.message}; `trilith node add` adds a chunk daemon while it runs") from None
+        raise Refused(error.code, f"{error.message}; `trilith disk add` adds a chunk daemon while it runs") from None
 
 
 def _listen(configured: str, host: str | None, port: int | None) -> str:
@@ -364,7 +364,7 @@ def _options(shape: dict[str, Any]) -> list[str]:
 def down(directory: str | None) -> None:
     """Stop the cluster in DIRECTORY (default ./data).
 
-    If the cluster has several hosts, this stops only the nodes of this one.
+    If the cluster has several hosts, this stops only this one.
     """
     folder = directory_of(directory)
     stop_cluster(folder)

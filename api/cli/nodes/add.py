@@ -8,6 +8,7 @@ On a host without the keys of a member, API or steward, the command only sets up
 the daemon from another host.
 """
 
+import os
 from contextlib import suppress
 from pathlib import Path
 
@@ -89,7 +90,7 @@ def add(
 def _disk_folder(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
     if text is not None and "/" not in text and not Path(text).is_dir():
         raise click.BadParameter(f"there is no folder {text!r}; write ./{text} to create it, or --name {text}")
-    return text and str(Path(text).absolute())
+    return text and os.path.abspath(text)
 
 
 add_disk = variant(

@@ -1,4 +1,4 @@
-"""Signals during `trilith join` and `trilith host`, on real processes."""
+"""Signals during `trilith join` and `trilith autojoin`, on real processes."""
 
 import os
 import signal

@@ -1,4 +1,4 @@
-"""Invitations by a secret that the hosts have, and the command line of `trilith host`."""
+"""Invitations by a secret that the hosts have, and the command line of `trilith autojoin`."""
 
 import ssl
 from pathlib import Path

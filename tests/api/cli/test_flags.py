@@ -1,0 +1,89 @@
+"""Each option in the help has one meaning.
+
+The table has each option that several commands share, with its meaning and those commands. Before you enter another
+command, check that the option means the same there; otherwise choose another name.
+"""
+
+from collections import defaultdict
+
+from tests.api.cli.listed import listed_commands, listed_options
+
+MEANINGS = """
+--access-key          | an access key of a user                         | key policy user
+--address             | where other hosts reach this host               | host init join up
+--admin-listen        | the address that the operator port binds        | autojoin backup edge init up
+--admin-port          | the number of the operator port                 | backup edge init up
+--all                 | all, not only the usual part                    | settings target
+--apis                | the number of API processes                     | backup init up
+--bucket              | the bucket that it is limited to                | group key policy target user
+--bypass              | override governance retention                   | bucket lock rm
+--ca                  | the authorities of a target                     | notification target
+--certificate         | the client certificate for a target             | notification target
+--chunkds             | the number of disks in the cluster's folder     | backup init up
+--class               | the storage class of new objects                | cp put
+--coded               | erasure coding                                  | bucket class
+--copies              | the number of replicas                          | bucket class
+--customer-key        | the client's own key of an object               | cat cp get put stat
+--days                | how long it lasts                               | lock thaw
+--delete              | delete what the source lacks                    | sync website
+--description         | what a key is for                               | key user
+--dir                 | the folder of the cluster on this host          | *
+--disk                | the folder of a disk                            | autojoin init join up
+--encrypt             | encrypt new objects                             | bucket cp put
+--endpoint            | the URL to which the command sends requests     | *
+--expires             | how long a key, link or token is valid          | host key share user
+--force               | do what is otherwise refused                    | backup disk policy process target
+--insecure-listen     | allow plain HTTP beyond loopback                | autojoin backup edge init up
+--jobs                | the number of transfers at a time               | import put
+--json                | print JSON                                      | *
+--key                 | a key of `trilith kms`                          | bucket cp put
+--login               | the name for signing in at a target             | notification target
+--lose-chunks         | accept the loss of data                         | disk host
+--members             | the number of members                           | backup host init up
+--name                | the name of what the command is about           | backup disk policy
+--no-wait             | end without waiting                             | kms watch
+--password-file       | the secret for signing in at a target           | notification target
+--plan                | print what would happen, and change nothing     | bucket disk host import
+--port                | the number of the object port                   | backup edge init up
+--prefix              | only keys that begin with this                  | lifecycle notification replication
+--public-url          | where clients reach the cluster                 | autojoin host init up
+--quota               | the most bytes                                  | bucket user
+--quota-objects       | the most objects                                | bucket user
+--recursive           | everything below                                | bucket cp get lock ls put rm thaw
+--repair              | make missing replicas                           | backup check
+--rights              | what it may do in a --bucket                    | group key user
+--root-key-file       | the root key of a new cluster                   | autojoin init up
+--s3-listen           | the address that the object port binds          | autojoin backup edge init up
+--secret-file         | the secret by which hosts join                  | autojoin host
+--secret-key-file     | the secret of an access key                     | key user
+--signing-secret-file | the secret that signs a webhook's requests      | notification target
+--since               | begin with the changes at this time             | target watch
+--socket              | where one process listens                       | disk member
+--tls-cert            | the certificate for clients                     | autojoin edge host init up
+--tls-key             | the key of --tls-cert                           | autojoin edge host init up
+--tls-name            | a further name in the certificate for clients   | autojoin host init up
+--transport           | how the processes of a host talk                | backup init up
+--version-id          | a version of an object                          | cat cp get lock rm share stat tag thaw
+--yes                 | do not ask for confirmation                     | *
+--zone                | a failure zone                                  | disk join
+-r                    | --recursive                                     | *
+"""
+
+
+def test_an_option_that_commands_share_has_its_meaning_in_the_table() -> None:
+    users = defaultdict(set)
+    for name, command in listed_commands().items():
+        for flag in listed_options(command):
+            users[flag].add(name.split()[0])
+    rows = [[cell.strip() for cell in line.split("|")] for line in MEANINGS.strip().splitlines()]
+    table = {flag: users[flag] if commands == "*" else set(commands.split()) for flag, _, commands in rows}
+    assert {flag: commands for flag, commands in users.items() if len(commands) > 1} == table
+    assert "--listen" not in users
+
+
+def test_an_option_takes_a_value_in_all_commands_or_in_none() -> None:
+    kinds = defaultdict(set)
+    for command in listed_commands().values():
+        for flag, option in listed_options(command).items():
+            kinds[flag].add(option.is_flag)
+    assert [flag for flag, found in kinds.items() if len(found) > 1] == []
