@@ -214,6 +214,7 @@ def _id_token(config: OidcConfig, found: Discovery, attempt: _Attempt, code: str
     form = {"grant_type": "authorization_code", "code": code, "redirect_uri": attempt.page}
     form |= {"client_id": config.client_id, "code_verifier": attempt.verifier}
     headers = {"Accept": "application/json", "Content-Type": "application/x-www-form-urlencoded"}
+    said = ""
     for in_headers, in_form in _client_proofs(config):
         sent = urlencode(form | in_form).encode()
         status, body = exchange(found.token_endpoint, config.ca_file, headers | in_headers, sent)
@@ -221,18 +222,17 @@ def _id_token(config: OidcConfig, found: Discovery, attempt: _Attempt, code: str
             tokens = msgspec.json.decode(body, type=_Tokens)
         except ValueError:
             tokens = _Tokens()
-        is_unknown = status in (401, 403) or tokens.error in ("invalid_client", "unauthorized_client")
-        if not is_unknown:
-            break
-    if status == 200 and tokens.id_token:
-        return tokens.id_token
-    if status == 200:
-        raise _failed("the issuer sent no ID token; it must allow the client the scope openid")
-    said = ": ".join(text[:200] for text in (tokens.error, tokens.error_description) if text) or f"status {status}"
-    remedy = "; check oidc.client_id, and oidc.client_secret_file if the client is confidential" if is_unknown else ""
-    if tokens.error == "invalid_grant":
-        remedy = "; the code was used already or has expired, so try again"
-    raise _failed(f"the issuer refused to give a token ({said}){remedy}")
+        if status == 200 and tokens.id_token:
+            return tokens.id_token
+        if status == 200:
+            raise _failed("the issuer sent no ID token; it must allow the client the scope openid")
+        reason = ": ".join(text[:200] for text in (tokens.error, tokens.error_description) if text)
+        said = f"the issuer refused to give a token ({reason or f'status {status}'})"
+        if tokens.error == "invalid_grant":
+            raise _failed(f"{said}; the code was used already or has expired, so try again")
+        if status not in (401, 403) and tokens.error not in ("invalid_client", "unauthorized_client"):
+            raise _failed(said)
+    raise _failed(f"{said}; check oidc.client_id, and oidc.client_secret_file if the client is confidential")
 
 
 def _client_proofs(config: OidcConfig) -> list[tuple[dict[str, str], dict[str, str]]]:
