@@ -13,6 +13,7 @@ from tests.api.cli.served import NO_KEYS, Trilith
 from tests.api.operations.test_users import ANN_SECRET, add_ann_and_bob
 from tests.api.replication.sites import ENABLED, document, rule, site, two_sites
 from tests.api.s3.signed_client import Client, code
+from tests.api.served_cluster import served
 
 TAG = "<Tag><Key>a</Key><Value></Value></Tag>"
 OLD = (
@@ -133,11 +134,11 @@ async def test_one_command_replicates_shows_and_removes():
             await near.cluster.put(f"/objects/{key}", b"12345")
         assert "no S3 target 'typo'" in (await trilith("replicate", "default", "typo", code=3)).output
         assert (await trilith("replicate", "default")).output == "default is not replicated\n"
-        assert "enabled versioning" in (await trilith("replicate", "default", "far", "--prefix", "a/")).output
+        assert "enabled versioning" in (await trilith("replication", "add", "default", "far", "--prefix", "a/")).output
         status = (await near.cluster.call("GET", "/status", app=near.cluster.apps.operator)).json
         assert "replication of default to far: searching for existing versions" in status["notes"]
         await near.cluster.start("steward-1")
-        assert (await trilith("replicate", "default", "--wait")).stdout.splitlines() == [
+        assert (await trilith("replication", "list", "default", "--wait")).stdout.splitlines() == [
             "default -> far: up to date; 1 version sent (5 B)",
             "  rule far/a/: keys under a/, existing and new versions, with delete markers",
         ]
@@ -146,7 +147,12 @@ async def test_one_command_replicates_shows_and_removes():
         await near.cluster.put("/objects/a/2", b"12345")
         failed = (await trilith("replicate", "default", "--wait", code=1)).output
         assert re.search(r"1 version \(5 B\) and \d+ s behind, 1 failed.*a/2 \(\w+\): QuotaExceeded", failed, re.DOTALL)
+        async with served(near.cluster, operator=True) as operator:
+            targets = (await trilith("target", "list", "--endpoint", operator.endpoint)).stdout
+        assert "\n  default: 1 version (5 B) and " in targets
         assert (await trilith("replicate", "default", "far", "--remove")).output == "default is not replicated\n"
+        await trilith("replication", "add", "default", "far")
+        assert (await trilith("replication", "rm", "default")).output == "default is not replicated\n"
 
 
 async def test_a_cluster_below_level_3_has_no_rules():

@@ -1,4 +1,4 @@
-"""`trilith target` and `trilith notification add` on a served cluster."""
+"""`trilith target` and `trilith notification` on a served cluster."""
 
 import base64
 
@@ -69,14 +69,15 @@ async def test_notify_adds_a_target_once_and_replaces_its_own_rule():
         await site.trilith("notify", "default", url, "--events", "made", code=1)
         assert await site.json("target", "ls") == {"targets": []}
 
-        first = await site.json("notify", "default", url)
+        first = await site.json("notification", "add", "default", url)
         again = await site.json("notify", "default", url, "--events", "tagged")
         assert (first["arn"], "signing_secret" in first, "signing_secret" in again) == (again["arn"], True, False)
         assert [one["events"] for one in again["rules"]] == [["s3:ObjectTagging:*"]]
         listed = (await site.trilith("notify", "default", first["target"], "--prefix", "a/")).stdout.splitlines()
         assert listed[1].endswith(f"s3:LifecycleExpiration:* of a/* -> {first['target']}")
+        assert (await site.trilith("notification", "list", "default")).stdout.splitlines() == listed
         for line in listed:
-            last = await site.trilith("notify", "default", "--remove", line.partition(":")[0])
+            last = await site.trilith("notification", "remove", "default", line.partition(":")[0])
         assert last.stdout == "default sends no notifications\n"
         await site.trilith("notify", "default", "--remove", "x", code=3)
         await site.trilith("notify", "default", "x", code=3)
