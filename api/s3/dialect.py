@@ -97,7 +97,7 @@ class S3Dialect:
             response = self._error_response(error, request.request_id, request.method, request.path)
         if "origin" in request.headers and request.method != "OPTIONS":
             response = await self._with_cors(request, response)
-        elif request.method in ("GET", "HEAD") and "authorization" not in request.headers:
+        elif request.notes.operation in ("GetObject", "HeadObject") and "authorization" not in request.headers:
             response = response.with_headers(_WITHOUT_ORIGIN)
         return self._with_ids(response, request.request_id)
 

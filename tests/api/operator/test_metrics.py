@@ -140,6 +140,7 @@ async def test_the_page_on_monitoring_has_every_metric_and_no_other() -> None:
         for path, body in (
             ("/targets", b'{"name": "hook", "url": "http://127.0.0.1:1"}'),
             ("/notifications/default", rule),
+            ("/edges", b'{"name": "near"}'),
         ):
             await cluster.call("POST", path, body, app=cluster.apps.operator)
         await cluster.apps.meta.commit(SetTarget(Target("far", "s3", "")), deadline=trio.current_time() + 60)

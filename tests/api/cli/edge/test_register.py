@@ -6,14 +6,17 @@ import pytest
 import trio
 
 from api.edge.register.facts import SILENT_S, edge_facts, edge_notes
-from api.edge.register.origins import Listener, default_origins, own_certificates
+from api.edge.register.origins import Listener, default_origins, own_certificates, own_listener
 from api.edge.register.register import Register
 from api.edge.token import parse_token
+from cluster.config import S3Config
 from cluster.errors import Refused
+from cluster.local.public import AUTHORITY, issue
 from metaraft.protocol.commands.edges import Edge, EdgeReport
 from metaraft.protocol.queries.edges import EdgesFound, ListEdges
 from tests.api.events.notifications.site import running_site
 from tests.api.refusals import refusal
+from tests.api.whole_cluster import make_config
 
 
 async def test_a_token_works_until_its_edge_is_removed():
@@ -67,3 +70,12 @@ def test_the_origins_are_the_hosts_or_the_names_of_the_certificate(tmp_path):
     assert default_origins(Listener("::", 1, chain), hosts) == ("https://s3.example.com:1", "https://10.0.0.9:1")
     assert default_origins(Listener("::", 1, chain), ["10.0.0.9", *hosts]) == ("https://10.0.0.9:1",)
     assert ("PRIVATE" in chain.read_text(), "PRIVATE" in own_certificates(chain)) == (True, False)
+
+
+def test_a_token_leads_to_the_public_port_and_trusts_the_authority_of_the_cluster(tmp_path):
+    config = make_config(tmp_path, s3=S3Config(public_listen="0.0.0.0"))
+    (folder := config.path(config.identity.tls)).mkdir(mode=0o700)
+    issue(folder, ["10.0.0.1"])
+    listener = own_listener(config, "api-1", 9000)
+    assert default_origins(listener, ["10.0.0.1"]) == ("https://10.0.0.1:9000",)
+    assert own_certificates(listener.authority) == (folder / AUTHORITY).read_text()
