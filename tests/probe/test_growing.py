@@ -219,7 +219,7 @@ def test_a_cluster_on_one_machine_grows_under_writes(hosts: Hosts, start: Any) -
         for bucket, number in stored:
             check(client, bucket, number)
         client.put_object(Bucket="copies", Key="after", Body=data)
-    hosts.run(1, "up", "--detach")
+    hosts.run(1, "up", "--detach", "--members", "1" if start is one_member else "3")
     hosts.run(1, "disk", "add")
     assert [disk["zone"] for disk in hosts.wait_safe(2)["chunkds"]].count(address_of(1)) == 4
 

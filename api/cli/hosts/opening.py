@@ -84,7 +84,7 @@ def _add_addresses(config: Config, host: str) -> Config:
     if config.copies < 3:
         say(
             f"its buckets keep copies = {config.copies}, and three are needed to lose a host. After the hosts have "
-            "joined, run `trilith settings set copies 3`, and `trilith bucket set NAME --copies 3` for each bucket"
+            "joined, run `trilith settings set copies=3`, and `trilith bucket set NAME --copies 3` for each bucket"
         )
     folder = config.path(config.identity.tls)
     make_ca(folder, config.cluster_id)

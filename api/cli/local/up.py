@@ -115,7 +115,7 @@ def _check_first_start(config: Config, options: dict[str, Any]) -> None:
     if given.get("address") not in (None, own_host(config)):
         raise Refused("ShapeFixed", "this host was made without that --address; see `trilith host add --address`")
     if take_public_access(given) is not None and not config.s3.public_listen:
-        raise Refused("ShapeFixed", "this cluster was made without --public-url; see `trilith certificate --help`")
+        raise Refused("ShapeFixed", "this cluster was made without --public-url; `trilith certificate` opens it")
     key = root_key(given.get("root_key_file"))
     if key is not None and key != read_credentials(config.path(config.identity.credentials)):
         say(f"the given root key counts only for a new cluster; this one keeps that in {config.identity.credentials}")
@@ -231,7 +231,8 @@ def _config(folder: Path, shape: dict[str, Any]) -> Config:
     _check_first_start(config, shape)
     counts = {"members": len(config.member), "apis": len(config.api)}
     for name, count in counts.items():
-        if shape[name] is not None and int(shape[name]) != count:
+        made = len(config.first_incarnations) if name == "members" else count  # a service keeps its options
+        if shape[name] is not None and int(shape[name]) not in (count, made):
             hint = "; `trilith member add` and `trilith member remove` change that" if name == "members" else ""
             raise Refused("ShapeFixed", f"this cluster has --{name} {count}; {shape[name]} was asked for{hint}")
     made_with = "unix" if config.member[0].listen.startswith("unix:") else "tcp"
