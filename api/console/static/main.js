@@ -33,10 +33,10 @@ const PAGES = {
   users: { title: "Users", icon: "users", view: Users, needs: "ReadUsers" },
   groups: { title: "Groups", icon: "group", view: Groups, needs: "ReadUsers" },
   policies: { title: "Policies", icon: "policy", view: Policies, needs: "ReadUsers" },
+  cluster: { title: "Cluster", icon: "host", view: Cluster, needs: "ReadStatus" },
   targets: { title: "Targets", icon: "send", view: Targets, needs: "ReadTargets" },
   edges: { title: "Edges", icon: "globe", view: Edges, needs: "ReadStatus" },
   encryption: { title: "Encryption", icon: "key", view: Keys, needs: "ReadNamedKeys" },
-  cluster: { title: "Cluster", icon: "host", view: Cluster, needs: "ReadStatus" },
   keys: { title: "My keys", icon: "person", view: OwnKeys },
 };
 

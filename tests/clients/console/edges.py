@@ -20,8 +20,9 @@ def add_an_edge(visitor: Visitor) -> None:
     visitor.see("No edges")
 
     visitor.go("settings/default")
+    visitor.press("Change the caching")
     visitor.field("Cache-Control of public objects that have none").fill("max-age=60")
     visitor.page.locator("[name=edge_responses]").check()
-    visitor.press("Save caching")
+    visitor.finish("Caching", "Save")
     visitor.press("Purge the edges")
     visitor.see("Edges drop the responses")

@@ -30,7 +30,7 @@ const Row = ({ edge, onRemove }) => html`
     <td data-name="Fetched" class="number">${size(edge.fetched_bytes)}</td>
     <td data-name="Cache">${edge.last_seen ? `${size(edge.cached_bytes)} of ${size(edge.size_bytes)}` : "–"}</td>
     <td data-name="Last seen">${edge.last_seen ? ago(edge.last_seen) : "never"}</td>
-    <td>${onRemove && html`<button class="quiet" aria-label=${`Remove ${edge.name}`} title="Remove" onClick=${() => onRemove(edge.name)}><${Icon} name="trash" /></button>`}</td>
+    <td class="buttons">${onRemove && html`<button class="quiet" aria-label=${`Remove ${edge.name}`} title="Remove" onClick=${() => onRemove(edge.name)}><${Icon} name="trash" /></button>`}</td>
   </tr>
 `;
 
