@@ -26,7 +26,7 @@ PAINT = """async ([path, hue]) => {
 PLACES = {
     "overview": "overview",
     "objects": "buckets/photos/2026/",
-    "object": "buckets/photos/2026/?show=Hills at dawn.png",
+    "object": "buckets/photos/2026/?show=2026/Hills at dawn.png",
     "settings": "settings/photos",
 }
 

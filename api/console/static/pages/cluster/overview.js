@@ -2,7 +2,7 @@
 
 import { html } from "../../vendor/preact.js";
 import { Connect } from "../../parts/connect.js";
-import { Section, Waiting } from "../../parts/fields.js";
+import { Waiting } from "../../parts/fields.js";
 import { count, plural, sentence, size } from "../../parts/format.js";
 import { to } from "../../parts/route.js";
 import { Charts } from "./charts.js";
@@ -28,7 +28,7 @@ function Figures({ status }) {
     Stored: classes.length ? [size(sum("content_bytes")), "Content, without its copies"] : UNKNOWN,
     Objects: classes.length ? [count(sum("objects")), "With their former versions"] : UNKNOWN,
     "Usable space": usable === null ? UNKNOWN : [size(usable), `For new objects with ${plural(copies, "copy", "copies")}`],
-    "Survives the loss of": mayBeLost(status),
+    "Survives losing": mayBeLost(status),
   };
   return html`
     <dl class="figures">${Object.entries(figures).map(([name, [value, note]]) => html`
@@ -43,7 +43,10 @@ export const Overview = ({ status }) => html`
     <${Waiting} loaded=${status}>${(found) => html`
       <${Attention} loaded=${status} />
       ${!status.error && html`<${Figures} status=${found} /><${Hosts} status=${found} />`}
-      ${!status.error && found.notes.length > 0 && html`<${Section} title="Notes"><ul class="words">${found.notes.map((note) => html`<li>${sentence(note)}</li>`)}</ul><//>`}
+      ${!status.error && found.notes.length > 0 && html`
+        <h2 class="heading">Notes</h2>
+        <section class="card">${found.notes.map((note) => html`<p class="break">${sentence(note)}</p>`)}</section>
+      `}
       <h2 class="heading">Connect a client</h2>
       <div class="card"><${Connect} /></div>
       <${Charts} />
