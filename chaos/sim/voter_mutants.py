@@ -34,7 +34,7 @@ def _(original: Any, self: Elector) -> None:
     """the library counts votes against the nodes that it started with"""
     first = self._SyncObj__otherNodes if hasattr(self, "majority") else None
     original(self)
-    if first is not None:
+    if first:  # without nodes the library would read the journal, which the adapter does not allow
         self._SyncObj__otherNodes = first
 
 
