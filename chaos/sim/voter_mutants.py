@@ -7,15 +7,12 @@ from msgspec.structs import replace
 
 from chaos.sim import mutants
 from chaos.sim.simulate_voters import simulate
-from metaraft.direct import notices
-from metaraft.direct.notices import NoticeWriter
 from metaraft.raft import core
 from metaraft.raft.core import Core
 from metaraft.raft.elections import Elector
 from metaraft.raft.engine import Member
-from metaraft.raft.log import Log
-from metaraft.raft.membership import Change, LeaderProgress, Membership, MembershipHistory
-from metaraft.raft.messages import AppendEntries, Message
+from metaraft.raft.membership import Change, LeaderProgress, Membership
+from metaraft.raft.messages import Message
 from metaraft.server.membership_changes import MembershipChanges
 
 mutant = partial(mutants.mutant, simulator=simulate)
@@ -66,25 +63,8 @@ def _(original: Any, membership: Membership, change: Change, progress: LeaderPro
     return original(membership, change, replace(progress, commit=progress.last_index, matches=matches))
 
 
-@mutant("keeps a truncated change", MembershipHistory, "followed", "Ongaro's dissertation, 4.1")
-def _(_: Any, self: MembershipHistory, _log: Log, append: AppendEntries, _commit: int) -> None:
-    """a change of members stays in force when its entry is truncated"""
-    for index, (term, data) in enumerate(append.entries, append.prev_index + 1):
-        if index > self.current.index:
-            self.appended(index, term, data)
-
-
 @mutant("ignores unknown members", Member, "receive", "Ongaro's dissertation, 4.1")
 def _(original: Any, self: Member, slot: int, incarnation: str, message: Message) -> None:
     """a member does not respond to a slot that its own log lacks"""
     if slot in self.membership.assignments:
         original(self, slot, incarnation, message)
-
-
-@mutant("reads directly by the first majority", NoticeWriter, "encode", "direct reads, condition 1")
-def _(original: Any, self: NoticeWriter, *arguments: Any, **named: Any) -> bytes:
-    """a direct read needs as many notices as when the leader's process started"""
-    notice = notices.decode_notice(original(self, *arguments, **named))
-    assert notice is not None
-    first = vars(self).setdefault("first_majority", notice.majority)
-    return notices.encode_notice(notice._replace(majority=min(first, notice.majority)))

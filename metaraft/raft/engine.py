@@ -90,10 +90,10 @@ class Member(Elector):
     # ---- one step, in its order
 
     def receive(self, slot: int, incarnation: str, message: Message) -> None:
-        """Process one message. Ignored are those from a removed slot or a retired incarnation, and responses that are
-        for another incarnation, or not from the one assigned to the slot."""
-        requester = requester_of(message)
-        if slot == self.slot or self.history.committed(self.commit).excludes(slot, incarnation):
+        """Process one message. Ignored are those from a removed slot, a retired incarnation, or a slot that is neither
+        in the membership nor connected; and responses for another incarnation, or not from the assigned one."""
+        requester, is_known = requester_of(message), slot in self.peers or slot in self._connected
+        if not is_known or self.history.committed(self.commit).excludes(slot, incarnation):
             return
         if requester is None or (requester == self._incarnation and self.membership.is_assigned(slot, incarnation)):
             self.outbox.requester = incarnation

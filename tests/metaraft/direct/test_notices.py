@@ -7,12 +7,15 @@ from metaraft.direct.notices import (
     NO_VOTE,
     NOTICE_BYTES,
     Notice,
+    NoticeWriter,
     confirmed_leader,
     decode_notice,
     encode_keys,
     encode_notice,
     key_bit,
 )
+from metaraft.raft.core import CoreStatus
+from metaraft.raft.membership import AddLearner, Membership, PromoteLearner, RemoveSlot, SlotAssignment
 
 NONE = encode_keys(0)
 LEADER, FOLLOWER = Notice(5, 2, True, 10.0, NONE, 2), Notice(5, 2, False, 10.0, NONE, 2)
@@ -56,6 +59,15 @@ CASES = {
 def test_a_leader_needs_a_majority_of_voters_in_its_term(case: str) -> None:
     notices, leader = CASES[case]
     assert confirmed_leader(notices, "k", not_before=9.0) == leader
+
+
+def test_a_notice_has_the_majority_of_the_membership_in_force() -> None:
+    writer, membership, found = NoticeWriter(1, "a"), Membership({1: SlotAssignment("a")}), []
+    for index, change in enumerate((AddLearner(2, "b", ""), PromoteLearner(2, "b"), RemoveSlot(2)), 2):
+        membership = membership.changed(change, index)
+        status = CoreStatus("leader", 1, 1, index, index, {}, 0, (), membership, may_read=True)
+        found.append(decode_notice(writer.encode(status, index, 0, 10.0, offered=True)).majority)
+    assert found == [1, 2, 1]
 
 
 def test_a_notice_that_is_partly_written_counts_as_none() -> None:

@@ -347,8 +347,6 @@ def test_replacing_a_committed_entry_is_a_broken_invariant() -> None:
 @pytest.mark.parametrize(
     ("slot", "slots", "timings", "reason"),
     [
-        (3, (0, 1, 2), Timings(), "not one of"),
-        (0, (0, 1), Timings(), "odd number"),
         (0, (0,), Timings(heartbeat_s=0.2), "must rise"),
         (0, (0,), Timings(election_timeout_max_s=0.5), "must rise"),
         (0, (0,), Timings(leader_fallback_s=0.1), "leader_fallback_s"),
@@ -367,6 +365,25 @@ def test_invalid_settings_are_refused(slot: int, slots: tuple[int, ...], timings
             timings=timings,
             limits=Limits(),
         )
+
+
+@pytest.mark.parametrize(("slot", "slots"), [(3, (0, 1, 2)), (1, (0,)), (0, (0, 1))])
+def test_neither_a_member_without_a_slot_nor_one_of_two_elects_itself(slot: int, slots: tuple[int, ...]) -> None:
+    core = Core(
+        slot=slot,
+        incarnation=incarnation_of(slot),
+        membership=membership_of(slots),
+        journal=MemoryJournal(),
+        applied=0,
+        now=0.0,
+        random=Random(0),
+        timings=Timings(),
+        limits=Limits(),
+    )
+    core.peer_connected(1 if slot == 0 else 0)
+    for now in range(10):
+        status = core.step(inbox=[], proposals=[], reads=0, now=now).status
+        assert (status.state, status.term) == ("follower", 0)
 
 
 def test_the_clock_advances_at_each_reading() -> None:
