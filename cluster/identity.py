@@ -57,7 +57,10 @@ _SECRET_ALPHABET = string.ascii_letters + string.digits
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """Cluster, own name and role, and the TLS contexts for TCP (None: this node uses Unix sockets only)."""
+    """Cluster, own name and role, and the TLS contexts for TCP (None: this node uses Unix sockets only).
+
+    `run` is the folder in which the nodes of this host have their shortcuts (`cluster.rpc.sockets`).
+    """
 
     cluster_id: str
     name: str
@@ -65,6 +68,7 @@ class NodeIdentity:
     client_context: ssl.SSLContext | None = None
     role: str = ""
     files: KeyFiles | None = None
+    run: Path | None = None
 
     def renewed(self) -> NodeIdentity:
         """The identity to use for a new connection. It has new TLS contexts if the key files have changed."""
@@ -138,7 +142,8 @@ def load_identity(config: Config, name: str) -> NodeIdentity:
         )
     else:
         found = tls_identity(config.path(config.identity.tls), config.cluster_id, name)
-    return replace(found, role=next((role_of(node) for node in config.nodes if node.name == name), ""))
+    role = next((role_of(node) for node in config.nodes if node.name == name), "")
+    return replace(found, role=role, run=config.path(config.run))
 
 
 def operator_identity(config: Config) -> NodeIdentity:

@@ -17,7 +17,7 @@ Rules:
 
 import random
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -45,7 +45,7 @@ from cluster.config import ChunkdConfig, Config, address
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.log import get_logger
-from cluster.placement import place
+from cluster.placement import cached_at, place
 from cluster.ports import host_of
 from metaraft.protocol.classes.pools import taking_disks
 from metaraft.protocol.client import Metadata
@@ -261,6 +261,11 @@ class Nodes:
         detector.note_put(now, took_s, fastest_s, complete=complete)
         if detector.is_slow(now) and not was_slow:
             _log.warning("node_slow", node=node.name, put_s=round(took_s, 3), fastest_s=round(fastest_s, 3))
+
+    def cached_at(self, chunk_id: bytes, chunk_bytes: int, holders: Collection[bytes]) -> bytes | None:
+        """As `cluster.placement.cached_at`, among the holders on this host if there are any."""
+        local = [disk_id for disk_id in holders if disk_id in self._nodes and self._nodes[disk_id].on_this_host]
+        return cached_at(chunk_id, chunk_bytes, local or holders)
 
     def for_get(self, holders: Iterable[bytes], cached_at: bytes | None = None) -> list[ChunkClient]:
         """The holders of a chunk, in the order to try; those that are not up, or have just failed, come last.

@@ -25,7 +25,6 @@ from chunkd.protocol.files_ahead import FilesAhead
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.limits import Timings
 from cluster.log import get_logger
-from cluster.placement import cached_at
 
 _log = get_logger("reader")
 
@@ -160,7 +159,8 @@ class ReplicaReader:
         return True
 
     def _order(self) -> list[ChunkClient]:
-        return self._nodes.for_get(self._holders, cached_at(self._chunk_id, self._chunk_bytes, self._holders))
+        preferred = self._nodes.cached_at(self._chunk_id, self._chunk_bytes, self._holders)
+        return self._nodes.for_get(self._holders, preferred)
 
     async def _pass_from(self, node: ChunkClient, sink: Sink, *, patient: bool) -> None:
         await self._read_from(node, sink, patient=patient)

@@ -7,7 +7,6 @@ from typing import override
 from api.data.chunk_upload import ChunkUpload, NamedChunk, Put
 from api.data.write_targets import next_target
 from chunkd.protocol.client import ChunkClient
-from cluster.placement import cached_at
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.zones import Zones
 
@@ -21,7 +20,7 @@ class ReplicaUpload(ChunkUpload):
     @override
     def start(self) -> None:
         super().start()
-        self._cached_at = cached_at(self.chunk_id, self._size, _disks(self._running))
+        self._cached_at = self._shared.nodes.cached_at(self.chunk_id, self._size, _disks(self._running))
 
     @override
     def is_durable(self, zones: Zones, puts: Collection[Put]) -> bool:

@@ -124,3 +124,9 @@ def decode_header(data: bytes) -> tuple[int, bytes]:
 
 PIECE_BYTES = MIB
 """Bytes read, hashed and sent at once: many blocks per thread switch, few buffers in memory."""
+
+
+def whole_blocks(buffer: memoryview) -> memoryview:
+    """As much of a buffer as holds whole blocks."""
+    assert len(buffer) >= BLOCK_BYTES, "the buffer must hold at least one block"
+    return buffer[: len(buffer) // BLOCK_BYTES * BLOCK_BYTES]

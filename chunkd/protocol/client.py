@@ -13,7 +13,7 @@ import msgspec
 import trio
 
 from chunkd.protocol import messages
-from chunkd.protocol.chunk_format import PIECE_BYTES, cover, invalid
+from chunkd.protocol.chunk_format import PIECE_BYTES, cover, invalid, whole_blocks
 from chunkd.protocol.files_ahead import FilesAhead
 from chunkd.protocol.hash_lists import HashLists
 from chunkd.protocol.messages import ChunkStat, Method, NodeStatus, ReplicaFile, Verdict
@@ -22,7 +22,7 @@ from cluster.config import ChunkdConfig, Config, UnixAddress, address
 from cluster.disk import READS_CACHE
 from cluster.errors import UNDECODABLE, Corrupt, Refused, Unavailable
 from cluster.identity import NodeIdentity
-from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, KIB
+from cluster.limits import CHUNK_BYTES, KIB
 from cluster.rpc.server import Channel, TransferPool, TransferStream
 
 __all__ = ["ChunkClient", "ChunkStat", "Fetched", "NodeStatus", "Pieces", "Verdict"]
@@ -49,7 +49,7 @@ class ChunkClient:
 
     `connections` counts how often that connection was made: after a change, earlier results may be out of date.
 
-    `on_this_host`: it is reached through a Unix socket, and can take chunks from this process's memory.
+    `on_this_host`: it was reached through a Unix socket, and can take chunks from this process's memory.
 
     `disk_id` is the disk that the daemon is expected to have. With another disk it refuses `put`, `have`, `renew` and
     `delete` (WrongDisk); `on_disk` returns a client for that disk.
@@ -82,6 +82,7 @@ class ChunkClient:
 
     def _changed(self, connected: bool) -> None:
         self.connections += connected
+        self.on_this_host |= self._channel.is_local
 
     def on_disk(self, disk_id: bytes) -> "ChunkClient":
         """A client of the same daemon with another disk."""
@@ -236,7 +237,7 @@ class ChunkClient:
         stop = min(stop, whole)
         if len(found.data) != stop - start:
             raise Unavailable("BadAnswer", f"{self.name} sent {len(found.data)} bytes, not {stop - start}")
-        buffer = memoryview(bytearray(stop - start)) if own is None else _whole_blocks(own)
+        buffer = memoryview(bytearray(stop - start)) if own is None else whole_blocks(own)
         wanted = offset, offset + length
         return Pieces(GivenBytes(found.data, start), self.name, chunk_id, hashes, buffer, wanted, stop)
 
@@ -275,6 +276,7 @@ class ChunkClient:
             as_file = READS_CACHE and (length is None or length > AS_FILE_BYTES_MIN)
             ahead = ahead or FilesAhead()
             more: tuple[bytes, ...] = ()
+            stream = None
             source: Source
             if passed := ahead.take((self.disk_id, chunk_id)):
                 found, source = passed[0], PassedFile(passed[1], request_rest)
@@ -288,7 +290,7 @@ class ChunkClient:
                     )
             unread = 0
             try:
-                if found.as_file and not passed:
+                if found.as_file and stream is not None:
                     with idempotent():
                         for other, opened in zip(more, found.ahead, strict=False):  # an older daemon passes none
                             if opened is not None:
@@ -297,7 +299,7 @@ class ChunkClient:
                 until = found.length if length is None else offset + length
                 whole, hashes = self._checked(chunk_id, known, found, offset, until)
                 start, end = cover(offset, until - offset, whole)
-                with self._buffer(end - start) if own is None else nullcontext(_whole_blocks(own)) as buffer:
+                with self._buffer(end - start) if own is None else nullcontext(whole_blocks(own)) as buffer:
                     pieces = Pieces(source, self.name, chunk_id, hashes, buffer, (offset, until), end)
                     try:
                         yield Fetched(whole, hashes, pieces)
@@ -493,8 +495,3 @@ class ChunkClient:
         finally:
             if len(self._buffers) < self._buffers_max:
                 self._buffers.append(buffer)
-
-
-def _whole_blocks(buffer: memoryview) -> memoryview:
-    assert len(buffer) >= BLOCK_BYTES, "the buffer must hold at least one block"
-    return buffer[: len(buffer) // BLOCK_BYTES * BLOCK_BYTES]

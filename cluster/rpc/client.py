@@ -66,6 +66,7 @@ class Channel:
         self._timings = timings
         self._on_change = on_change or (lambda _connected: None)
         self._session: _Session | None = None
+        self._is_local = False
         self._up = trio.Event()
         self._attempting = trio.CancelScope()
 
@@ -73,6 +74,11 @@ class Channel:
     def connected(self) -> bool:
         """Whether a connection is ready for calls."""
         return self._session is not None
+
+    @property
+    def is_local(self) -> bool:
+        """Whether that connection is a Unix socket."""
+        return self._session is not None and self._is_local
 
     def redial(self, dial: Address) -> None:
         """Connect to this address from now on. A connection to another one is closed, and the calls on it fail."""
@@ -170,7 +176,7 @@ class Channel:
         except TrilithError as error:
             return error.message
         session = _Session(connection, self.peer, self._limits, self._timings)
-        self._session = session
+        self._session, self._is_local = session, connection.passes_files
         try:
             self._up.set()
             self._on_change(True)

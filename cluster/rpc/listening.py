@@ -3,6 +3,7 @@
 A node always serves at its `listen` address. If only its own machine can reach that address, and its `dial` is an
 address for other hosts, the node serves there too. It notices such a `dial` while it runs. So a cluster on one machine
 opens to other hosts without a restart, and processes that are connected to the first address stay connected.
+Beside an address for other hosts, a node serves at the shortcut for its own host (`cluster.rpc.sockets`).
 """
 
 from functools import partial
@@ -16,6 +17,9 @@ from cluster.local.changes import POLL_S, wait_configured
 from cluster.log import get_logger
 from cluster.ports import host_of
 from cluster.rpc.server import Service, serve
+from cluster.rpc.sockets import shortcut
+
+_WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - only compared
 
 _log = get_logger("rpc")
 
@@ -29,10 +33,12 @@ async def serve_node(
     task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve until cancelled. Reports started, and raises, as `serve` does for `listen`."""
-    if host_of(listen):
-        await serve(service, listen, me, config.limits, config.timings, task_status=task_status)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_serve_other_hosts, service, me, config)
+        if host := host_of(listen):  # the shortcut comes first, or else a client of this host might stay with TCP
+            dialled = _dial_for_hosts(me.name, config) if host in _WILDCARDS else None
+            await _start_shortcut(nursery, service, dialled or listen, me, config)
+        else:
+            nursery.start_soon(_serve_other_hosts, nursery, service, me, config)
         try:
             await serve(service, listen, me, config.limits, config.timings, task_status=task_status)
         except (Refused, Unavailable) as error:  # raised below, because the nursery would wrap it in a group
@@ -41,8 +47,19 @@ async def serve_node(
     raise failure
 
 
-async def _serve_other_hosts(service: Service, me: NodeIdentity, config: Config) -> None:
+async def _start_shortcut(
+    nursery: trio.Nursery, service: Service, dialled: Address, me: NodeIdentity, config: Config
+) -> None:
+    if (place := shortcut(dialled, me)) is not None:
+        try:
+            await nursery.start(serve, service, place, me, config.limits, config.timings)
+        except (Refused, OSError) as error:  # the processes of this host use TCP then
+            _log.warning("no_shortcut", address=str(place), reason=str(error))
+
+
+async def _serve_other_hosts(nursery: trio.Nursery, service: Service, me: NodeIdentity, config: Config) -> None:
     place: Address = await wait_configured(config, partial(_dial_for_hosts, me.name))
+    await _start_shortcut(nursery, service, place, me, config)
     logged = ""
     while True:
         try:

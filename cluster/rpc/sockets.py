@@ -3,6 +3,9 @@
 Rules: a Unix socket is in a folder of this user with mode 0700, and both ends check that the other process runs as this
 user (or root); TCP without TLS contexts is refused, so nothing is ever sent unencrypted to another host; a peer's name
 on TCP is that of its certificate. The socket file of a dead process is replaced under a lock file.
+
+A node that other hosts reach by TCP also has a **shortcut** for its own host: a Unix socket that is named after that
+address. Loopback addresses have none, so a cluster on one machine that is created with TCP uses nothing else.
 """
 
 import errno
@@ -21,6 +24,8 @@ from cluster.config import Address, TcpAddress, UnixAddress
 from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
 from cluster.identity import NodeIdentity, peer_name
+from cluster.limits import UNIX_PATH_BYTES_MAX
+from cluster.ports import host_of
 from cluster.rpc.streams import Connection, TlsConnection
 
 _SOCKET_BUFFER_BYTES = 1024 * 1024
@@ -30,10 +35,21 @@ _BACKLOG = 1024
 _UCRED = struct.Struct("3i")
 
 
+def shortcut(address: Address, me: NodeIdentity) -> UnixAddress | None:
+    """Where the node that is dialled at an address also listens, if it runs on this host."""
+    if me.run is None or not isinstance(address, TcpAddress) or not host_of(address):
+        return None
+    path = f"{me.run}/{address.host}-{address.port}.sock"
+    return UnixAddress(path) if len(os.fsencode(path)) <= UNIX_PATH_BYTES_MAX else None
+
+
 async def dial(address: Address, peer: str, me: NodeIdentity) -> Connection:
     """Connect. Raises Unavailable (NotConnected), or Refused (TlsRequired, WrongOwner)."""
     if isinstance(address, UnixAddress):
         return await _dial_unix(address)
+    if (local := shortcut(address, me)) is not None:
+        with suppress(Refused, Unavailable):
+            return await _dial_unix(local)
     context = me.renewed().client_context
     if context is None:
         raise Refused("TlsRequired", f"{address} is not dialled without TLS: node {me.name} has no certificate")

@@ -21,6 +21,7 @@ DATA = bytes(range(200))
 class ScriptedNode:
     """A chunk daemon that sends DATA up to a byte, and then nothing."""
 
+    on_this_host = False
     connected = True
 
     def __init__(self, number: int, silent_from: int) -> None:
