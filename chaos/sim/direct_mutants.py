@@ -58,6 +58,12 @@ def _(original: Any, self: NoticeWriter, status: CoreStatus, _applied: int, *res
     return original(self, status, status.commit, *rest, **named)
 
 
+@mutant("trusts a follower that lags", UnappliedKeys, "after", "direct reads on several hosts")
+def _(_original: Any, self: UnappliedKeys, _index: int) -> int:
+    """the leader names the keys that its own database lacks, and not those that the follower's lacks"""
+    return self.keys
+
+
 # Planted in the simulator's reader: `metaraft.direct.reader` polls its sockets.
 @mutant("trusts notices of the dead", DirectReader, "has_lost_a_member", "direct reads, condition 2")
 def _(*_: Any) -> bool:

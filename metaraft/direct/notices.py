@@ -7,11 +7,14 @@ Suppose that, after a read has arrived, the leader of a term and a majority of i
 membership. Then no later leader had been elected when the read arrived. So every committed write is from an earlier
 term, or was proposed by this leader. The leader's notice has the keys of the writes that its database still lacks, as a
 set of hashes. None of this depends on a clock.
+
+A member also sends its notice on request, to a reader on another host that names the applied index of a database there.
+The leader's notice then has the keys of the writes that this database lacks.
 """
 
 import struct
 import zlib
-from collections.abc import Buffer, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
@@ -22,11 +25,14 @@ if TYPE_CHECKING:
 NO_VOTE = -1
 """The value of `Notice.membership` if the member is not a voter, or if its membership is not committed."""
 
+NOT_OFFERED = -1
+"""The value of `Notice.applied` if the member's database must not be read."""
+
 _KEY_BYTES = 128  # a transaction has some dozen writes
 
 ALL_KEYS = (1 << 8 * _KEY_BYTES) - 1
 
-_NOTICE = struct.Struct(f"<Qq?d{_KEY_BYTES}sB")
+_NOTICE = struct.Struct(f"<Qq?d{_KEY_BYTES}sBq")
 _CHECKSUM = struct.Struct("<I")
 _RESIDUE = 0x2144DF1C  # the CRC32 of any bytes that end with their own
 
@@ -37,8 +43,9 @@ class Notice(NamedTuple):
     """The state of one member.
 
     `membership` is the log index of the membership in force, or `NO_VOTE`. `readable` is True if the member leads and
-    its database has all entries of earlier terms. `at` is the time of the notice by `time.monotonic`. `lacking` has the
-    keys whose writes the database may lack, encoded by `encode_keys`. `majority` is that of the membership.
+    the database has all entries of earlier terms. `at` is the time of the notice by `time.monotonic`. `lacking` has the
+    keys whose writes the database may lack, encoded by `encode_keys`. `majority` is that of the membership. `applied`
+    is the applied index of the database, or `NOT_OFFERED`.
     """
 
     term: int
@@ -47,6 +54,7 @@ class Notice(NamedTuple):
     at: float
     lacking: bytes
     majority: int
+    applied: int
 
 
 class Offer(msgspec.Struct, frozen=True, array_like=True):
@@ -71,16 +79,17 @@ class NoticeWriter:
         self._inherited = 0  # covers the entries of all terms before that one
 
     def encode(self, status: "CoreStatus", applied: int, unapplied_keys: int, now: float, *, offered: bool) -> bytes:
-        """The notice for this state. Unless the database is `offered`, the notice only confirms another leader."""
+        """The notice for this state, about a database that has applied this index and may lack these keys."""
         membership = status.membership
         if membership is not self._membership:
             self._membership, self._majority = membership, membership.majority
         votes = membership.index <= status.commit and membership.votes(self._slot, self._incarnation)
         if status.may_read and status.term != self._led_term:
             self._led_term, self._inherited = status.term, status.commit
-        readable = status.may_read and applied >= self._inherited and offered
+        readable = status.may_read and applied >= self._inherited
         index = membership.index if votes else NO_VOTE
-        return encode_notice(Notice(status.term, index, readable, now, encode_keys(unapplied_keys), self._majority))
+        lacking, applied = encode_keys(unapplied_keys), applied if offered else NOT_OFFERED
+        return encode_notice(Notice(status.term, index, readable, now, lacking, self._majority, applied))
 
 
 def key_bit(key: str) -> int:
@@ -107,13 +116,13 @@ def encode_notice(notice: Notice) -> bytes:
     return packed + _CHECKSUM.pack(zlib.crc32(packed))
 
 
-def decode_notice(data: Buffer) -> Notice | None:
-    """The notice, or None if the member was writing the notice while it was copied."""
-    return Notice(*_NOTICE.unpack_from(data)) if zlib.crc32(data) == _RESIDUE else None
+def decode_notice(data: bytes) -> Notice | None:
+    """The notice, or None if the member was writing the notice while it was copied, or runs another program."""
+    return Notice(*_NOTICE.unpack_from(data)) if len(data) == NOTICE_BYTES and zlib.crc32(data) == _RESIDUE else None
 
 
 def confirmed_leader(notices: Sequence[Notice | None], key: str, not_before: float) -> int | None:
-    """The position in `notices` of the member whose database has all committed writes to `key`, or None.
+    """The position in `notices` of the leader, if the database of its notice has all committed writes to `key`.
 
     Each notice must come from a different slot. Notices older than `not_before` do not count, so that a member that
     hangs fails reads just as it fails writes.
@@ -128,3 +137,16 @@ def confirmed_leader(notices: Sequence[Notice | None], key: str, not_before: flo
         if notice.readable and views.count((notice.term, notice.membership)) >= notice.majority:
             return None if _may_lack(notice, key) else position
     return None
+
+
+def readable_member(notices: Sequence[Notice | None], local: int, key: str, not_before: float) -> int | None:
+    """The position of a member on this host whose database has all committed writes to `key`, or None.
+
+    The first `local` notices are those of this host. The others were requested afterwards.
+    """
+    position = confirmed_leader(notices, key, not_before)
+    if position is None or (leader := notices[position]) is None or leader.applied == NOT_OFFERED:
+        return None
+    if position < local:
+        return position
+    return next((at for at, one in enumerate(notices[:local]) if one and one.applied >= leader.applied), None)

@@ -1,10 +1,12 @@
-"""Finds an object in the leader's database without a message, if a majority of the members is on this host.
+"""Finds an object in the database of a member on this host.
+
+That needs no message if a majority of the members is on this host, and else `metaraft.direct.confirmation`.
 
 Rules:
 * Each member passes its notice (`metaraft.direct.notices`) over a Unix socket that then stays open. A notice counts
   only if that connection is still open after the notice was read. Otherwise a successor of the member's process may
   have voted since.
-* In any doubt the reader falls back to an RPC: if no leader is confirmed, if a write to the key is not in the leader's
+* In any doubt the reader falls back to an RPC: if no leader is confirmed, if a write to the key is not in the
   database yet, if the member runs another program version, and after any error. So a corrupt row is always handled by
   the member.
 """
@@ -13,23 +15,23 @@ import mmap
 import os
 import select
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from math import inf
 from pathlib import Path
-from typing import NamedTuple
 
 import lmdb
 import msgspec
 import trio
 
-from cluster.config import Address, Config, UnixAddress
+from cluster.config import Config
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
 from cluster.identity import NodeIdentity
 from cluster.log import get_logger
 from cluster.rpc.server import Channel, TransferPool, TransferStream
 from cluster.rpc.shared_memory import map_passed_file
-from metaraft.direct.notices import NOTICE_BYTES, Offer, confirmed_leader, decode_notice
+from metaraft.direct.confirmation import Confirmation, LocalMember
+from metaraft.direct.notices import NOTICE_BYTES, Notice, Offer, decode_notice, readable_member
 from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.messages import SERVICE, Method, encode
 from metaraft.protocol.queries.objects import GetObject
@@ -53,11 +55,6 @@ _log = get_logger("direct")
 _decode_offer = msgspec.msgpack.Decoder(Offer).decode
 
 
-class _Member(NamedTuple):
-    notice: mmap.mmap
-    database: lmdb.Environment
-
-
 class DirectReader:
     """`metaraft.protocol.client.Direct` for one process."""
 
@@ -67,21 +64,31 @@ class DirectReader:
         self._clock = clock
         self._age_s_max = HEARTBEATS_MAX * config.timings.heartbeat_s
         self._paused_until = -inf
-        self._members: list[_Member] = []
+        self._members: list[LocalMember] = []
         self._connections = select.poll()
+        self._confirmation = Confirmation(self._local_notices, self._age_s_max)
 
-    def get_object(self, query: GetObject, space: int, known: int = 0) -> tuple[bytes, int, Subjects] | None:
-        """The encoded result, the access revision and what has changed after the revision `known`, read linearizably;
-        or None if the leader must be asked."""
-        members, now = self._members, self._clock()
-        if not members or now < self._paused_until:
+    async def run(self) -> None:
+        """Fetch the notices of other hosts for `get_object`, until cancelled."""
+        await self._confirmation.run()
+
+    async def get_object(
+        self, query: GetObject, space: int, known: int = 0, leader: Channel | None = None
+    ) -> tuple[bytes, int, Subjects] | None:
+        """See `Direct`."""
+        now = self._clock()
+        if not self._members or now < self._paused_until:
             return None
-        notices = [decode_notice(member.notice[:]) for member in members]
-        leader = confirmed_leader(notices, query.key, now - self._age_s_max)
-        if leader is None or self._connections.poll(0):
+        notices: Sequence[Notice | None]
+        members, notices = self._local_notices()
+        if any(notice is not None and notice.majority > len(members) for notice in notices):
+            confirmed = await self._confirmation.next_round(leader)
+            members, notices, now = confirmed.members, confirmed.notices, self._clock()
+        position = readable_member(notices, len(members), query.key, now - self._age_s_max)
+        if position is None or members[position] not in self._members:
             return None
         try:
-            with members[leader].database.begin() as transaction:
+            with members[position].database.begin() as transaction:
                 rows = LmdbReader(transaction)
                 found = encode(get_object(rows, space, query, 0)), *access_news(rows, known)
         except (lmdb.Error, Corrupt, AssertionError, *UNDECODABLE):
@@ -90,30 +97,41 @@ class DirectReader:
             self._paused_until = ended + SLOW_PAUSE_S
         return found
 
-    async def follow(self, channel: Channel) -> None:
-        """Use the member behind a channel for direct reads whenever that member is on this host, until cancelled."""
-        while self._config.limits.direct_read_bytes_max:
-            await channel.wait_connected()
-            pause_s = RETRY_S
-            if isinstance(channel.dial, UnixAddress):
-                try:
-                    await self._use(channel.dial, channel.peer)
-                    pause_s = self._config.timings.heartbeat_s
-                except (TrilithError, OSError, lmdb.Error, *UNDECODABLE) as error:
-                    _log.debug("no_direct_reads", member=channel.peer, reason=str(error))
-            await trio.sleep(pause_s)
+    def _local_notices(self) -> tuple[Sequence[LocalMember], list[Notice | None]]:
+        """The members on this host with their notices; none if the process of one has ended."""
+        notices = [decode_notice(member.notice[:]) for member in self._members]
+        return ((), []) if self._connections.poll(0) else (tuple(self._members), notices)
 
-    async def _use(self, dial: Address, name: str) -> None:
+    async def follow(self, channel: Channel) -> None:
+        """Use the member behind a channel, until cancelled: its database if it is local, and else its notices."""
+        self._confirmation.channels.append(channel)
+        try:
+            while self._config.limits.direct_read_bytes_max:
+                await channel.wait_connected()
+                pause_s = RETRY_S
+                if channel.is_local:
+                    try:
+                        await self._use(channel)
+                        pause_s = self._config.timings.heartbeat_s
+                    except (TrilithError, OSError, lmdb.Error, *UNDECODABLE) as error:
+                        _log.debug("no_direct_reads", member=channel.peer, reason=str(error))
+                await trio.sleep(pause_s)
+        finally:
+            self._confirmation.channels.remove(channel)
+
+    async def _use(self, channel: Channel) -> None:
         """Use one member for direct reads, and return when its process has ended."""
         config = self._config
-        with closing(TransferPool(dial, name, SERVICE, self._me, config.limits, config.timings)) as pool:
+        with closing(
+            TransferPool(channel.dial, channel.peer, SERVICE, self._me, config.limits, config.timings)
+        ) as pool:
             async with pool.open() as stream:
                 await stream.send_request(Method.DIRECT, b"", remaining_s=inf)
                 offer = _decode_offer(await stream.receive_response())
                 with ExitStack() as held:
                     notice = held.enter_context(await _receive_notice(stream))
                     opened = await trio.to_thread.run_sync(_open, offer, config.limits.direct_read_bytes_max)
-                    member = _Member(notice, held.enter_context(closing(opened)))
+                    member = LocalMember(channel, notice, held.enter_context(closing(opened)))
                     self._connections.register(connection := stream.fileno(), select.POLLIN)
                     held.callback(self._connections.unregister, connection)
                     self._members.append(member)

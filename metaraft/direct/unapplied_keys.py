@@ -2,15 +2,21 @@
 
 A key counts from the proposal on, and not only from the response to the client. A follower may apply a committed entry
 before the leader does, and show its effect in a backup, or in a read that it confirmed when it was the leader itself.
+The keys of the last applied entries are kept too, for readers of a follower's database.
 """
 
+from collections import deque
 from functools import reduce
+from itertools import takewhile
 from operator import or_
 
 import msgspec
 
 from metaraft.direct.notices import ALL_KEYS, key_bit
 from metaraft.protocol.envelope import Batch, Envelope
+
+KEPT_MAX = 256
+"""Applied entries whose keys are kept (chosen: a follower's database lags by some 0.1 s)."""
 
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
 _decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
@@ -22,6 +28,8 @@ class UnappliedKeys:
     def __init__(self) -> None:
         self.keys = 0
         self._by_index: dict[int, int] = {}
+        self._kept: deque[tuple[int, int]] = deque()
+        self._forgotten = 0
 
     def note_proposed(self, index: int, batch: bytes) -> None:
         """Add the keys of the encoded batch at this index. It may replace a batch of an earlier term."""
@@ -34,5 +42,15 @@ class UnappliedKeys:
 
     def note_applied(self, applied: int) -> None:
         """Remove the keys of all entries up to this index, whose transactions have ended."""
+        self._kept.extend(sorted(entry for entry in self._by_index.items() if entry[0] <= applied))
+        while len(self._kept) > KEPT_MAX:
+            self._forgotten = self._kept.popleft()[0]
         self._by_index = {index: keys for index, keys in self._by_index.items() if index > applied}
         self.keys = reduce(or_, self._by_index.values(), 0)
+
+    def after(self, index: int) -> int:
+        """The keys of all entries that this member has proposed after an index."""
+        if index < self._forgotten:
+            return ALL_KEYS
+        newer = takewhile(lambda entry: entry[0] > index, reversed(self._kept))
+        return reduce(or_, (keys for _, keys in newer), self.keys)

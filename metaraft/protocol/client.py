@@ -98,11 +98,16 @@ class AccessMetadata(Metadata, Protocol):
 
 
 class Direct(Protocol):
-    """Reads that use the leader's database directly, without an RPC (`metaraft.direct.reader`)."""
+    """Reads that use the database of a member on this host (`metaraft.direct.reader`)."""
 
-    def get_object(self, query: GetObject, space: int, known: int = 0) -> tuple[bytes, int, Subjects] | None:
+    async def run(self) -> None:
+        """Do the work behind `get_object`, until cancelled."""
+
+    async def get_object(
+        self, query: GetObject, space: int, known: int = 0, leader: Channel | None = None
+    ) -> tuple[bytes, int, Subjects] | None:
         """The encoded result, the access revision and what has changed after the revision `known`, read linearizably;
-        or None if the leader must be asked."""
+        or None if the leader must be asked. `leader` is the member that is believed to lead."""
 
     async def follow(self, channel: Channel) -> None:
         """Use the member behind a channel for direct reads whenever that is possible, until cancelled."""
@@ -183,6 +188,8 @@ class MetaClient:
             await nursery.start(self._connections.run)
             nursery.start_soon(self._follow_membership)
             nursery.start_soon(self._follow_leader)
+            if self._direct is not None:
+                nursery.start_soon(self._direct.run)
             task_status.started()
 
     async def refresh(self) -> None:
@@ -286,7 +293,8 @@ class MetaClient:
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "", space: int = DEFAULT_SPACE) -> A:
         """Linearizable: the result reflects all that was acknowledged before the call. Raises Refused, Unavailable."""
         if self._direct is not None and type(query) is GetObject:
-            found = self._direct.get_object(query, space, self.access_revision)
+            leader = self._channels.get(self._known.leader or 0)
+            found = await self._direct.get_object(query, space, self.access_revision, leader)
             if found is not None:
                 return cast(A, self._known.result(*found))
         call = Read(self._known, query, deadline=deadline, space=space)

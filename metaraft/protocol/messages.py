@@ -49,10 +49,10 @@ class Method(enum.IntEnum):
 
     Only members call RAFT, NOTE, REPORT and INTRODUCE, which have no response, and SNAPSHOT_OFFER, SNAPSHOT_READ and
     SNAPSHOT_DONE. Only operators call CHANGE, MOVE_LEADER and BACKUP. Chunk daemons may not call COMMIT, READ, INDEX,
-    DIRECT and HOST_KEYS.
+    DIRECT, NOTICE and HOST_KEYS.
 
     The body of CHANGE is a `metaraft.raft.membership.Change`. Its response is empty, and is sent when the change is
-    done.
+    done. The body of NOTICE is an applied index, and its response is a `metaraft.direct.notices.Notice`.
     """
 
     RAFT = 1
@@ -70,6 +70,7 @@ class Method(enum.IntEnum):
     INDEX = 15
     BACKUP = 16
     DIRECT = 17
+    NOTICE = 18
     HOST_KEYS = 20
     INTRODUCE = 21
 

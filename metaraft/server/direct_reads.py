@@ -1,4 +1,4 @@
-"""A member's side of direct reads (`metaraft.direct`): its notice, and the method DIRECT.
+"""A member's side of direct reads (`metaraft.direct`): its notice, and the methods DIRECT and NOTICE.
 
 Its database is not offered:
 * while it is larger than `limits.direct_read_bytes_max` or a quarter of the memory: a reader would wait for the disk,
@@ -12,11 +12,14 @@ import time
 from contextlib import suppress
 from math import inf
 from pathlib import Path
+from typing import Annotated
 
-from cluster.errors import Refused
+import msgspec
+
+from cluster.errors import UNDECODABLE, Refused
 from cluster.limits import Limits
 from cluster.log import get_logger
-from cluster.rpc.server import Request, TransferStream
+from cluster.rpc.server import Reply, Request, TransferStream
 from cluster.rpc.shared_memory import SharedMemory
 from metaraft.direct.notices import NOTICE_BYTES, NoticeWriter, Offer
 from metaraft.protocol.authorization import PeerAuthorizer
@@ -24,6 +27,7 @@ from metaraft.protocol.messages import encode
 from metaraft.raft.core import CoreStatus
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.schema import LEVEL, SCHEMA
+from metaraft.server.ready_loop import ReadyLoop
 from metaraft.storage.database import Store
 
 SUSPENDED_S = 600.0
@@ -32,6 +36,7 @@ SUSPENDED_S = 600.0
 _MEMORY_LIMIT = Path("/sys/fs/cgroup/memory.max")
 
 _log = get_logger("direct")
+_decode_index = msgspec.msgpack.Decoder(Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]).decode
 
 
 class DirectReads:
@@ -57,6 +62,17 @@ class DirectReads:
         now = time.monotonic()
         offered = now >= self._suspended_until and self._store.used_bytes <= self._bytes_max
         self._notice[:] = self._writer.encode(status, applied, unapplied_keys, now, offered=offered)
+
+    def send_notice(self, ready_loop: ReadyLoop, request: Request, reply: Reply) -> None:
+        """Respond with a notice about the database on the caller's host. Raises Refused (NotAClient, BadRequest)."""
+        self._callers.refuse_chunk_daemons(request)
+        try:
+            applied = _decode_index(request.body)
+        except UNDECODABLE as error:
+            raise Refused("BadRequest", f"the request has no index: {error}") from error
+        reply.ok(
+            self._writer.encode(ready_loop.status, applied, ready_loop.unapplied.after(applied), inf, offered=True)
+        )
 
     async def serve(self, request: Request, stream: TransferStream) -> None:
         """Pass the notice, and keep the connection until one end has ended. Raises Refused (NotAClient, NotDirect)."""

@@ -96,6 +96,7 @@ class ReadyLoop:
         self.commits = self._logic.commits
         self.reads = self._logic.reads
         self.clock = self._logic.clock
+        self.unapplied = self._logic.unapplied
         self.applier = Applier(
             journal,
             database,

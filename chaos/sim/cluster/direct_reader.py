@@ -1,6 +1,6 @@
-"""A simulated API process that reads the leader's database directly, by the real notices and the real rule.
+"""Simulated API processes that read a member's database directly, by the real notices and the real rule.
 
-It takes the steps of `metaraft.direct.reader`, and may be paused between any two of them. It sees the notices of all
+They take the steps of `metaraft.direct.reader`, and may be paused between any two of them. They get the notices of all
 members, whatever happens to the network. Two things are stricter than in the product:
 * Notices count at any age, because no guarantee may depend on a clock.
 * A read must show all that any member had applied when it began, because a backup may have shown that to a client.
@@ -76,6 +76,9 @@ class DirectReader:
                 pass
         checker = self._cluster.checker
         self._must_see = max(checker.seen_index, checker.applied_index)
+        self._confirm()
+
+    def _confirm(self) -> None:
         self._read_notices([])
 
     def _read_notices(self, found: list[Notice | None]) -> None:
@@ -84,7 +87,7 @@ class DirectReader:
             found.append(notices.decode_notice(processes[len(found)].notice))
             if self._pauses(self._read_notices, found):
                 return
-        leader = notices.confirmed_leader(found, self._query.key, -inf)
+        leader = notices.readable_member(found, len(found), self._query.key, -inf)
         if leader is None or self.has_lost_a_member():
             self._cluster.count("direct reads left to the leader")
             self.begin()
@@ -108,3 +111,34 @@ class DirectReader:
             return False
         self._world.at(PAUSE_S * self._random.random(), step, argument)
         return True
+
+
+class HostReader(DirectReader):
+    """A reader that has one member on its host, another one for each read, and asks others for their notices."""
+
+    _local: Process
+
+    def _confirm(self) -> None:
+        running = [member.process for member in self._cluster.members.values() if member.process is not None]
+        if not running:
+            self.begin()
+            return
+        self._random.shuffle(running)
+        self._local, *others = running
+        own = notices.decode_notice(self._local.notice)
+        assert own is not None, "no notice is half written here"
+        self._ask((own, [], others[: self._random.randint(own.majority - 1, len(self._cluster.members))]))
+
+    def _ask(self, state: tuple[Notice, list[Notice | None], list[Process]]) -> None:
+        own, found, others = state
+        while others:
+            if (process := others.pop()).member.process is process:
+                found.append(notices.decode_notice(process.notice_about(own.applied)))
+            if self._pauses(self._ask, state):
+                return
+        if notices.readable_member([own, *found], 1, self._query.key, -inf) is None:
+            self._cluster.count("direct reads left to the leader")
+            self.begin()
+        else:
+            self._cluster.count("direct reads confirmed by other hosts")
+            self._read_database(self._local)

@@ -92,6 +92,10 @@ class Process(MemberProcess):
         status, keys = self.logic.status, self.logic.unapplied.keys
         self.notice = self._notices.encode(status, self.database.applied, keys, self.world.now, offered=True)
 
+    def notice_about(self, applied: int) -> bytes:
+        """The response to a reader on another host, whose database has applied this index."""
+        return self._notices.encode(self.logic.status, applied, self.logic.unapplied.after(applied), 0.0, offered=True)
+
     # ---- messages of members
 
     def _peer_changed(self, slot: int, connected: bool) -> None:

@@ -5,6 +5,7 @@ import pytest
 from metaraft.direct.notices import (
     ALL_KEYS,
     NO_VOTE,
+    NOT_OFFERED,
     NOTICE_BYTES,
     Notice,
     NoticeWriter,
@@ -13,45 +14,49 @@ from metaraft.direct.notices import (
     encode_keys,
     encode_notice,
     key_bit,
+    readable_member,
 )
 from metaraft.raft.core import CoreStatus
 from metaraft.raft.membership import AddLearner, Membership, PromoteLearner, RemoveSlot, SlotAssignment
 
 NONE = encode_keys(0)
-LEADER, FOLLOWER = Notice(5, 2, True, 10.0, NONE, 2), Notice(5, 2, False, 10.0, NONE, 2)
+LEADER, FOLLOWER = Notice(5, 2, True, 10.0, NONE, 2, 7), Notice(5, 2, False, 10.0, NONE, 2, 7)
 
 CASES = {
     "all agree": ([FOLLOWER, LEADER, FOLLOWER], 1),
     "a majority is on this host": ([LEADER, FOLLOWER], 0),
-    "the third campaigns": ([LEADER, FOLLOWER, Notice(6, 2, False, 10.0, NONE, 2)], 0),
+    "the third campaigns": ([LEADER, FOLLOWER, Notice(6, 2, False, 10.0, NONE, 2, 7)], 0),
     "alone": ([LEADER], None),
     "the only voter": ([LEADER._replace(majority=1)], 0),
     "two of five": ([LEADER._replace(majority=3), FOLLOWER._replace(majority=3)], None),
     "the others are being written": ([LEADER, None, None], None),
     "its database lacks earlier terms": ([FOLLOWER, FOLLOWER, FOLLOWER], None),
-    "it lacks this key": ([Notice(5, 2, True, 10.0, encode_keys(key_bit("k") | key_bit("a")), 2), FOLLOWER], None),
-    "it lacks another key": ([Notice(5, 2, True, 10.0, encode_keys(key_bit("a")), 2), FOLLOWER], 0),
-    "it may lack any key": ([Notice(5, 2, True, 10.0, encode_keys(ALL_KEYS), 2), FOLLOWER], None),
-    "deposed": ([LEADER, Notice(6, 2, False, 10.0, NONE, 2), Notice(6, 2, False, 10.0, NONE, 2)], None),
-    "deposed, with a successor": ([LEADER, Notice(6, 2, True, 10.0, NONE, 2), Notice(6, 2, False, 10.0, NONE, 2)], 1),
+    "it lacks this key": ([Notice(5, 2, True, 10.0, encode_keys(key_bit("k") | key_bit("a")), 2, 7), FOLLOWER], None),
+    "it lacks another key": ([Notice(5, 2, True, 10.0, encode_keys(key_bit("a")), 2, 7), FOLLOWER], 0),
+    "it may lack any key": ([Notice(5, 2, True, 10.0, encode_keys(ALL_KEYS), 2, 7), FOLLOWER], None),
+    "deposed": ([LEADER, Notice(6, 2, False, 10.0, NONE, 2, 7), Notice(6, 2, False, 10.0, NONE, 2, 7)], None),
+    "deposed, with a successor": (
+        [LEADER, Notice(6, 2, True, 10.0, NONE, 2, 7), Notice(6, 2, False, 10.0, NONE, 2, 7)],
+        1,
+    ),
     "the others are in an earlier term": (
-        [LEADER, Notice(4, 2, False, 10.0, NONE, 2), Notice(4, 2, False, 10.0, NONE, 2)],
+        [LEADER, Notice(4, 2, False, 10.0, NONE, 2, 7), Notice(4, 2, False, 10.0, NONE, 2, 7)],
         None,
     ),
     "a learner does not count": (
-        [LEADER, Notice(5, NO_VOTE, False, 10.0, NONE, 2), Notice(6, 2, False, 10.0, NONE, 2)],
+        [LEADER, Notice(5, NO_VOTE, False, 10.0, NONE, 2, 7), Notice(6, 2, False, 10.0, NONE, 2, 7)],
         None,
     ),
     "nor does a replaced member": (
-        [LEADER, Notice(5, 0, False, 10.0, NONE, 2), Notice(6, 2, False, 10.0, NONE, 2)],
+        [LEADER, Notice(5, 0, False, 10.0, NONE, 2, 7), Notice(6, 2, False, 10.0, NONE, 2, 7)],
         None,
     ),
     "the membership is changing": (
-        [Notice(5, NO_VOTE, True, 10.0, NONE, 2), Notice(5, NO_VOTE, False, 10.0, NONE, 2)],
+        [Notice(5, NO_VOTE, True, 10.0, NONE, 2, 7), Notice(5, NO_VOTE, False, 10.0, NONE, 2, 7)],
         None,
     ),
-    "the leader hangs": ([Notice(5, 2, True, 8.0, NONE, 2), FOLLOWER, FOLLOWER], None),
-    "the others hang": ([LEADER, Notice(5, 2, False, 8.0, NONE, 2), Notice(5, 2, False, 8.0, NONE, 2)], None),
+    "the leader hangs": ([Notice(5, 2, True, 8.0, NONE, 2, 7), FOLLOWER, FOLLOWER], None),
+    "the others hang": ([LEADER, Notice(5, 2, False, 8.0, NONE, 2, 7), Notice(5, 2, False, 8.0, NONE, 2, 7)], None),
 }
 
 
@@ -71,8 +76,25 @@ def test_a_notice_has_the_majority_of_the_membership_in_force() -> None:
 
 
 def test_a_notice_that_is_partly_written_counts_as_none() -> None:
-    old, new = encode_notice(LEADER), encode_notice(Notice(6, 3, False, 11.5, NONE, 2))
-    assert decode_notice(new) == Notice(6, 3, False, 11.5, NONE, 2)
+    old, new = encode_notice(LEADER), encode_notice(Notice(6, 3, False, 11.5, NONE, 2, 7))
+    assert decode_notice(new) == Notice(6, 3, False, 11.5, NONE, 2, 7)
     assert decode_notice(bytes(NOTICE_BYTES)) is None
     mixed = {first[:at] + second[at:] for first, second in ((old, new), (new, old)) for at in range(NOTICE_BYTES)}
     assert {decode_notice(data) for data in mixed - {old, new}} == {None}
+
+
+@pytest.mark.parametrize(
+    ("notices", "local", "read"),
+    [
+        ([LEADER, FOLLOWER], 1, 0),
+        ([FOLLOWER, LEADER], 2, 1),
+        ([FOLLOWER, LEADER], 1, 0),
+        ([FOLLOWER._replace(applied=6), FOLLOWER, LEADER], 2, 1),
+        ([FOLLOWER._replace(applied=6), LEADER], 1, None),
+        ([FOLLOWER._replace(applied=NOT_OFFERED), LEADER], 1, None),
+        ([LEADER._replace(applied=NOT_OFFERED), FOLLOWER], 2, None),
+        ([FOLLOWER._replace(term=6), LEADER], 1, None),
+    ],
+)
+def test_a_local_database_is_read_if_the_notice_of_the_leader_is_about_it(notices, local, read):
+    assert readable_member(notices, local, "k", not_before=9.0) == read

@@ -16,11 +16,13 @@ import trio.lowlevel
 
 from cluster.errors import Refused
 from cluster.limits import Limits, Timings
+from cluster.rpc.server import Channel
 from metaraft.direct.notices import decode_notice, encode_keys, key_bit
 from metaraft.direct.reader import SLOW_PAUSE_S, SLOW_S, DirectReader
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.messages import Method
 from metaraft.protocol.model import DEFAULT_SPACE, Inline, Replicated
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
 from metaraft.rows.lmdb import LMDB_MAJOR, LmdbReader
@@ -53,12 +55,12 @@ class World:
         assert isinstance(body, Inline)
         return body.data
 
-    def is_direct(self) -> bool:
-        return self.reader.get_object(QUERY, DEFAULT_SPACE) is not None
+    async def is_direct(self) -> bool:
+        return await self.reader.get_object(QUERY, DEFAULT_SPACE) is not None
 
     async def wait_direct(self, *, direct: bool = True) -> None:
         """Wait until the reader uses all members, and answers, or does not."""
-        await until(lambda: len(self.reader._members) >= 3 and self.is_direct() == direct)
+        await until(self.is_direct, lambda found: len(self.reader._members) >= 3 and found == direct)
 
 
 @asynccontextmanager
@@ -100,7 +102,7 @@ async def test_a_write_stays_visible_when_its_leader_is_killed_before_its_transa
             await world.write(b"%d" % number)
             await world.processes.kill(slot := world.writer.leader)
             with trio.fail_after(PATIENCE_S):
-                while (found := world.reader.get_object(QUERY, DEFAULT_SPACE)) is None:
+                while (found := await world.reader.get_object(QUERY, DEFAULT_SPACE)) is None:
                     await trio.lowlevel.checkpoint()
             assert msgspec.msgpack.decode(found[0], type=ObjectFound).version.body == Inline(b"%d" % number)
             world.processes.start(slot)
@@ -137,7 +139,7 @@ async def test_notices_of_processes_that_have_ended_do_not_count_even_before_the
             process.kill()
             process.wait()
         assert len(world.reader._members) == 3
-        assert not world.is_direct()
+        assert not await world.is_direct()
         world.processes.start(1, 2, 3)
         await world.write(b"second")
         await world.wait_direct()
@@ -164,7 +166,7 @@ async def test_a_database_that_outgrows_the_limit_is_left_to_the_leader() -> Non
         for number in range(300):
             await world.writer.commit(put(f"large/{number}", random_bytes(4096)), deadline=soon())
         await until(world.writer.status, equal_rows)
-        assert not world.is_direct()
+        assert not await world.is_direct()
         assert await world.read() == b"first"
 
 
@@ -172,7 +174,7 @@ async def test_a_corrupt_row_is_left_to_the_leader(monkeypatch: pytest.MonkeyPat
     async with running() as world:
         await world.wait_direct()
         monkeypatch.setattr(LmdbReader, "first", lambda *_: (b"key", b"\xc1"))
-        assert not world.is_direct()
+        assert not await world.is_direct()
         assert await world.read() == b"first"
 
 
@@ -189,7 +191,7 @@ async def test_after_a_slow_read_the_leader_is_asked_for_a_while() -> None:
         await world.wait_direct()
         times = iter((0.0, 2 * SLOW_S, SLOW_PAUSE_S))
         world.reader._clock = lambda: next(times, 2 * SLOW_PAUSE_S)
-        assert [world.is_direct() for _ in range(3)] == [True, False, True]
+        assert [await world.is_direct() for _ in range(3)] == [True, False, True]
 
 
 async def test_after_a_reader_has_died_in_a_read_the_leader_answers_itself() -> None:
@@ -202,3 +204,35 @@ async def test_after_a_reader_has_died_in_a_read_the_leader_answers_itself() -> 
         await world.wait_direct(direct=False)
         assert await world.read() == b"first"
         await until(lambda: trio.to_thread.run_sync(world.processes.log, slot), lambda log: "reads_suspended" in log)
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+async def test_one_member_on_the_host_is_read_after_one_call_for_all_waiting_reads(monkeypatch, role):
+    here, is_local, calls, call = set(), Channel.is_local.fget, [], Channel.call
+
+    async def noting(channel, method, *more, **named):
+        calls.append(method)
+        return await call(channel, method, *more, **named)
+
+    monkeypatch.setattr(Channel, "is_local", property(lambda channel: channel.peer in here and is_local(channel)))
+    monkeypatch.setattr("metaraft.direct.reader.RETRY_S", 0.05)
+    async with running(timings=Timings(**PATIENT | {"heartbeat_s": 0.45})) as world:
+        leader = world.writer.leader
+        here.add(f"meta-{leader if role == 'leader' else leader % 3 + 1}")
+        await until(lambda: world.reader._members)
+        for number in range(50):
+            await world.write(b"%d" % number)
+            assert await world.read() == b"%d" % number
+        await until(lambda: world.reader.get_object(QUERY, DEFAULT_SPACE, 0, world.client.channel(leader)))
+
+        monkeypatch.setattr(Channel, "call", noting)
+        async with trio.open_nursery() as nursery:
+            for _ in range(20):
+                nursery.start_soon(world.read)
+        assert Method.READ not in calls
+        assert 0 < calls.count(Method.NOTICE) <= 2
+
+        paused = leader if role == "follower" else leader % 3 + 1
+        world.processes.signal(signal.SIGSTOP, paused)
+        await world.write(b"last")
+        assert [await world.read(), await world.read()] == [b"last", b"last"]
