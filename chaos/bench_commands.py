@@ -11,9 +11,19 @@ import trio
 from api.cli.options import Size
 from api.cli.output import command as reports_errors
 from api.cli.output import human_bytes
-from chaos.bench import against_limits, coding, comparison, edge, edge_eviction, encryption, notifications, stalls
+from chaos.bench import (
+    against_limits,
+    coding,
+    comparison,
+    edge,
+    edge_eviction,
+    encryption,
+    hosts,
+    notifications,
+    stalls,
+)
 from chaos.bench.scaling import Row, Scaling
-from chaos.storage_commands import disks_option, results_option, run_benchmark
+from chaos.storage_commands import benchmark_folder, disks_option, results_option, run_benchmark
 from cluster.limits import MIB, Limits
 from cluster.log import quiet
 
@@ -47,14 +57,20 @@ def _steps_option[F: Callable[..., None]](name: str, item: click.ParamType[int],
     metavar="URL",
     help="Compare with another S3 store, whose keys are in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.",
 )
+@click.option("--hosts", "on_hosts", is_flag=True, help="Compare three hosts in network namespaces with one machine.")
 @disks_option
 @results_option
 @reports_errors
-def bench(seconds: float, against: str | None, folder: Path | None, json_file: Path | None) -> None:
+def bench(seconds: float, against: str | None, on_hosts: bool, folder: Path | None, json_file: Path | None) -> None:
     """Measure throughput and latency, compared with the machine's limits or with another S3 store."""
     quiet()
     report: object
-    if against is None:
+    if on_hosts and against is not None:
+        raise click.UsageError("Give either --hosts or --against.")
+    if on_hosts:
+        with benchmark_folder(folder) as made:
+            report = hosts.run(made, seconds=seconds, say=click.echo)
+    elif against is None:
         report = run_benchmark(folder, functools.partial(against_limits.run, seconds=seconds, say=click.echo))
     else:
         compare = functools.partial(comparison.run, url=against, seconds=seconds, say=click.echo)

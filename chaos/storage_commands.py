@@ -4,7 +4,8 @@ import functools
 import secrets
 import sys
 import tempfile
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import click
@@ -30,8 +31,15 @@ results_option = click.option(
 
 def run_benchmark[T](parent: Path | None, measure: Callable[[Path], Awaitable[T]]) -> T:
     """Run `measure` with a temporary folder in `parent`, or in the current folder."""
+    with benchmark_folder(parent) as folder:
+        return trio.run(measure, folder)
+
+
+@contextmanager
+def benchmark_folder(parent: Path | None) -> Iterator[Path]:
+    """A temporary folder in `parent`, or in the current folder."""
     with tempfile.TemporaryDirectory(dir=parent or Path.cwd(), prefix=".bench-") as name, unwrap_interrupt():
-        return trio.run(measure, Path(name))
+        yield Path(name)
 
 
 @click.command("crash-states")

@@ -25,6 +25,9 @@ from cluster.errors import TrilithError
 from cluster.local.create import default_apis
 from cluster.process import read_pid
 
+NO_STATE = {"XDG_STATE_HOME": os.devnull}
+"""The environment in which a cluster starts that the user's own commands must not find."""
+
 
 class LocalCluster:
     """`trilith up --detach` in `folder`, by default with one API process, however large the machine is; a context
@@ -67,8 +70,7 @@ class LocalCluster:
     def up(self) -> None:
         """Start the cluster (again) with its first options, and wait until it is ready."""
         line = ("up", str(self.folder), "--detach", "--port", "0", "--admin-port", "0", *self._options)
-        state = {"XDG_STATE_HOME": os.devnull}  # the user's own commands must not find this cluster
-        done = self.command(*line, check=False, env=os.environ | state)
+        done = self.command(*line, check=False, env=os.environ | NO_STATE)
         if done.returncode != 0:
             self.command("down", str(self.folder), check=False)  # it may still be starting
             raise RuntimeError(f"the cluster did not start: {done.stderr}{self.logs()}")

@@ -1,0 +1,62 @@
+"""The same S3 workloads on three hosts and on one machine, each in turn.
+
+The hosts are network namespaces, so they share this machine's cores and disk, and talk TLS over its kernel. The clients
+run on the second host, whose member rarely leads.
+"""
+
+import os
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from chaos.bench.comparison import Store, compare
+from chaos.bench.throughput import Figure
+from chaos.harness.local_cluster import NO_STATE, LocalCluster
+from chaos.harness.namespaces import address_of, connected_hosts, entered
+
+HOSTS = (1, 2, 3)
+CLIENT_HOST = 2
+
+
+def run(folder: Path, *, seconds: float, say: Callable[[str], object]) -> list[tuple[Figure, Figure]]:
+    """Compare two new clusters in `folder`. Raises Refused (NoNamespaces), RuntimeError."""
+    machine = LocalCluster.for_machine(folder / "machine")
+    with connected_hosts(len(HOSTS)), three_hosts(folder) as hosts, entered(CLIENT_HOST), machine:
+        stores = Store.of("three hosts", hosts[CLIENT_HOST].access()), Store.of("one machine", machine.access())
+        return trio.run(partial(compare, *stores, seconds=seconds, say=say))
+
+
+@contextmanager
+def three_hosts(folder: Path) -> Iterator[dict[int, LocalCluster]]:
+    """A cluster that is made as the manual says, by the number of each host. Raises RuntimeError."""
+    hosts = {host: LocalCluster(folder / f"host-{host}") for host in HOSTS}
+
+    def command(host: int, *arguments: str, check: bool = True) -> None:
+        with entered(host):
+            done = hosts[host].command(*arguments, str(hosts[host].folder), check=False, env=os.environ | NO_STATE)
+        if check and done.returncode:
+            raise RuntimeError(f"trilith {arguments[0]} failed on host {host}: {done.stderr}")
+
+    first, *others = HOSTS
+    with ExitStack() as stop:
+        for host in HOSTS:
+            stop.callback(command, host, "down", check=False)
+        command(first, "init", "--address", address_of(first))
+        command(first, "up", "--detach")
+        with entered(first):
+            line = "host", "add", "--count", str(len(others)), "--dir", str(hosts[first].folder)
+            program = sys.executable, "-P", "-m", "api.cli.main"
+            inviting = stop.enter_context(subprocess.Popen([*program, *line], stdout=subprocess.PIPE, text=True))  # noqa: S603 - ourselves
+        stop.callback(inviting.terminate)
+        assert inviting.stdout is not None
+        token = next((word for text in inviting.stdout for word in text.split() if word.startswith("trilith1.")), "")
+        for host in others:
+            command(host, "join", token)
+        with entered(first):
+            hosts[first].wait_until(hosts[first].all_up)
+        yield hosts
