@@ -149,7 +149,8 @@ def _facts(iam: Iam, name: str) -> dict[str, Any]:
         rights.append(str(rights_in(unquote(document or "")) or f"policy {inline}"))
     attached = iam.values("ListAttachedGroupPolicies", "AttachedPolicies", "PolicyName", GroupName=name)
     rights += (f"policy {policy}" for policy in attached)
-    return {"name": name, "rights": rights, "users": iam.values("GetGroup", "Users", "UserName", GroupName=name)}
+    users = sorted(iam.values("GetGroup", "Users", "UserName", GroupName=name))
+    return {"name": name, "rights": rights, "users": users}
 
 
 def _print(facts: dict[str, Any]) -> None:
