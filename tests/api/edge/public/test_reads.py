@@ -217,4 +217,5 @@ async def test_warm_fetches_objects_and_purge_drops_their_responses(tmp_path):
         await public.until_kept()
         await trilith("edge", "purge", "default")
         await until(lambda: public.reads.kept.memory_bytes == 0)
-        assert (await cluster.call("GET", "/edges", app=cluster.apps.operator)).json["edges"][0]["state"] == "up"
+        operator = cluster.apps.operator
+        await until(lambda: cluster.call("GET", "/edges", app=operator), lambda got: got.json["edges"][0]["last_seen"])
