@@ -8,6 +8,7 @@ from http.client import HTTPException
 
 import pytest
 
+from tests.folders import short_folder
 from tests.load import load_in_threads
 from tests.patience import be_patient
 from tests.polling import block_until
@@ -64,9 +65,9 @@ class Life(Hosts):
 
 
 @pytest.fixture
-def life(short_folder):
-    with connected_hosts(len(HOSTS)):
-        made = Life(short_folder)
+def life():
+    with short_folder() as folder, connected_hosts(len(HOSTS)):
+        made = Life(folder)
         try:
             yield made
         finally:
@@ -119,3 +120,20 @@ def test_nine_commands_and_no_lost_write(life):
     for key in (key for keys in life.acknowledged.values() for key in keys):
         found = block_until(partial(request, life, 5, "GET", key), lambda response: response.status != 503)
         assert (found.status, found.body) == (200, content(key)), key
+
+
+def test_a_lost_host_of_four_is_removed_with_its_member(life):
+    trilith(1, "init", str(life.folders[1]), "--address", address_of(1))
+    be_patient(life.folders[1])
+    trilith(1, "up", str(life.folders[1]), "--detach")
+    life.invite(1, "add", "--count", "3", joining=(2, 3, 4))
+    for number in range(8):
+        life.write(2, number)
+    assert life.acknowledged[2]
+    life.lose(1)
+    assert life.run(2, "host", "remove", address_of(1), "--yes") == f"{address_of(1)} is removed and locked out\n"
+    life.serving.clear()
+    life.is_safe(3, 2, 3, 4)
+    assert sorted(life.members(4).values()) == [address_of(host) for host in (2, 3, 4)]
+    for key in life.acknowledged[2]:
+        assert request(life, 4, "GET", key).body == content(key)

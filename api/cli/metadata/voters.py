@@ -12,7 +12,7 @@ from api.cli.sharing import certify_node
 from cluster.config import MEMBER, Config, MemberConfig
 from cluster.errors import Refused
 from cluster.identity import speaks_tcp
-from cluster.local.hosts import is_this_host, local_nodes_only
+from cluster.local.hosts import is_this_host
 from cluster.local.sections import write_members
 from cluster.local.supervisor import RUN_NAME, ask_to_end
 from cluster.ports import host_of
@@ -20,8 +20,8 @@ from metaraft.members.folders import incarnation_of
 from metaraft.members.operator import Operator, member_of
 from metaraft.members.replace import Replacement
 from metaraft.members.replacement_state import PLAN_SUFFIX, make_note, noted, sole_command
-from metaraft.members.resize import next_name, promote_joining, remove_slot, set_address
-from metaraft.protocol.addresses import added_member, added_slot, new_address, with_members, write_listen
+from metaraft.members.resize import next_name, promote_joining, remove_slot
+from metaraft.protocol.addresses import added_member, added_slot, new_address, with_members
 from metaraft.raft.membership import RESIZE_LEVEL, SLOTS_MAX, Membership, RemoveSlot
 
 
@@ -118,16 +118,6 @@ def remove_member(config: Config, name: str) -> Config:
     return changed
 
 
-def change_address(config: Config, name: str, address: str) -> None:
-    """Make the others reach a member at another address. The member must listen there already, or be restarted if its
-    folder is on this host. Raises Refused (LevelTooLow, BadAddress), Unavailable."""
-    new_address(config, address)
-    node = _known(config, read_membership(config), name)
-    operate_members(config, lambda operator: set_address(operator, node.slot, address))
-    if node in local_nodes_only(config).member and address not in (node.listen, node.dial):
-        write_listen(config.path(node.directory), address)
-
-
 def describe_voters(config: Config, membership: Membership) -> str:
     """How many members vote, how many of them may fail, and what waits for a further member."""
     count = len(membership.counted)
@@ -157,6 +147,13 @@ def _unfinished(config: Config, membership: Membership) -> str | None:
         slot = added_slot(note.stem)
         if slot is not None and slot not in (*membership.counted, *membership.removed):
             return note.stem
+    if len(membership.assignments) % 2:  # then no member should be left joining
+        for member in config.member:
+            if (
+                member.slot in membership.assignments.keys() - membership.counted
+                and config.path(member.directory).exists()
+            ):
+                return member.name
     return None
 
 
