@@ -1,6 +1,5 @@
 """The commands of `trilith policy` for named policies, which users and groups get. IAM calls them managed policies."""
 
-from contextlib import suppress
 from urllib.parse import unquote
 
 import click
@@ -57,7 +56,7 @@ def add(name: str, file: str, force: bool, directory: str | None, endpoint: str 
                 raise
             if not force:
                 raise Refused(error.code, f"there is a policy {name!r} already; --force replaces it") from None
-            arn = _arn(_find(iam, name))
+            arn = _arn(_find(iam, name, to_change=True))
             _drop_old_versions(iam, arn, keep=POLICY_VERSIONS_MAX - 2)
             iam.call("CreatePolicyVersion", PolicyArn=arn, PolicyDocument=document, SetAsDefault="true")
     print_json({"name": name, "set": True}) if as_json else click.echo(f"stored the policy {shown(name)}")
@@ -102,7 +101,7 @@ attach = _attachment(
     \b
     trilith policy attach AmazonS3ReadOnlyAccess --user ann
 
-    NAME is built in, or was stored by `trilith policy add`; `trilith policy list` shows both kinds.
+    NAME is built in, or was stored by `trilith policy add`; `trilith policy list` shows both kinds. It may be an ARN.
     """,
 )
 detach = _attachment("Detach", "Take the policy NAME from users or groups.")
@@ -117,7 +116,7 @@ def document_of(iam: Iam, name: str) -> str:
 
 def remove_policy(iam: Iam, name: str) -> None:
     """Raises Refused (NoSuchPolicy, DeleteConflict), and changes nothing then."""
-    policy = _find(iam, name)
+    policy = _find(iam, name, to_change=True)
     if holders := _holders(iam, policy):
         message = f"{plural(len(holders), 'holder')} of {name!r} would lose it: {', '.join(holders)}"
         raise Refused("DeleteConflict", f"{message}; `trilith policy detach` takes it from them first")
@@ -130,12 +129,18 @@ def _policies(iam: Iam) -> list[xml.Node]:
     return sorted(iam.listed("ListPolicies", "Policies"), key=lambda each: _arn(each).startswith(_BUILT_IN))
 
 
-def _find(iam: Iam, name: str) -> xml.Node:
-    """The policy with this name or ARN. As in IAM, the name's letter case does not count."""
-    policies = _policies(iam)
-    for same in (str, str.lower):
-        with suppress(StopIteration):
-            return next(each for each in policies if same(name) in (same(_name(each)), _arn(each)))
+def _find(iam: Iam, name: str, *, to_change: bool = False) -> xml.Node:
+    """The policy with this name or ARN. As in IAM, the name's letter case does not count.
+
+    Whoever may create policies can give one the name of a built-in policy, and must not get it attached in its place.
+    Only that of the account can be changed.
+    """
+    found = [each for each in _policies(iam) if name.lower() in (_name(each).lower(), _arn(each).lower())]
+    if len(found) > 1 and not to_change:
+        message = f"several policies have the name {name!r}; write one of {', '.join(map(_arn, found))}"
+        raise Refused("InvalidArgument", message)
+    if found:
+        return found[0]
     advice = "`trilith policy list` shows the policies, and `trilith policy add NAME FILE` stores a file as one"
     raise Refused("NoSuchPolicy", f"there is no policy {name!r}; {advice}", detail={"status": "404"})
 

@@ -92,3 +92,20 @@ async def test_a_named_policy_is_stored_attached_replaced_and_removed(tmp_path):
         await ann("ls", "photos", code=4)
         await trilith("policy", "remove", "--name", "reads")
         await trilith("policy", "show", "--name", "reads", code=3)
+
+
+async def test_a_policy_with_the_name_of_a_built_in_one_is_not_attached_in_its_place(tmp_path):
+    name, file = "AmazonS3ReadOnlyAccess", tmp_path / "policy.json"
+    file.write_text(json.dumps(READ).replace("GetObject", "*"))
+    async with host(tmp_path) as (trilith, add_user):
+        ann = await add_user("ann", "--no-rights")
+        await trilith("policy", "add", name.lower(), str(file))
+        await trilith("policy", "add", name.lower(), str(file), "--force")
+        built_in = f"arn:aws:iam::aws:policy/{name}"
+        for words in (("attach", name.lower(), "--user", "ann"), ("show", "--name", name)):
+            assert built_in in (await trilith("policy", *words, code=1)).stderr
+        await trilith("policy", "attach", built_in, "--user", "ann")
+        await ann("cat", "photos/k")
+        await ann("rm", "photos/k", code=4)
+        await trilith("policy", "remove", "--name", name.lower())
+        await trilith("policy", "detach", name.lower(), "--user", "ann")

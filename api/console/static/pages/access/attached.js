@@ -4,10 +4,14 @@ import { html } from "../../vendor/preact.js";
 import { all, iam } from "../../parts/api.js";
 import { Chosen } from "./chosen.js";
 
-// A function that loads a list of IAM for `Chosen`.
-const items = (action, field, name, parameters, id = name) => async () => (
-  (await all(action, field, parameters)).map((each) => ({ id: each[id], name: each[name] }))
-);
+// A function that loads a list of IAM for `Chosen`. A policy of the account can have the name of a built-in one, and must
+// not be taken for it, so both show their ARNs.
+const items = (action, field, name, parameters, id = name) => async () => {
+  const found = await all(action, field, parameters);
+  const names = found.map((each) => each[name].toLowerCase());
+  const isAlone = (text) => names.indexOf(text) === names.lastIndexOf(text);
+  return found.map((each, index) => ({ id: each[id], name: isAlone(names[index]) ? each[name] : each[id] }));
+};
 
 // `kind`: User, Group or Role.
 export function Policies({ kind, name, ...rest }) {
