@@ -2,6 +2,7 @@
 
 import json
 
+from api.access.new_policies import parse_new
 from api.iam.entities.aws_policies import managed_policy
 from api.iam.protocol.arns import invalid, parse_policy_arn
 from api.iam.protocol.request import IamRequest
@@ -19,7 +20,7 @@ _VERSION = "2012-10-17"
 async def session_policies(request: IamRequest, account: str) -> tuple[str, ...]:
     """One document that allows what one of the policies does, or none. `account`: that of the managed policies.
 
-    Raises Refused: MalformedPolicy, PackedPolicyTooLarge, NoSuchEntity, ValidationError.
+    Raises Refused: MalformedPolicy, PackedPolicyTooLarge, NoSuchEntity, ValidationError, LevelTooLow.
     """
     arns = request.listed("PolicyArns", "arn")
     if len(arns) > SESSION_POLICIES_MAX:
@@ -39,6 +40,7 @@ async def session_policies(request: IamRequest, account: str) -> tuple[str, ...]
             "PackedPolicyTooLarge",
             f"the policies of the session have {len(text)} characters; at most {SESSION_CHARACTERS_MAX} are possible",
         )
+    await parse_new(request.services.meta, text, "identity")  # a built-in policy may be too new for other processes
     return (text,)
 
 
