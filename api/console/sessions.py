@@ -104,8 +104,11 @@ class Sessions:
         return json_response(200, await self._facts(request, self._open(request)))
 
     async def key(self, request: Request) -> SessionKey:
-        """The key of the session. Raises Refused (Unauthorized), Unavailable, Corrupt."""
-        return (await self._find(request, self._open(request)))[0]
+        """The key of the session, also noted for the logs. Raises Refused (Unauthorized), Unavailable, Corrupt."""
+        key, principal = await self._find(request, self._open(request))
+        principal.note(request.notes)
+        request.notes.access_key = key.access_key
+        return key
 
     def _open(self, request: Request) -> Session:
         token = self._token(request.headers.get("cookie", ""))

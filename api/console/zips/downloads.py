@@ -161,6 +161,8 @@ class _Reader:
 
     async def find(self) -> list[_Found]:
         """All objects of the selection. Raises Refused (TooManyEntries), and the errors of a listing."""
+        if len(self.selection.keys) + len(self.selection.prefixes) > self.entries_max:  # each costs a listing
+            raise self._too_many()
         names, found, names_bytes = Names(), dict[str, _Found](), 0
         async with aclosing(self._listed()) as objects:
             async for listed in objects:
@@ -170,10 +172,13 @@ class _Reader:
                 found[key] = _Found(key, names.add(key, is_empty=not listed.size), listed)
                 names_bytes += len(listed.key.encode())
                 if names.count > self.entries_max or names_bytes > NAMES_BYTES_MAX:
-                    most = f"{self.entries_max:,} files and folders, with {NAMES_BYTES_MAX // MIB} MiB of names"
-                    message = f"a zip file can have {most}; select fewer, or use an S3 client"
-                    raise Refused("TooManyEntries", message, limit={"zip_entries_max": self.entries_max})
+                    raise self._too_many()
         return [*found.values()]
+
+    def _too_many(self) -> Refused:
+        most = f"{self.entries_max:,} files and folders, with {NAMES_BYTES_MAX // MIB} MiB of names"
+        message = f"a zip file can have {most}; select fewer, or use an S3 client"
+        return Refused("TooManyEntries", message, limit={"zip_entries_max": self.entries_max})
 
     async def _listed(self) -> AsyncGenerator[ObjectEntry]:
         folder = self.selection.folder
@@ -182,7 +187,11 @@ class _Reader:
             if not first or first[0].key != folder + key:
                 raise Refused("NoSuchKey", f"there is no {(folder + key)[:200]!r} any more")
             yield first[0]
+        outer: str | None = None
         for prefix in sorted(self.selection.prefixes):
+            if outer is not None and prefix.startswith(outer):
+                continue
+            outer = prefix
             cursor: str | None = ""
             while cursor is not None:
                 page = await self._page(prefix=folder + prefix, **({"cursor": cursor} if cursor else {}))
@@ -197,7 +206,6 @@ class _Reader:
         for found in objects:
             own = Notes()
             response = await self.object(found.key, own)
-            notes.user, notes.access_key, notes.account = own.user, own.access_key, own.account
             notes.objects.append(ObjectNote(found.listed.key, "", response.error_code, str(own.decision or "")))
             if response.status != 200:
                 raise _error(response)

@@ -13,6 +13,7 @@ import trio
 
 from api.app import compose
 from api.console import issuers, sessions
+from api.server.audit_log import AuditLog
 from cluster.identity import Credentials, NodeIdentity
 from cluster.oidc import OidcConfig, invalid_oidc
 from tests.api.iam.issuer import running_issuer
@@ -201,3 +202,16 @@ def test_an_incomplete_section_is_refused_with_the_key_that_is_wrong(change, tex
     right = OidcConfig(issuer="https://a.example", audiences=("files",), client_id="files", roles=("admins",))
     assert invalid_oidc((right,)) is None
     assert text in invalid_oidc((msgspec.structs.replace(right, **change),))
+
+
+async def test_the_logs_name_the_user_also_of_calls_that_the_console_answers_itself(issuer, monkeypatch) -> None:
+    noted = []
+    monkeypatch.setattr(AuditLog, "note", lambda _log, request, *_rest, **_named: noted.append(request.notes))
+    async with cluster_with(issuer) as cluster:
+        ann = Person(cluster)
+        access_key = (await sign_in(ann, issuer)).json["access_key"]
+        noted.clear()
+        await ann.call("GET", "/credentials")
+        await ann.call("POST", "/links", {"bucket": "default", "key": "k"})
+        await ann.call("POST", "/zip", {"bucket": "default", "prefixes": [""]})
+        assert [(notes.access_key, "ann@example.com" in notes.user) for notes in noted] == [(access_key, True)] * 3

@@ -7,6 +7,7 @@ from urllib.parse import quote, urlencode
 
 import pytest
 
+from api.console.zips import downloads
 from api.server.connection_limits import ClientGone
 from cluster.limits import Limits
 from tests.api.console.signed_in import Browser
@@ -94,3 +95,20 @@ async def test_a_selection_past_the_limit_is_refused_and_gives_its_place_back() 
         plan = (await root.call("POST", "/zip", {"bucket": "default", "prefixes": ["a/"]})).json
         for _ in range(2):
             assert unpacked(await download(root, plan["ticket"])) == {"a/1": b""}
+
+
+async def test_a_selection_causes_few_listings_however_many_prefixes_it_has(monkeypatch) -> None:
+    listed, page = [], downloads._Reader._page
+
+    async def counted(self, **query):
+        listed.append(query["prefix"])
+        return await page(self, **query)
+
+    monkeypatch.setattr(downloads._Reader, "_page", counted)
+    async with running_cluster(limits=Limits(zip_entries_max=4)) as cluster:
+        root = Browser(cluster)
+        await root.sign_in()
+        await store(root, "default", {"a/1": b"", "b": b""})
+        refused(await root.call("POST", "/zip", {"bucket": "default", "prefixes": [*"cdefg"]}), 400, "TooManyEntries")
+        plan = (await root.call("POST", "/zip", {"bucket": "default", "prefixes": ["a/1", "a", "a/", "b"]})).json
+        assert (plan["objects"], listed) == (2, ["a", "b"])
