@@ -26,7 +26,7 @@ async function remove(kind, name) {
 // The trust policy for the users of an issuer whose token has a value in a claim.
 function trustPolicy(account, issuer, claim, value) {
   const provider = issuer.replace(/^https?:\/\//, "");
-  const isVerified = claim === "email" && { StringEquals: { [`${provider}:email_verified`]: "true" } };
+  const isVerified = claim.toLowerCase() === "email" && { StringEquals: { [`${provider}:email_verified`]: "true" } };
   const statement = {
     Effect: "Allow",
     Principal: { Federated: `arn:aws:iam::${account}:oidc-provider/${provider}` },
