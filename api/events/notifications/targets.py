@@ -36,7 +36,7 @@ _ROOT = "root"
 
 
 class Targets:
-    """Operations on targets, for a caller with the root key. Each raises Refused (NoSuchTarget) for an unknown name."""
+    """Operations on targets, for root and administrators. Each raises Refused (NoSuchTarget) for an unknown name."""
 
     def __init__(
         self, meta: AccessMetadata, sealer: Sealer, test_store: Callable[[Target, Destination], Awaitable[str]]

@@ -1,4 +1,4 @@
-"""`GET /status`: the state of the cluster as JSON, as this API process sees it. Needs the root key.
+"""`GET /status`: the state of the cluster as JSON, as this API process sees it.
 
 All members are queried at once and each reports its own state, so this works without a quorum and is not linearizable.
 """
