@@ -71,7 +71,7 @@ class Replications:
             return
         if not is_operator and new is not None and any(rule.asks_for_kms for rule in new.rules):
             message = "Only the root key may replicate SSE-KMS objects: leave out SseKmsEncryptedObjects"
-            raise Refused("AccessDenied", f"{message}, or have an administrator use `trilith replication add`")
+            raise Refused("AccessDenied", f"{message}, or have an operator set the rules with the root key")
         if replaces not in (None, _tag(present)) and rules != present:
             raise Refused("RulesChanged", "the replication rules of the bucket have been changed meanwhile")
         if rules == present:  # also succeeds at a level that has no rules
