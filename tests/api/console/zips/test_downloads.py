@@ -112,3 +112,24 @@ async def test_a_selection_causes_few_listings_however_many_prefixes_it_has(monk
         refused(await root.call("POST", "/zip", {"bucket": "default", "prefixes": [*"cdefg"]}), 400, "TooManyEntries")
         plan = (await root.call("POST", "/zip", {"bucket": "default", "prefixes": ["a/1", "a", "a/", "b"]})).json
         assert (plan["objects"], listed) == (2, ["a", "b"])
+
+
+async def test_a_browser_that_leaves_during_a_download_frees_its_place() -> None:
+    async with running_cluster(limits=Limits(zips_max=1)) as cluster:
+        root = Browser(cluster)
+        await root.sign_in()
+        await store(root, "default", {"a": 30 * LARGE})
+        selection = {"bucket": "default", "keys": ["a"]}
+        form = urlencode({"ticket": (await root.call("POST", "/zip", selection)).json["ticket"]}).encode()
+
+        async def leaving(scope, receive, _send) -> None:
+            async def send(message) -> None:
+                if message["type"] == "http.response.body":
+                    refused(await root.call("POST", "/zip", selection), 503, "SlowDown")
+                    raise ClientGone("closed")
+
+            await cluster.apps.operator(scope, receive, send)
+
+        with pytest.raises(ClientGone, match="closed"):
+            await cluster.call("POST", "/console/zip", form, {"cookie": root.cookie}, key=None, app=leaving)
+        assert (await root.call("POST", "/zip", selection)).status == 200
