@@ -29,7 +29,7 @@ def watch_cluster(visitor: Visitor) -> None:
     """The overview has figures, disks, the endpoint and charts. Only the page Cluster names processes."""
     page = visitor.page
     visitor.go("overview")
-    page.reload()  # the page reads the status only every ten seconds
+    page.reload()  # otherwise it shows the former status until the new one is there
     visitor.see("Everything works")
     status = visitor.call("GET", "operator/status")
     stored, objects, usable, lost = page.locator(".figures strong").all_inner_texts()

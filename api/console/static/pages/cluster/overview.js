@@ -1,6 +1,6 @@
 // An operator's first questions: does it work, how full is it, what may be lost, and how do clients connect?
 
-import { html } from "../../vendor/preact.js";
+import { html, useEffect } from "../../vendor/preact.js";
 import { Connect } from "../../parts/connect.js";
 import { Waiting } from "../../parts/fields.js";
 import { count, plural, sentence, size } from "../../parts/format.js";
@@ -37,19 +37,22 @@ function Figures({ status }) {
   `;
 }
 
-export const Overview = ({ status }) => html`
-  <main>
-    <header class="title"><h1>Overview</h1><a href=${to(["cluster"])}>The cluster in detail</a></header>
-    <${Waiting} loaded=${status}>${(found) => html`
-      <${Attention} loaded=${status} />
-      ${!status.error && html`<${Figures} status=${found} /><${Hosts} status=${found} />`}
-      ${!status.error && found.notes.length > 0 && html`
-        <h2 class="heading">Notes</h2>
-        <section class="card">${found.notes.map((note) => html`<p class="break">${sentence(note)}</p>`)}</section>
-      `}
-      <h2 class="heading">Connect a client</h2>
-      <div class="card"><${Connect} /></div>
-      <${Charts} />
-    `}<//>
-  </main>
-`;
+export function Overview({ status }) {
+  useEffect(status.reload, []); // the status may be older than an upload on the page before
+  return html`
+    <main>
+      <header class="title"><h1>Overview</h1><a href=${to(["cluster"])}>The cluster in detail</a></header>
+      <${Waiting} loaded=${status}>${(found) => html`
+        <${Attention} loaded=${status} />
+        ${!status.error && html`<${Figures} status=${found} /><${Hosts} status=${found} />`}
+        ${!status.error && found.notes.length > 0 && html`
+          <h2 class="heading">Notes</h2>
+          <section class="card">${found.notes.map((note) => html`<p class="break">${sentence(note)}</p>`)}</section>
+        `}
+        <h2 class="heading">Connect a client</h2>
+        <div class="card"><${Connect} /></div>
+        <${Charts} />
+      `}<//>
+    </main>
+  `;
+}
