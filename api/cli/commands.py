@@ -67,12 +67,49 @@ _BACKUP = {
     "adopt": ".metadata.restore:adopt",
     "check": ".check.snapshot_check:check_chunks",
 }
-_backup = _group("Back up the metadata to a file, and restore a cluster.", _BACKUP, {"save": "add"})
+
+_BUCKET_HELP = """List, add and remove buckets; set versioning, quota, access.
+
+\b
+trilith bucket add photos
+trilith bucket set photos --versioning  keep old versions
+trilith bucket set photos --quota 1GiB  limit its size
+
+`trilith ls photos --versions` lists the old versions, and `trilith cp --help` shows how to get one back."""
+_HOST_HELP = """List, add, replace and remove hosts.
+
+\b
+trilith host add --address 10.0.0.1  grow from this one host to three
+trilith host list                    see which host is down
+trilith host replace 10.0.0.2        if that host is lost for good
+
+`add` and `replace` print the command to run on the new host."""
+_DISK_HELP = """List, add, replace and remove disks.
+
+\b
+trilith disk add /mnt/b/trilith  an empty folder on the new drive
+trilith disk drain chunk-2       move its data to the other disks,
+trilith disk remove chunk-2      then remove it
+
+`trilith disk list` shows the names of the disks."""
+_EDGE_HELP = """Run caches on other hosts, near the readers.
+
+`trilith edge add NAME`, on a host of the cluster, prints a token. With that token, `trilith edge run DIRECTORY` runs
+the cache at the other site."""
+_BACKUP_HELP = """Back up the metadata to a file, and restore a cluster.
+
+\b
+trilith backup add monday.backup
+trilith backup verify monday.backup
+
+A backup has the buckets, the users and the names of all objects. To copy the contents of objects, use `trilith sync` or
+`trilith replication`."""
+_backup = _group(_BACKUP_HELP, _BACKUP, {"save": "add"})
 
 SECTIONS: dict[str, dict[str, Entry]] = {
     "Start here": {
         "up": Lazy(".local.up:up", "Run a cluster on this host; the first start creates it."),
-        "bucket": _group("List, add and remove buckets; set versioning, quota, access.", _BUCKET),
+        "bucket": _group(_BUCKET_HELP, _BUCKET),
         "cp": Lazy(".objects.copy:cp", "Upload, download or copy files and folders."),
         "ls": Lazy(".objects.buckets:ls", "List buckets, or the objects of a bucket."),
         "status": Lazy(".local.status:status", "Show the health of hosts and disks, and what to do."),
@@ -112,11 +149,11 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "init": Lazy(".local.up:init", "Create a cluster without starting it."),
         "down": Lazy(".local.up:down", "Stop the cluster on this host."),
         "service": Lazy(".local.up:service", "Print a systemd unit that starts the cluster at boot."),
-        "host": _group("List, add, replace and remove hosts.", _HOST),
+        "host": _group(_HOST_HELP, _HOST),
         "join": Lazy(".hosts.join:join", "Join a cluster, with the token from `trilith host add`."),
         "autojoin": Lazy(".hosts.host:host", "Run one of several hosts that form a cluster by themselves."),
-        "disk": _group("List, add, replace and remove disks.", _DISK),
-        "edge": _group("Run caches on other hosts, near the readers.", _EDGE),
+        "disk": _group(_DISK_HELP, _DISK),
+        "edge": _group(_EDGE_HELP, _EDGE),
         "class": Lazy(".nodes.classes:main", "Define storage classes, such as a set of slower disks."),
     },
     "Maintenance": {

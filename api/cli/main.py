@@ -24,7 +24,10 @@ _OTHER_NAMES = {
     **dict.fromkeys(("mkdir", "make-bucket", "create-bucket"), "bucket add"),
     **dict.fromkeys(("mirror", "rsync"), "sync"),
     "copy": "cp",
-    "restore": "thaw",
+    "restore": "cp --version-id, backup restore, thaw",
+    "versions": "ls --versions, bucket set --versioning",
+    "quota": "bucket set --quota, user set --quota",
+    "cache": "edge",
     "presign": "share",
     "health": "status",
     "help": "--help",
@@ -36,7 +39,7 @@ _OTHER_NAMES = {
     "run": "up",
     "stop": "down",
 }
-"""The names that other programs use for these commands. They are used to suggest the right command."""
+"""The names that other programs use, and the commands to suggest for each, divided by commas."""
 
 
 def _summary(entry: Entry) -> str:
@@ -77,8 +80,9 @@ class _Commands(click.Group):
         except click.exceptions.NoSuchCommand as error:  # click knows only the commands that are imported
             name = error.command_name
             if name in _OTHER_NAMES:
+                meant = " or ".join(map(repr, _OTHER_NAMES[name].split(", ")))
                 raise click.exceptions.NoSuchCommand(
-                    name, f"No such command {name!r}. Did you mean {_OTHER_NAMES[name]!r}?", ctx=ctx
+                    name, f"No such command {name!r}. Did you mean {meant}?", ctx=ctx
                 ) from None
             raise click.exceptions.NoSuchCommand(name, possibilities=self.list_commands(ctx), ctx=ctx) from None
 

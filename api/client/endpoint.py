@@ -9,7 +9,8 @@
 5. The cluster that this user has started on this host, if there is only one. The command then prints its folder.
 
 If the endpoint of 4 is that of the cluster of TRILITH_DIR or `./data`, the keys of the environment replace the root
-key. Whoever exported them expects to have that user's rights, as with any S3 client.
+key. Whoever exported them expects to have that user's rights, as with any S3 client. If a key is exported without an
+endpoint, the command warns that it uses the root key.
 """
 
 import os
@@ -83,11 +84,17 @@ def existing_directory(option: str | None) -> Path:
     if len(started) > 1:
         choices = " or ".join(f"--dir {shlex.quote(str(each))}" for each in started)
         raise Refused("WhichCluster", f"you have started several clusters; add {choices}, or set TRILITH_DIR")
-    context = click.get_current_context(silent=True)
-    if started and context is not None and not context.meta.get(__name__):  # once for each command
-        context.meta[__name__] = True
-        click.echo(f"using the cluster in {shown(str(started[0]))} (--dir or TRILITH_DIR names another)", err=True)
+    if started:
+        _say_once(f"using the cluster in {shown(str(started[0]))} (--dir or TRILITH_DIR names another)")
     return started[0] if started else folder
+
+
+def _say_once(text: str) -> None:
+    """Print a line on standard error, once for each command."""
+    context = click.get_current_context(silent=True)
+    if context is not None and text not in (said := context.meta.setdefault(__name__, set())):
+        said.add(text)
+        click.echo(text, err=True)
 
 
 def find(directory: str | None, endpoint: str | None, *, operator: bool = False) -> Access:
@@ -116,6 +123,8 @@ def find(directory: str | None, endpoint: str | None, *, operator: bool = False)
         url, source = _exported_endpoint(must_exist=False)
         if url and _leads_to(url, endpoint, config):
             access = replace(with_environment_keys(endpoint, source), ca_file=None, certificate=access.certificate)
+        elif not url and os.environ.get("AWS_ACCESS_KEY_ID", "") not in ("", access.access_key):
+            _say_once(f"warning: using the root key, not AWS_ACCESS_KEY_ID; to use that key, add --endpoint {endpoint}")
     return replace(access, directory=folder)
 
 

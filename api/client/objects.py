@@ -24,7 +24,7 @@ from cluster.errors import Corrupt, Refused, Unavailable
 def put_file(client: Client, file: Path, target: Name, meter: Meter, headers: dict[str, str]) -> dict[str, Any]:
     """Store a regular file with the size it has when it is opened."""
     if file.is_dir():
-        raise Refused("NotAFile", f"{file} is a folder; `trilith put -r` stores all files in it")
+        raise Refused("NotAFile", f"{file} is a folder; add -r to store all files in it")
     if not file.is_file():
         raise Refused("NoSuchFile" if not file.exists() else "NotAFile", f"{file} is not a file that can be read")
     with file.open("rb") as opened:

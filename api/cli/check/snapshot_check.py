@@ -1,5 +1,6 @@
 """`trilith backup check`: checks that the disks have all chunks that the metadata references."""
 
+import os
 import sys
 
 import click
@@ -10,6 +11,7 @@ from api.cli.output import command, meter, print_json, say
 from api.cli.session import operate, silent
 from api.client.progress import shown
 from api.data.nodes import Nodes
+from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.text import plural
 from metaraft.protocol.client import MetaClient
@@ -18,7 +20,7 @@ _SHOWN_MAX = 1000
 """The most objects that the text output lists. The JSON output lists more."""
 
 
-@click.command("check", short_help="Check that the disks have all chunks that the metadata refers to.")
+@click.command("check", short_help="After a restore, check that the disks have all chunks of the objects.")
 @directory_argument()
 @click.option("--repair", is_flag=True, help="Make missing replicas, and add unknown ones to the metadata.")
 @json_option
@@ -26,10 +28,15 @@ _SHOWN_MAX = 1000
 def check_chunks(directory: str | None, repair: bool, as_json: bool) -> None:
     """Check that the disks of the running cluster of DIRECTORY (default ./data) have all chunks that are referenced.
 
+    To check the file of a backup, use `trilith backup verify`.
+
     \b
     Exit codes: 0 all chunks have enough replicas; 5 some do not, but a daemon did not respond;
     8 some do not.
     """
+    if directory is not None and os.path.isfile(directory):
+        advice = "`trilith backup verify FILE` checks a backup"
+        raise Refused("NotAFolder", f"{shown(directory)} is a file, not the folder of a cluster; {advice}")
     config = config_of(directory)
     with meter(in_bytes=False) as progress:
         progress.start("chunks", None)

@@ -37,7 +37,7 @@ def find_disk(info: SpaceInfo, name: str, config: Config) -> Disk:
     found = disks_of_node(info, name, first_disk(config, name))
     if not found:
         known = ", ".join(sorted(disk.node for disk in disks_in_use(info)))
-        raise Refused("UnknownNode", f"no chunk daemon in use is called {name}; there are: {known}")
+        raise Refused("UnknownNode", f"no disk in use is called {name}; there are: {known}")
     if len(found) > 1:
         several = ", ".join(disk.disk_id.hex() for disk in found)
         raise Refused("WhichDisk", f"several disks are registered under {name}: {several}")

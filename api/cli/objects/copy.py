@@ -69,6 +69,12 @@ def cp(
     is always a file, and - is standard input or output.
 
     With --recursive, BUCKET/a/ to BUCKET/b gives a/x the name b/x, and BUCKET/a to BUCKET/b the name b/a/x.
+
+    To make an old version the current one again, copy it onto its own name:
+
+    \b
+    trilith ls photos/cat.jpg --versions
+    trilith cp --version-id ID s3://photos/cat.jpg s3://photos/cat.jpg
     """
     refuse_version_of_many(version, recursive=recursive)
     plain = access_of(directory, endpoint, {})

@@ -100,7 +100,15 @@ def takes_key[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 
 @click.group(cls=Verbs)
 def key() -> None:
-    """List, add, change and remove access keys."""
+    """List, add, change and remove access keys.
+
+    To replace the key of a user without an interruption:
+
+    \b
+    trilith key add ann            give the new key to its programs,
+    trilith key list ann           find the old access key,
+    trilith key remove ACCESS_KEY  and remove it
+    """
 
 
 @key.command("list")

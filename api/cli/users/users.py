@@ -35,6 +35,9 @@ def user() -> None:
     \b
     trilith user add ann
     trilith user set ann --bucket photos --rights read,list
+
+    By default, commands use the root key of the cluster. To act as a user, export its key as AWS_ACCESS_KEY_ID and
+    AWS_SECRET_ACCESS_KEY, and give --endpoint with the URL of the object port.
     """
 
 

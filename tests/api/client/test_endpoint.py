@@ -3,6 +3,7 @@
 import ssl
 from pathlib import Path
 
+import click
 import pytest
 from click.testing import CliRunner
 
@@ -256,3 +257,24 @@ def test_the_only_started_cluster_is_found_and_a_choice_is_never_guessed(tmp_pat
     assert access.find(None, None).endpoint == "http://127.0.0.1:1"
     make_folder(tmp_path / "data")
     assert access.find(None, None, operator=True).directory == Path("data")
+
+
+@pytest.mark.parametrize(
+    ("directory", "variables", "warnings"),
+    [
+        (None, {"AWS_ACCESS_KEY_ID": "ANN"}, 1),
+        (None, {}, 0),
+        ("data", {"AWS_ACCESS_KEY_ID": "ANN"}, 0),
+        (None, {"AWS_ACCESS_KEY_ID": "ANN", "AWS_ENDPOINT_URL": "http://127.0.0.1:1"}, 0),
+    ],
+)
+def test_a_command_warns_once_if_the_root_key_replaces_an_exported_one(
+    directory, variables, warnings, tmp_path: Path, monkeypatch, capsys
+) -> None:
+    make_folder(tmp_path / "data")
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    with click.Context(main):
+        for _ in range(2):
+            assert access.find(directory, None).access_key != "ANN"
+    assert capsys.readouterr().err.count("to use that key, add --endpoint http://127.0.0.1:9000") == warnings

@@ -58,7 +58,10 @@ async def test_messages_name_the_way_out(tmp_path: Path) -> None:
     nowhere = {"AWS_ENDPOINT_URL": "", "TRILITH_DIR": str(tmp_path / "a b")}
     async with commands() as (trilith, _):
         for words, code, environment, message in (
-            (("put", str(tmp_path), "default/x"), 1, {}, "`trilith put -r`"),
+            (("put", str(tmp_path), "default/x"), 1, {}, "add -r"),
+            (("cp", str(tmp_path), "default/x"), 1, {}, "add -r"),
+            (("backup", "check", __file__), 1, {}, "`trilith backup verify FILE`"),
+            (("restore",), 2, {}, "Did you mean 'cp --version-id' or 'backup restore' or 'thaw'?"),
             (("put", "/etc/hostname", "none/x"), 3, {}, "`trilith bucket add NAME`"),
             (("put", "-r", str(tmp_path), "none"), 3, {}, "`trilith bucket add NAME`"),
             (("ls",), 4, {"AWS_SECRET_ACCESS_KEY": "wrong"}, "`trilith user add NAME`"),
