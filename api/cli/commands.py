@@ -94,7 +94,7 @@ trilith disk remove chunk-2      then remove it
 `trilith disk list` shows the names of the disks."""
 _EDGE_HELP = """Run caches on other hosts, near the readers.
 
-`trilith edge add NAME`, on a host of the cluster, prints a token. With that token, `trilith edge run DIRECTORY` runs
+`trilith edge add NAME`, on a host of the cluster, prints a token. With that token, `trilith edge run FOLDER` runs
 the cache at the other site."""
 _BACKUP_HELP = """Back up the metadata to a file, and restore a cluster.
 

@@ -26,14 +26,14 @@ _FILE = click.Path(exists=True, dir_okay=False)
 
 
 @click.command()
-@click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
+@click.argument("directory", metavar="FOLDER", type=click.Path(file_okay=False, path_type=Path))
 @click.option("--size", type=Size(), default="10GiB", help="Disk space for the cache (default 10GiB).")
 @click.option("--port", type=click.IntRange(0, 65535), default=9000, help="Port for clients (default 9000; 0: any).")
 @click.option("--s3-listen", default="127.0.0.1", metavar="ADDRESS", help="Address of that port (default 127.0.0.1).")
 @click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback.")
 @click.option("--tls-cert", type=_FILE, help="Certificate for clients, in PEM; it is read again when it changes.")
 @click.option("--tls-key", type=_FILE, help="Its private key, unless the same file has it.")
-@click.option("--token-file", type=_FILE, help=f"File with the token (default: {VARIABLE}, or DIRECTORY/token).")
+@click.option("--token-file", type=_FILE, help=f"File with the token (default: {VARIABLE}, or FOLDER/token).")
 @click.option("--origin", "origins", multiple=True, metavar="URL", help="Use this instead of the token's addresses.")
 @click.option("--trusted-proxy", "proxies", multiple=True, metavar="NETWORK", help="Believe its X-Forwarded-For.")
 @click.option("--admin-port", type=click.IntRange(0, 65535), help="Port for /metrics (default: none).")
@@ -53,7 +53,7 @@ def run(
     admin_port: int | None,
     admin_listen: str,
 ) -> None:
-    """Run an edge on this host, with its cache in DIRECTORY.
+    """Run an edge on this host, with its cache in FOLDER.
 
     Clients use the edge as their endpoint. The origin decides each request, and the bytes come from the cache.
     `trilith edge add NAME` at the origin prints the token.
