@@ -32,8 +32,12 @@ class FilesAhead:
         return tuple(one[1] for one in self._expected if one[0] == disk_id and one not in self._files)
 
     def keep(self, replica: Replica, found: GetResponse, fd: int) -> None:
-        """Own the file of a replica that `wanted` has named."""
-        self._files[replica] = found, fd
+        """Own the file of a replica that `wanted` has named. It is closed if another request has brought it
+        meanwhile, or if it is not expected any more."""
+        if replica in self._expected and replica not in self._files:
+            self._files[replica] = found, fd
+        else:
+            os.close(fd)
 
     def take(self, replica: Replica) -> tuple[GetResponse, int] | None:
         """The file of a replica that is read now, if it is here. The caller closes it."""
