@@ -2,6 +2,8 @@
 
 Reads wait for a **round** that begins after they have arrived, and all that wait share it. A round takes the notices of
 this host, and asks the leader and as many other members as make a majority. With three members that is one call.
+
+A round that confirms no leader only delays its reads. So rounds pause then, and other members are asked afterwards.
 """
 
 import mmap
@@ -15,7 +17,7 @@ import trio
 
 from cluster.errors import Refused, TrilithError
 from cluster.rpc.server import Channel
-from metaraft.direct.notices import NO_VOTE, NOT_OFFERED, Notice, decode_notice
+from metaraft.direct.notices import NO_VOTE, NOT_OFFERED, Notice, decode_notice, leader_of_majority
 from metaraft.protocol.messages import Method, encode
 
 PAUSE_S = 1.0
@@ -43,12 +45,17 @@ class Confirmation:
     """The rounds of one process. `channels` lead to all members; `run` must be running."""
 
     def __init__(
-        self, local: Callable[[], tuple[Sequence[LocalMember], list[Notice | None]]], timeout_s: float
+        self,
+        local: Callable[[], tuple[Sequence[LocalMember], list[Notice | None]]],
+        timeout_s: float,
+        clock: Callable[[], float],
     ) -> None:
-        """`local` returns the members on this host with their present notices."""
+        """`local` returns the members on this host with their present notices. A notice that is older than `timeout_s`
+        by the `clock` does not count."""
         self.channels: list[Channel] = []
         self._local = local
         self._timeout_s = timeout_s
+        self._clock = clock
         self._leader: Channel | None = None
         self._next: Round | None = None
         self._wanted = trio.Event()
@@ -90,15 +97,24 @@ class Confirmation:
         others.sort(key=lambda channel: channel is not self._leader)
         deadline = trio.current_time() + self._timeout_s
         voters = sum(notice.membership != NO_VOTE for notice in filter(None, notices))
-        for channel in others[: best.majority - voters]:
+        asked = others[: max(0, best.majority - voters)]
+        for channel in asked:
             try:
                 notices.append(
                     decode_notice(await channel.call(Method.NOTICE, encode(best.applied), deadline=deadline))
                 )
             except TrilithError as error:  # Refused: the member runs a program without this method
-                if channel in self.channels:
-                    self.channels.append(self.channels.pop(self.channels.index(channel)))
+                self._ask_last(channel)
                 if isinstance(error, Refused) or channel is self._leader or len(others) == 1:
                     self._paused_until = trio.current_time() + PAUSE_S
                 return
-        current.members, current.notices = members, notices
+        if leader_of_majority(notices, self._clock() - self._timeout_s) is not None:
+            current.members, current.notices = members, notices
+            return
+        self._paused_until = trio.current_time() + PAUSE_S
+        if followers := [channel for channel in asked if channel is not self._leader]:
+            self._ask_last(followers[0])
+
+    def _ask_last(self, channel: Channel) -> None:
+        if channel in self.channels:  # its slot may have been removed during the call
+            self.channels.append(self.channels.pop(self.channels.index(channel)))

@@ -121,8 +121,8 @@ def decode_notice(data: bytes) -> Notice | None:
     return Notice(*_NOTICE.unpack_from(data)) if len(data) == NOTICE_BYTES and zlib.crc32(data) == _RESIDUE else None
 
 
-def confirmed_leader(notices: Sequence[Notice | None], key: str, not_before: float) -> int | None:
-    """The position in `notices` of the leader, if the database of its notice has all committed writes to `key`.
+def leader_of_majority(notices: Sequence[Notice | None], not_before: float) -> int | None:
+    """The position in `notices` of a leader whose notice is `readable`, and whose term and membership a majority has.
 
     Each notice must come from a different slot. Notices older than `not_before` do not count, so that a member that
     hangs fails reads just as it fails writes.
@@ -135,8 +135,16 @@ def confirmed_leader(notices: Sequence[Notice | None], key: str, not_before: flo
     views = [(notice.term, notice.membership) for notice in voters.values()]
     for position, notice in voters.items():
         if notice.readable and views.count((notice.term, notice.membership)) >= notice.majority:
-            return None if _may_lack(notice, key) else position
+            return position
     return None
+
+
+def confirmed_leader(notices: Sequence[Notice | None], key: str, not_before: float) -> int | None:
+    """As `leader_of_majority`, if the database of the leader's notice has all committed writes to `key`."""
+    position = leader_of_majority(notices, not_before)
+    if position is None or (leader := notices[position]) is None or _may_lack(leader, key):
+        return None
+    return position
 
 
 def readable_member(notices: Sequence[Notice | None], local: int, key: str, not_before: float) -> int | None:

@@ -66,7 +66,7 @@ class DirectReader:
         self._paused_until = -inf
         self._members: list[LocalMember] = []
         self._connections = select.poll()
-        self._confirmation = Confirmation(self._local_notices, self._age_s_max)
+        self._confirmation = Confirmation(self._local_notices, self._age_s_max, clock)
 
     async def run(self) -> None:
         """Fetch the notices of other hosts for `get_object`, until cancelled."""
