@@ -48,17 +48,23 @@ class DivergenceDetector:
 
     def __init__(self, slot: int, slots: Collection[int]) -> None:
         self._slot = slot
-        self.set_slots(slots)
         self._known: dict[int, dict[int, bytes]] = {}
         self._differs_since: dict[int, float] = {}
         self._dispute: tuple[Dispute, bytes] | None = None
         self.compared = 0
         """Newest index at which a majority of the slots is known to have equal rows."""
+        self.set_slots(slots)
 
     def set_slots(self, slots: Collection[int]) -> None:
-        """Set the slots of which a majority decides."""
+        """Set the slots of which a majority decides. The points of other members are dropped: they would count
+        towards a majority that they do not belong to."""
         self._slots = frozenset(slots)
         self._majority = len(self._slots) // 2 + 1
+        for index, hashes in self._known.items():
+            for slot in hashes.keys() - self._slots - {self._slot}:
+                del hashes[slot]
+            if len(set(hashes.values())) <= 1:
+                self._differs_since.pop(index, None)
 
     def add_points(self, slot: int, points: Iterable[HashPoint], now: float) -> None:
         for point in points:
@@ -108,7 +114,7 @@ class DivergenceDetector:
         return {
             slot: difference(dispute, slot, found, right, self._majority).text
             for slot, found in sorted(dispute.hashes.items())
-            if found != right and not self._agrees_after(slot, dispute.index)
+            if slot in self._slots and found != right and not self._agrees_after(slot, dispute.index)
         }
 
     def _agrees_after(self, slot: int, index: int) -> bool:

@@ -158,3 +158,13 @@ def points_of_twin(entries: list[LogEntry]) -> list[HashPoint]:
             second = twin.machine.state_time_ms // POINT_MS
             found.append(HashPoint(entry.index, bytes.fromhex(twin.set_hash)))
     return found
+
+
+@pytest.mark.parametrize("decided_before", [False, True])
+def test_the_hash_of_a_removed_member_neither_stops_the_last_voter_nor_is_reported(decided_before):
+    leader = leader_of(2, {2: B, 1: A})
+    if decided_before:
+        assert leader.decide(WAIT_S) is not None
+    leader.set_slots([1])
+    leader.decide(WAIT_S)
+    assert (leader.verdict(), leader.differing()) == (None, {})
