@@ -42,8 +42,8 @@ class PeerAuthorizer:
 
     def operates(self, peer: Peer) -> bool:
         """Whether the peer may call operator methods."""
-        if isinstance(peer.address, UnixAddress):
-            return self.member(peer) is not None or peer.name == OPERATOR_NAME
+        if isinstance(peer.address, UnixAddress) and peer.name == OPERATOR_NAME:
+            return True
         return self.member(peer) is not None or peer.role == STEWARD
 
     def refuse_chunk_daemons(self, request: Request) -> None:

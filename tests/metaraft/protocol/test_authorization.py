@@ -54,8 +54,9 @@ def test_operators_are_members_and_local_peers_with_the_operator_name(name: str,
 
 
 @pytest.mark.parametrize(("role", "may"), [("api.steward", True), ("api", False), ("chunkd", False), ("", False)])
-def test_a_host_without_a_member_operates_with_the_certificate_of_its_steward(role: str, may: bool) -> None:
-    assert PeerAuthorizer(Config(format=1, cluster_id="")).operates(Peer("node-4", TCP, role)) == may
+@pytest.mark.parametrize("where", [TCP, UNIX])  # a member that has started there since is reached by its shortcut
+def test_a_host_without_a_member_operates_with_the_certificate_of_its_steward(role, may, where) -> None:
+    assert PeerAuthorizer(Config(format=1, cluster_id="")).operates(Peer("node-4", where, role)) == may
 
 
 async def refusal(config: Config, name: str, method: Method, body: bytes, role: str = "") -> str:
