@@ -2,6 +2,7 @@
 addresses, and ends the process if its own slot was given to a successor or removed.
 
 * The address in a slot assignment, if any, takes precedence over the configuration's. Even uncommitted ones count.
+* A member stays connected until its removal is applied: a removal that is undone may leave that member as the leader.
 * Once a second each member requests the assignments of another one. If its own incarnation was replaced there, by
   entries that are applied, it ends (`SlotLost`): its disk is an old one, and its data no longer counts.
 * Once a second each member sends its own address to the others. A member that has missed the addition or the move of
@@ -13,6 +14,7 @@ addresses, and ends the process if its own slot was given to a successor or remo
 from collections.abc import Callable
 
 import trio
+from msgspec.structs import replace
 
 from cluster.config import Config, MemberConfig, address
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
@@ -81,6 +83,7 @@ class MembershipSync:
         self._store = store
         self._channels = channels
         self._in_force = NO_MEMBERS
+        self._removed: tuple[int, ...] = ()  # by applied entries
         self._introduced: dict[int, Introduction] = {}
         self._calls = 0
 
@@ -98,14 +101,15 @@ class MembershipSync:
     def redial(self, membership: Membership) -> None:
         """The assignments changed: connect to the other members at their current addresses."""
         self._in_force = membership
-        members = {member.slot: member for member in with_members(self._config, membership).member}
+        config = with_members(self._config, replace(membership, removed=self._removed))
+        members = {member.slot: member for member in config.member}
         places = {slot: dial_address(self._config, member, membership) for slot, member in members.items()}
         for slot, introduction in self._introduced.items():
-            if introduction.index > membership.index or slot not in (*members, *membership.removed):
+            if introduction.index > membership.index or slot not in membership.assignments:
                 members.setdefault(slot, added_member(slot, introduction.address))
                 places[slot] = address(introduction.address, self._config.base)
         for slot, member in members.items():
-            if slot != self._node.slot:
+            if slot not in (self._node.slot, *self._removed):
                 self._channels.connect(slot, member.name, places[slot])
 
     def introduced(self, slot: int, body: bytes) -> None:
@@ -126,7 +130,8 @@ class MembershipSync:
         """Check the assignments, each time at another member, until cancelled. Raises SlotLost, DiskFailed."""
         while True:
             applied = self._applied()
-            for slot in applied.removed:  # not earlier: a removal that is undone may leave that slot as the leader
+            self._removed = applied.removed
+            for slot in self._removed:
                 self._channels.close(slot)
             if self._store.level >= RESIZE_LEVEL:  # earlier releases do not know the message
                 self._introduce()
