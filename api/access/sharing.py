@@ -25,7 +25,8 @@ def with_cache_headers(headers: HeaderList, found: ObjectFound, request: Mapping
         # Tools copy Cache-Control as the object's metadata, so it stays as it is stored.
         varies = [("vary", "Authorization")] if own is not None or "expires" in found.version.headers else []
         return [*headers, ("cdn-cache-control", "private"), *varies]
-    if is_public(call):
+    encryption = found.version.encryption
+    if is_public(call) and (encryption is None or encryption.mode != "customer"):  # that key is in a header
         return [*headers, ("cache-control", default)] if own is None and default else headers
     if own is None or call.principal.kind == "anonymous":  # a link may ask for its own Cache-Control
         others = [header for header in headers if header[0] != "cache-control"]

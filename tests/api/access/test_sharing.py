@@ -1,5 +1,7 @@
 """The headers that tell caches what they may share, on a whole cluster."""
 
+import base64
+import hashlib
 import json
 import time
 from urllib.parse import urlsplit
@@ -20,6 +22,11 @@ STATEMENTS = [
     READ | {"Effect": "Deny", "Condition": {"StringEquals": {"s3:ExistingObjectTag/secret": "yes"}}},
 ]
 NAMES = ("cache-control", "cdn-cache-control", "vary")
+CUSTOMER = {
+    "x-amz-server-side-encryption-customer-algorithm": "AES256",
+    "x-amz-server-side-encryption-customer-key": base64.b64encode(bytes(32)).decode(),
+    "x-amz-server-side-encryption-customer-key-md5": base64.b64encode(hashlib.md5(bytes(32)).digest()).decode(),
+}
 
 
 def signed(path):
@@ -41,12 +48,15 @@ async def test_only_public_reads_may_be_shared_and_a_304_says_the_same():
         for folder in ("", "office/"):
             await cluster.put(f"/objects/{folder}plain", b"0123")
             await cluster.put(f"/objects/{folder}own", b"0123", cache_control="public, max-age=5")
+        assert (await cluster.call("PUT", "/objects/sealed", b"0123", CUSTOMER)).status == 201
         bearer = {"authorization": f"Bearer {ACCESS}:{SECRET}"}
         for path, headers, expected in (
             ("/default/plain", {}, (DEFAULT, None, "Origin")),
             ("/default/own", {}, ("public, max-age=5", None, "Origin")),
             ("/default/office/plain", {}, ("private, max-age=60", "private", "Origin")),
             ("/default/office/own", {}, ("private, max-age=5", "private", "Origin")),
+            ("/default/sealed", CUSTOMER, ("private, max-age=60", "private", "Origin")),
+            ("/objects/sealed", CUSTOMER, ("private, max-age=60", "private", None)),
             (link("plain"), {}, ("private, max-age=60", "private", "Origin")),
             (link("own"), {}, ("public, max-age=5", "private", "Origin")),
             (link("own", **{"response-cache-control": "no-store"}), {}, ("no-store", "private", "Origin")),
