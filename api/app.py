@@ -31,7 +31,7 @@ from api.data.writer import Writer
 from api.edge.origin.chunks import Chunks
 from api.edge.origin.gate import EdgeGate
 from api.edge.origin.tickets import Tickets
-from api.edge.register.calls import POLLED
+from api.edge.register.calls import POLLED, RegisterCalls
 from api.edge.register.origins import own_listener
 from api.edge.register.register import Register
 from api.events.notifications.buckets import Notifications
@@ -193,9 +193,8 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     website = WebsiteDialect(s3.dialect, operations.buckets, config.s3.websites)
     router = Router(native, s3.dialect, iam, website, config.s3.domains)
     edges = Register(meta, deadline_s)
-    edge_gate = EdgeGate(
-        _with_server(router.handle), edges, Chunks(meta, data.reader, Tickets(sealer)), config.cluster_id
-    )
+    edge_calls = RegisterCalls(edges, config.cluster_id, data.nodes.space)
+    edge_gate = EdgeGate(_with_server(router.handle), edges, Chunks(meta, data.reader, Tickets(sealer)), edge_calls)
 
     ids, counters, spans = request_ids(), RequestCounters(), open_exporter("api", name)
     audit = AuditLog(config.audit, config.path(config.audit.directory), name)

@@ -50,7 +50,7 @@ DOWNLOAD_S = 86400
 
 
 class Reference(msgspec.Struct, frozen=True, array_like=True):
-    """`length` bytes from `offset` on, of a chunk that has `chunk_bytes`. `ticket` allows fetching that chunk."""
+    """`length` bytes from `offset` on, of a chunk that has `chunk_bytes`. `ticket` allows fetching their blocks."""
 
     chunk_id: bytes
     offset: int

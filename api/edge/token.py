@@ -16,12 +16,13 @@ _PREFIX = "trilith-edge-1."
 
 class Token(msgspec.Struct, frozen=True, array_like=True):
     """`origins` are the URLs of the object port. The edge trusts `certificates` (PEM) beside the authorities of its
-    system."""
+    system. With `is_fixed` it uses no other hosts of the cluster."""
 
     name: str
     secret: str
     origins: tuple[str, ...]
     certificates: str = ""
+    is_fixed: bool = False
 
     @property
     def credential(self) -> str:

@@ -62,15 +62,11 @@ def edges_blueprint(
             raise Refused("InvalidArgument", f"an edge has at most {ORIGINS_MAX} origins, not {len(body.origins)}")
         own, public = await trio.to_thread.run_sync(listener), config.s3.public_url.rstrip("/")
         origins = tuple(map(check_origin, body.origins)) or ((public,) if public else ())
-        if not origins:
+        if not (is_fixed := bool(origins)):
             facts = await status()
             hosts = [*(one.host for one in facts.members), *(one.host for one in facts.chunkds)]
             origins = await trio.to_thread.run_sync(default_origins, own, hosts)
-        return Token(
-            body.name,
-            new_secret(),
-            origins,
-            await trio.to_thread.run_sync(own_certificates, own.authority or own.chain),
-        )
+        certificates = await trio.to_thread.run_sync(own_certificates, own.authority or own.chain)
+        return Token(body.name, new_secret(), origins, certificates, is_fixed)
 
     return blueprint

@@ -41,8 +41,8 @@ CACHE_S = 1.0
 
 PROBE_S = 3.0
 
-_CHECKS = (b"/minio/health/live", b"/minio/health/ready", b"/minio/health/cluster", b"/minio/health/cluster/read")
-PATHS = (*_CHECKS, AUTHORITY_PATH.encode())
+CHECKS = (b"/minio/health/live", b"/minio/health/ready", b"/minio/health/cluster", b"/minio/health/cluster/read")
+PATHS = (*CHECKS, AUTHORITY_PATH.encode())
 _METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
 

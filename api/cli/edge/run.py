@@ -87,6 +87,8 @@ def run(
 
 
 def _token(directory: Path, file: str | None, origins: tuple[str, ...]) -> Token:
+    from api.edge.register.origins import check_origin
+
     text = "" if file else os.environ.get(VARIABLE, "")
     path = Path(file or directory / "token")
     try:
@@ -94,22 +96,8 @@ def _token(directory: Path, file: str | None, origins: tuple[str, ...]) -> Token
     except OSError as error:
         remedy = f"`trilith edge add NAME` at the origin prints one; put it into {VARIABLE} or into {path}"
         raise Refused("NoEdgeToken", f"the edge has no token ({error.strerror}): {remedy}") from error
-    token = Token(token.name, token.secret, origins or token.origins, token.certificates)
-    for url in token.origins:
-        if not _is_origin(url):
-            raise Refused(
-                "InvalidArgument", f"{url!r} is not the URL of an origin, such as https://s3.example.com:9000"
-            )
-    return token
-
-
-def _is_origin(url: str) -> bool:
-    try:
-        parts = urlsplit(url)
-        is_host = bool(parts.hostname) and parts.port != 0 and not parts.username
-    except ValueError:
-        return False
-    return is_host and parts.scheme in ("http", "https") and not parts.path.strip("/")
+    checked = tuple(map(check_origin, origins or token.origins))
+    return Token(token.name, token.secret, checked, token.certificates, token.is_fixed or bool(origins))
 
 
 def _check_networks(networks: tuple[str, ...]) -> None:

@@ -131,9 +131,9 @@ def _write(file: int, data: bytes, offset: int) -> None:
 
 
 def scan(folder: str) -> Iterator[Found]:
-    """The files of chunks in a folder. Those without a block are deleted, and other files are left alone."""
+    """The files of chunks in a folder. Those without a block are deleted; other and unreadable files are left."""
     for number in range(256):
-        with suppress(FileNotFoundError, NotADirectoryError), os.scandir(f"{folder}/{number:02x}") as entries:
+        with suppress(OSError), os.scandir(f"{folder}/{number:02x}") as entries:
             for entry in entries:
                 if not (_NAME.fullmatch(entry.name) and entry.name.startswith(f"{number:02x}")):
                     continue

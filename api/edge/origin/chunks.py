@@ -50,7 +50,8 @@ class Chunks:
         bucket, version, now = found.bucket, found.version, int(self.tickets.now())
 
         def reference(one: Segment) -> Reference:
-            grant = ChunkGrant(now + TICKET_S, bucket.space, one.chunk_id, one.chunk_bytes, one.scheme)
+            blocks = one.offset // BLOCK_BYTES, block_count(one.offset + one.length)
+            grant = ChunkGrant(now + TICKET_S, bucket.space, one.chunk_id, one.chunk_bytes, one.scheme, *blocks)
             ticket = self.tickets.issue(request.edge, grant)
             return Reference(one.chunk_id, one.offset, one.length, one.chunk_bytes, ticket)
 
@@ -82,8 +83,8 @@ class Chunks:
         """The call `blocks`."""
         call = decode(message, GetBlocks)
         grant = self.tickets.check(request.edge, call.ticket, ChunkGrant)
-        if not 0 <= call.first < call.stop <= block_count(grant.chunk_bytes):
-            raise Refused("InvalidArgument", f"the chunk has no blocks {call.first} to {call.stop}")
+        if not grant.first <= call.first < call.stop <= grant.stop:
+            raise Refused("InvalidArgument", f"the ticket is not for the blocks {call.first} to {call.stop}")
         start, stop = call.first * BLOCK_BYTES, min(call.stop * BLOCK_BYTES, grant.chunk_bytes)
         whole = Segment(grant.chunk_id, 0, grant.chunk_bytes, grant.scheme, grant.chunk_bytes)
         found, hashes = await self._reader.find_chunk(grant.space, whole, request.request_id)

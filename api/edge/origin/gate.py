@@ -24,11 +24,10 @@ _READS = frozenset({"GET", "HEAD"})
 class EdgeGate:
     """Stands before `handler`. `calls` has the handlers of the edges' own requests, by name."""
 
-    def __init__(self, handler: Handler, register: Register, chunks: Chunks, cluster_id: str) -> None:
+    def __init__(self, handler: Handler, register: Register, chunks: Chunks, own: RegisterCalls) -> None:
         self._handler = handler
         self._register = register
         self.chunks = chunks
-        own = RegisterCalls(register, cluster_id)
         self.calls: dict[str, Handler] = {
             "blocks": _with_message(chunks.get_blocks),
             "references": _with_message(chunks.get_references),

@@ -23,12 +23,15 @@ class Grant(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ChunkGrant(Grant, frozen=True, array_like=True, tag="chunk"):
-    """Allows reading one chunk."""
+    """Allows reading the blocks [first, stop) of one chunk. Its other blocks may belong to another object alone,
+    because the copy of a range shares the chunks of its source."""
 
     space: int
     chunk_id: bytes
     chunk_bytes: int
     scheme: Scheme
+    first: int
+    stop: int
 
 
 class DownloadGrant(Grant, frozen=True, array_like=True, tag="download"):

@@ -199,11 +199,15 @@ def _age_s(kept: Kept) -> float:
 
 
 async def _drained(forwarder: Forwarder, answer: Answer) -> Response:
-    """The response to a request that warms the cache."""
+    """The response to a request that warms the cache. For a public read it is the usual one, because anybody could
+    otherwise load the link to the origin at no cost of their own."""
     response = forwarder.respond(answer)
+    if ("cdn-cache-control", "private") not in response.headers:
+        return response
     if answer.references is None or answer.references.size > WARM_BYTES_MAX or response.stream is None:
         return response
     async with response.stream() as pieces:
         async for _ in pieces:
             pass
-    return Response(204, tuple(header for header in response.headers if header[0] == "cache-status"))
+    status = (header for header in response.headers if header[0] == "cache-status")
+    return Response(204, (*status, ("cache-control", "no-store")))

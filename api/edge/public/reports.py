@@ -1,4 +1,4 @@
-"""Sends an edge's counters to the origin, for `trilith edge list`."""
+"""Sends an edge's counters to the origin, for `trilith edge list`, and learns the hosts of the origin."""
 
 from contextlib import suppress
 
@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from api.edge.cache.cache import Cache
 from api.edge.cache.forwarder import Forwarder
-from api.edge.protocol import encode
+from api.edge.protocol import decode, encode
 from api.edge.public.reads import PublicReads
 from api.edge.register.calls import REPORT
 from api.edge.register.register import IDLE_REPORT_S, REPORT_S
@@ -32,6 +32,7 @@ async def send_reports(upstream: Upstream, forwarder: Forwarder, cache: Cache, r
         )
         if report != sent or now - sent_at >= IDLE_REPORT_S:
             with suppress(TrilithError):  # `Upstream` logs why
-                await upstream.call(REPORT, encode(replace(report, up_s=int(now - began))), wait_s=REPORT_S)
+                hosts = await upstream.call(REPORT, encode(replace(report, up_s=int(now - began))), wait_s=REPORT_S)
+                upstream.learn(decode(hosts, list[str]))
                 sent, sent_at = report, now
         await trio.sleep(REPORT_S)

@@ -3,6 +3,7 @@
 import msgspec
 from msgspec.structs import astuple, replace
 
+from api.data.space import SpaceView, disks_in_use, host_of_disk
 from api.edge.protocol import CALL_PATH, CREDENTIAL, decode, encode
 from api.edge.register.register import Register
 from api.http.messages import Request, Response
@@ -10,7 +11,7 @@ from cluster.errors import Refused
 from metaraft.protocol.commands.edges import EdgeReport
 
 REPORT = "report"
-"""Takes an `EdgeReport`."""
+"""Takes an `EdgeReport`. Its result is the names or addresses of the cluster's hosts."""
 
 EVICTIONS = "evictions"
 """Takes a revision, or 0 at first. Its result is `Evictions`."""
@@ -30,7 +31,8 @@ class Evictions(msgspec.Struct, frozen=True, array_like=True):
 class RegisterCalls:
     """Each handler takes the request of an admitted edge and its message. It raises Refused, Unavailable."""
 
-    def __init__(self, register: Register, cluster_id: str) -> None:
+    def __init__(self, register: Register, cluster_id: str, space: SpaceView) -> None:
+        self._space = space
         self._register = register
         self._cluster_id = cluster_id
 
@@ -39,7 +41,8 @@ class RegisterCalls:
         if any(isinstance(count, int) and not 0 <= count < 1 << 62 for count in astuple(report)):
             raise Refused("InvalidArgument", "a count of the report is out of range")
         await self._register.report(request.edge, report, request.deadline)
-        return Response(200, length=0)
+        hosts = {host_of_disk(disk) for disk in disks_in_use(await self._space.read())}
+        return Response(200, body=encode(sorted(hosts - {""})))
 
     async def evictions(self, request: Request, message: bytes) -> Response:
         request.notes.operation = "EdgePoll"  # its duration is a wait

@@ -27,7 +27,7 @@ from api.edge.upstream.hosts import WAIT_S, Upstream
 from api.http.counters import RequestCounters
 from api.http.messages import Handler, Request, Response
 from api.native import errors as native
-from api.operator.health import PATHS
+from api.operator.health import CHECKS
 from api.s3.protocol import errors as s3
 from api.server.asgi import ObjectPort
 from api.server.connection_limits import Connections, Listener
@@ -76,7 +76,7 @@ async def run_edge(
     """Serve until `stopping`, then complete open requests. Started once the ports serve, whether the origin does or
     not."""
     token, limits = settings.token, settings.limits
-    upstream = Upstream(token.origins, token.credential, origin_context(token))
+    upstream = Upstream(token.origins, token.credential, origin_context(token), is_fixed=token.is_fixed)
     async with trio.open_nursery() as services:
         with closing(Cache(services, settings.store, upstream, limits)) as cache:
             services.start_soon(upstream.run)
@@ -110,19 +110,19 @@ async def _serve(
     metrics = Metrics(name, counters, connections, edge.upstream, edge.cache, edge.forwarder)
 
     async def monitor(request: Request) -> Response:
-        if request.path in PATHS:
+        if request.path in CHECKS:
             return _health(request.path, edge.upstream)
         if request.path != b"/metrics":
             return Response(404)
         return Response(200, (("content-type", CONTENT_TYPE_PLAIN_0_0_4),), metrics.text())
 
     def route(request: Request) -> Awaitable[Response]:
-        is_check = request.path in PATHS and request.method in ("GET", "HEAD")
+        is_check = request.path in CHECKS and request.method in ("GET", "HEAD")
         return (monitor if is_check and not request.query and "authorization" not in request.headers else handler)(
             request
         )
 
-    new_port = partial(ObjectPort, limits=limits, ids=ids, deadline_s=WAIT_S, polled=(*PATHS, b"/metrics"))
+    new_port = partial(ObjectPort, limits=limits, ids=ids, deadline_s=WAIT_S, polled=(*CHECKS, b"/metrics"))
     origin = TrustedProxies(settings.trusted_proxies).origin
     port = new_port(route, errors, stalled=lambda: len(connections.stalls), origin=origin, counters=counters)
     plain = BatchListener(settings.port)

@@ -8,19 +8,22 @@ in progress are ended, and it gets none until it responds again.
 """
 
 import math
+import re
 import ssl
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import aclosing, asynccontextmanager, closing
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 import trio
 
 from api.edge.protocol import BODY, CALL, CALL_PATH, CLIENT, CREDENTIAL, ERROR, MESSAGE_BYTES_MAX, PREFIX, decode
 from api.edge.upstream.connection import Broken, Connection, Reply
 from api.http.messages import Request
+from api.operator.health import PATHS
 from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable, WireError, from_wire
 from cluster.log import get_logger
+from cluster.ports import join_listen
 
 CHECK_S = 2.0
 """Interval of the health checks."""
@@ -39,6 +42,11 @@ _IDLE_MAX = 64
 
 _READS = frozenset({"GET", "HEAD", "OPTIONS"})
 
+_HOP = frozenset({"connection", "keep-alive", "proxy-connection", "te", "upgrade"})
+"""Headers about the client's own connection (RFC 9110 7.6.1)."""
+
+_SIGNED = re.compile(r"SignedHeaders=([^,&\s]*)")
+
 _log = get_logger("edge")
 
 
@@ -49,12 +57,17 @@ class Host:
         parts = urlsplit(url)
         self.url, self.authority = url, parts.netloc
         self._tls = tls if parts.scheme == "https" else None
-        self._name, self._port = parts.hostname or "", parts.port or (443 if self._tls else 80)
+        self.name, self._port = parts.hostname or "", parts.port or (443 if self._tls else 80)
+        self.watching = trio.CancelScope()
         self._idle: deque[Connection] = deque()
         self._busy: set[Connection] = set()
         self._received_at = -math.inf
         self.failure = ""
         self.is_silent = False
+
+    def url_at(self, name: str) -> str:
+        """The URL of the same port on another host."""
+        return f"{'https' if self._tls else 'http'}://{join_listen(name, self._port)}"
 
     def maybe_idle(self) -> Connection | None:
         """A connection that was used before."""
@@ -70,11 +83,11 @@ class Host:
         """A new connection. Raises Broken."""
         with trio.move_on_after(SILENT_S):
             try:
-                plain = await trio.open_tcp_stream(self._name, self._port)
+                plain = await trio.open_tcp_stream(self.name, self._port)
             except OSError as error:
                 cause = error.__cause__.exceptions[0] if isinstance(error.__cause__, ExceptionGroup) else error
                 raise Broken(str(cause)) from error
-            connection = Connection(plain, self._tls, self._name, self._ended)
+            connection = Connection(plain, self._tls, self.name, self._ended)
             try:
                 await connection.handshake()
             except BaseException:
@@ -101,7 +114,11 @@ class Host:
         self.failure = failure
 
     async def watch(self) -> None:
-        """Check the host and close overdue connections, until cancelled."""
+        """Check the host and close overdue connections, until `watching` or the task is cancelled."""
+        with self.watching:
+            await self._watch()
+
+    async def _watch(self) -> None:
         try:
             while True:
                 began = trio.current_time()
@@ -137,17 +154,33 @@ class Host:
 class Upstream:
     """Sends requests to the origin. `run` must be running. `refusal` says why the origin has last refused the edge."""
 
-    def __init__(self, urls: tuple[str, ...], credential: str, tls: ssl.SSLContext) -> None:
+    def __init__(self, urls: tuple[str, ...], credential: str, tls: ssl.SSLContext, *, is_fixed: bool) -> None:
         self.hosts = [Host(url, tls) for url in urls]
+        self._given, self._tls, self._is_fixed = urls, tls, is_fixed
+        self._nursery: trio.Nursery | None = None
         self.refusal = ""
         self._credential = credential
         self._turn = 0
 
     async def run(self) -> None:
         """Watch the hosts until cancelled."""
-        async with trio.open_nursery() as nursery:
+        async with trio.open_nursery() as self._nursery:
             for host in self.hosts:
-                nursery.start_soon(host.watch)
+                self._nursery.start_soon(host.watch)
+
+    def learn(self, names: list[str]) -> None:
+        """Use these hosts of the cluster beside the given ones, if the edge reaches any host under such a name."""
+        model = next((host for host in self.hosts if host.name in names), None)
+        if model is None or self._is_fixed or self._nursery is None:
+            return
+        for host in [host for host in self.hosts if host.name not in names and host.url not in self._given]:
+            self.hosts.remove(host)
+            host.watching.cancel()
+        for name in set(names) - {host.name for host in self.hosts}:
+            host = Host(model.url_at(name), self._tls)
+            host.failure = "it was not checked yet"
+            self.hosts.append(host)
+            self._nursery.start_soon(host.watch)
 
     async def forward(self, request: Request) -> Reply:
         """The origin's reply to a client's request, whatever its status.
@@ -155,6 +188,9 @@ class Upstream:
         Raises Unavailable (OriginUnreachable, EdgeRefused), OutcomeUnknown, and what reading the request's body raises.
         """
         headers = {name: value for name, value in request.headers.items() if not name.startswith(PREFIX)}
+        for name in _HOP.intersection(headers):
+            if name not in _signed_headers(request):
+                del headers[name]
         headers[CLIENT] = f"{request.client} {request.scheme} {request.tls_version}"
         target = request.path + b"?" + request.query if request.query else request.path
         upload = None if request.length == 0 else request
@@ -209,7 +245,8 @@ class Upstream:
             if reply.status == 503 and is_read and upload is None and reply.body is not None:
                 busy = reply
                 continue
-            return self._admitted(reply)
+            # The origin answers its health checks before it looks for an edge.
+            return reply if target.partition(b"?")[0] in PATHS and reply.status < 400 else self._admitted(reply)
         if busy is not None:
             return busy
         raise unreachable("; ".join(f"{host.url}: {host.failure}" for host in hosts))
@@ -225,7 +262,7 @@ class Upstream:
                 connection = idle or await host.connect()
                 return await connection.exchange(method, message, upload)
             except Broken as error:
-                if connection is not None and connection.has_sent_all and not is_read:
+                if connection is not None and not is_read and (connection.has_sent_all or not _needs_body(upload)):
                     text = "the edge lost its connection to the origin before the response"
                     raise OutcomeUnknown("OriginUnreachable", text) from error
                 if connection is not None and connection.has_begun_body:
@@ -256,6 +293,16 @@ class Upstream:
 def unreachable(reason: str) -> Unavailable:
     """The error for a failed connection. Clients do not see the reason, because it has the origin's addresses."""
     return Unavailable("OriginUnreachable", "the edge cannot reach its origin", detail={"reason": reason})
+
+
+def _signed_headers(request: Request) -> list[str]:
+    found = _SIGNED.search(request.headers.get("authorization") or unquote(request.query))
+    return found[1].split(";") if found else []
+
+
+def _needs_body(upload: Request | None) -> bool:
+    """Whether a write has no effect without its whole body. A delete or a copy may ignore a body."""
+    return upload is not None and upload.method == "PUT" and not any("copy-source" in name for name in upload.headers)
 
 
 def _head(method: str, target: bytes, headers: Mapping[str, str]) -> bytes:

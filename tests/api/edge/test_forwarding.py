@@ -227,6 +227,13 @@ async def test_a_client_gets_no_reference_no_block_and_no_credential(tmp_path):
             (cluster, "other", GetReferences(references.ticket, 0), own),
         ):
             assert (await call(target, name, message, headers)).status >= 400, (name, message, headers)
+        copied = {"x-amz-copy-source": "/default/a", "x-amz-copy-source-range": "bytes=70000-140000"}
+        await upload_in_parts(Client(cluster, ACCESS, SECRET), "/default/excerpt", copied)
+        (excerpt,) = decode(
+            (await cluster.get("/objects/excerpt", **own, **{CLIENT: "::1 http"})).body, References
+        ).chunks
+        for first, stop, status in ((1, 3, 200), (0, 3, 400), (1, 4, 400)):
+            assert (await call(cluster, "blocks", GetBlocks(excerpt.ticket, first, stop), own)).status == status
         cluster.apps.edge_gate.chunks.tickets.now = lambda: 2**40
         assert b"expired" in (await call(cluster, "blocks", GetBlocks(ticket, 0, 5), own)).body
 

@@ -30,7 +30,7 @@ TOKEN = Token("near", "secret", ("http://127.0.0.1:1",)).text()
         (Token("a", "b", ("https://127.0.0.1:1",), "no PEM").text(), [], "certificates in the token"),
         (TOKEN, ["--size", "100"], "at least 1MiB"),
         (TOKEN, ["--s3-listen", "0.0.0.0"], "--insecure-listen"),
-        (TOKEN, ["--origin", "127.0.0.1:1"], "not the URL of an origin"),
+        (TOKEN, ["--origin", "127.0.0.1:1"], "is not http://HOST:PORT"),
         (TOKEN, ["--trusted-proxy", "proxy"], "not an address"),
         (TOKEN, ["--tls-cert", __file__], "cannot be used"),
         (TOKEN, [], "another edge uses"),

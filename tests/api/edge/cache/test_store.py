@@ -70,3 +70,9 @@ async def test_the_cache_shrinks_to_leave_room_on_its_disk(tmp_path, monkeypatch
     store = Store(tmp_path, GIB)
     add(store, 4)
     assert len(store) == len([*tmp_path.glob("*/*")]) == 2
+
+
+async def test_a_folder_that_cannot_be_read_does_not_prevent_a_start(tmp_path):
+    chunk_id = add(Store(tmp_path, GIB), 1)
+    (unreadable := tmp_path / f"{chunk_id[0] ^ 1:02x}").symlink_to(unreadable)
+    assert Store(tmp_path, GIB).blocks_of(chunk_id) == 1

@@ -214,6 +214,7 @@ async def test_warm_fetches_objects_and_purge_drops_their_responses(tmp_path):
         await trilith("bucket", "set", "default", *options)
         assert "max-age=3600; edges answer" in (await trilith("bucket", "show", "default")).stdout
         await public.settle()
+        assert (await public.get(x_trilith_warm="1")).body == CONTENT
         await public.until_kept()
         await trilith("edge", "purge", "default")
         await until(lambda: public.reads.kept.memory_bytes == 0)
