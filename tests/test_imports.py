@@ -44,7 +44,7 @@ api.openapi < api.native
 api.access.policies < api.access
 api.http < api.operations.lifecycle
 api.http < api.feed < api.events, api.operations
-api.edge, api.feed < api.edge.register < api.operator
+api.data, api.edge, api.feed < api.edge.register < api.operator
 api.edge.register, api.native < api.edge.origin < api
 api.edge, api.server < api.edge.upstream < api.edge.cache
 api.edge.cache, api.edge.register < api.edge.public < api.edge.server

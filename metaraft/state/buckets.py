@@ -137,6 +137,7 @@ def set_versioning(counters: Counters, bucket: Bucket, command: SetVersioning) -
     failed = fixed_versioning(bucket) or needs_versioning(bucket)
     if failed is not None:
         return failed
+    purge_responses(counters, bucket)
     counters.put_bucket(msgspec.structs.replace(bucket, versioning=command.versioning))
     return Done(counters.revise(bucket.space))
 
@@ -171,6 +172,7 @@ def encrypt_existing(counters: Counters, bucket: Bucket, _command: EncryptExisti
         return refused("InvalidBucketState", f"the bucket {bucket.name!r} does not encrypt new objects; set that first")
     if bucket.encrypts_existing:
         return Done(counters.revision(bucket.space))
+    purge_responses(counters, bucket)
     counters.put_bucket(msgspec.structs.replace(bucket, encrypts_existing=True))
     convert_bucket(counters, bucket)
     return Done(counters.revise(bucket.space))

@@ -38,6 +38,7 @@ from metaraft.rows.schema import REVISION_MAX, Kind, bucket_key, space_key, vers
 from metaraft.state.classes.members import named_class, set_class
 from metaraft.state.counters import Counters
 from metaraft.state.feed.changes import feed_full, record
+from metaraft.state.feed.edges import purge_responses
 from metaraft.state.objects import delete_object
 from metaraft.state.parts import find_upload
 from metaraft.state.replication.backlog import awaits_replication
@@ -63,6 +64,7 @@ def set_lifecycle(counters: Counters, bucket: Bucket, command: SetLifecycle) -> 
     rules_key = bucket_key(bucket.space, bucket.bucket_id, Kind.LIFECYCLE_RULES)
     if rows.get(rules_key) == rules and (rules is None or lifecycle_scan(rows, bucket).cursor is not None):
         return Done(counters.revision(bucket.space))
+    purge_responses(counters, bucket)
     revision = counters.revise(bucket.space)
     if rules is None:
         drop_lifecycle(counters, bucket)

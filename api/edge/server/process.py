@@ -27,7 +27,7 @@ from api.edge.upstream.hosts import WAIT_S, Upstream
 from api.http.counters import RequestCounters
 from api.http.messages import Handler, Request, Response
 from api.native import errors as native
-from api.operator.health import CHECKS
+from api.operator.health import CHECKS, PATHS
 from api.s3.protocol import errors as s3
 from api.server.asgi import ObjectPort
 from api.server.connection_limits import Connections, Listener
@@ -76,7 +76,9 @@ async def run_edge(
     """Serve until `stopping`, then complete open requests. Started once the ports serve, whether the origin does or
     not."""
     token, limits = settings.token, settings.limits
-    upstream = Upstream(token.origins, token.credential, origin_context(token), is_fixed=token.is_fixed)
+    upstream = Upstream(
+        token.origins, token.credential, origin_context(token), is_fixed=token.is_fixed, open_paths=PATHS
+    )
     async with trio.open_nursery() as services:
         with closing(Cache(services, settings.store, upstream, limits)) as cache:
             services.start_soon(upstream.run)

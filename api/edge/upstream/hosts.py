@@ -11,7 +11,7 @@ import math
 import re
 import ssl
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Container, Mapping
 from contextlib import aclosing, asynccontextmanager, closing
 from urllib.parse import unquote, urlsplit
 
@@ -20,7 +20,6 @@ import trio
 from api.edge.protocol import BODY, CALL, CALL_PATH, CLIENT, CREDENTIAL, ERROR, MESSAGE_BYTES_MAX, PREFIX, decode
 from api.edge.upstream.connection import Broken, Connection, Reply
 from api.http.messages import Request
-from api.operator.health import PATHS
 from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable, WireError, from_wire
 from cluster.log import get_logger
 from cluster.ports import join_listen
@@ -152,14 +151,26 @@ class Host:
 
 
 class Upstream:
-    """Sends requests to the origin. `run` must be running. `refusal` says why the origin has last refused the edge."""
+    """Sends requests to the origin. `run` must be running. `refusal` says why the origin has last refused the edge.
 
-    def __init__(self, urls: tuple[str, ...], credential: str, tls: ssl.SSLContext, *, is_fixed: bool) -> None:
+    The origin answers `open_paths` for everybody, without looking for an edge.
+    """
+
+    def __init__(
+        self,
+        urls: tuple[str, ...],
+        credential: str,
+        tls: ssl.SSLContext,
+        *,
+        is_fixed: bool,
+        open_paths: Container[bytes] = (),
+    ) -> None:
         self.hosts = [Host(url, tls) for url in urls]
         self._given, self._tls, self._is_fixed = urls, tls, is_fixed
         self._nursery: trio.Nursery | None = None
         self.refusal = ""
         self._credential = credential
+        self._open_paths = open_paths
         self._turn = 0
 
     async def run(self) -> None:
@@ -245,8 +256,8 @@ class Upstream:
             if reply.status == 503 and is_read and upload is None and reply.body is not None:
                 busy = reply
                 continue
-            # The origin answers its health checks before it looks for an edge.
-            return reply if target.partition(b"?")[0] in PATHS and reply.status < 400 else self._admitted(reply)
+            is_open = target.partition(b"?")[0] in self._open_paths
+            return reply if is_open and reply.status < 400 else self._admitted(reply)
         if busy is not None:
             return busy
         raise unreachable("; ".join(f"{host.url}: {host.failure}" for host in hosts))

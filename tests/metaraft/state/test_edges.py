@@ -2,13 +2,22 @@
 
 import pytest
 
-from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting
+from metaraft.protocol.commands.buckets import (
+    CreateBucket,
+    DeleteBucket,
+    SetBucketEncryption,
+    SetBucketSetting,
+    SetVersioning,
+)
 from metaraft.protocol.commands.edges import EDGES_MAX, AddEdge, EdgeReport, RemoveEdge, ReportEdge, SetCaching
 from metaraft.protocol.commands.feeds import SwitchFeed, TrimFeed
+from metaraft.protocol.commands.lifecycle import SetLifecycle
 from metaraft.protocol.commands.objects import DeleteObject, SetAcl, SetTags
+from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.model import DEFAULT_SPACE, Replicated
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.edges import ListEdges, ReadEvictions, cache_tag
+from metaraft.protocol.rewriting.commands import EncryptExisting
 from metaraft.query import edges
 from metaraft.rows.feeds import NEWS_MAX
 from metaraft.snapshot.feeds import wrong_feed_rows
@@ -56,6 +65,12 @@ def test_a_change_of_an_object_evicts_its_key_and_a_setting_the_bucket(meta):
     assert evicted_by(meta, SetCaching("b", edge_responses=False)) == (BUCKET,)
     assert not meta.ask(GetBucket("b")).bucket.feed
     assert evicted_by(meta, SwitchFeed("b", on=True), put("k"), SetBucketSetting("b", "cors", None)) == ()
+
+
+def test_what_changes_responses_without_an_event_evicts_the_bucket(meta):
+    meta.do(SetBucketEncryption("b", BucketEncryption("s3")))
+    for command in (EncryptExisting("b"), SetVersioning("b", "enabled"), SetLifecycle("b", b"rules")):
+        assert evicted_by(meta, command) == (BUCKET,)
 
 
 def test_what_the_feed_cannot_name_evicts_more(meta, monkeypatch):

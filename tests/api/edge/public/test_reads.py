@@ -8,7 +8,10 @@ import pytest
 import trio
 
 from api.edge.public import follower, reads
+from metaraft.protocol.commands.buckets import SetBucketEncryption
 from metaraft.protocol.commands.edges import RemoveEdge
+from metaraft.protocol.encryption import BucketEncryption
+from metaraft.protocol.rewriting.commands import EncryptExisting
 from tests.api.cli.served import commands
 from tests.api.edge.running_edge import running_edge
 from tests.api.whole_cluster import running_cluster
@@ -146,6 +149,14 @@ async def test_what_differs_between_clients_is_never_answered_alone(tmp_path):
         await public.until_kept()
         assert not is_local(await public.get(origin="https://a.test"))
         assert (await public.get(authorization="AWS a:b")).status == 403
+
+        meta, deadline = public.cluster.apps.meta, trio.current_time() + 120
+        await meta.commit(SetBucketEncryption("default", BucketEncryption("s3")), deadline=deadline)
+        await meta.commit(EncryptExisting("default"), deadline=deadline)
+        await public.settle()
+        assert not any([is_local(await public.get()) for _ in "12"])
+        await meta.commit(SetBucketEncryption("default", None), deadline=deadline)
+        await public.until_kept()
 
         await public.set("caching", edge_responses=False)
         await until(lambda: public.reads.kept.memory_bytes == 0)
