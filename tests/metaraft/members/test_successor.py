@@ -169,7 +169,7 @@ class Killing(Operator):
     """An operator whose successor crashes before each promotion."""
 
     def __init__(self, operator: Operator, members: Members) -> None:
-        super().__init__(operator.config, operator.client)
+        super().__init__(operator.client)
         self._members = members
 
     async def change(self, change: Change) -> None:
