@@ -2,15 +2,17 @@
 
 import shutil
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import trio
 
 from api.cli.hosts.places import MemberPlace
 from cluster.config import Config
-from cluster.local.hosts import own_host
+from cluster.local.hosts import LISTEN_FILE, own_host
 from cluster.local.supervisor import RUN_NAME, ask_to_end
 from metaraft.members.folders import incarnation_of, lock_journal
+from metaraft.server import crash_marker
 
 END_S = 30.0
 """How long the former process may take to end (chosen)."""
@@ -42,5 +44,11 @@ def _moved_away(config: Config, members: Iterable[MemberPlace]) -> Iterator[tupl
 
 
 def _delete(config: Config, name: str, folder: Path) -> None:
+    """The operator may have put other things into the folder, even a disk, so only the member's own files go."""
     (config.path(config.identity.tls) / f"{name}.key").unlink(missing_ok=True)
-    shutil.rmtree(folder, ignore_errors=True)  # a mount point stays
+    for file in (LISTEN_FILE, crash_marker.FILE, crash_marker.BEFORE):
+        (folder / file).unlink(missing_ok=True)
+    for part in ("store", "journal"):  # the journal comes last, because the next attempt needs its incarnation
+        shutil.rmtree(folder / part, ignore_errors=True)
+    with suppress(OSError):  # not empty, or a mount point
+        folder.rmdir()

@@ -17,7 +17,7 @@ async def test_only_a_retired_folder_whose_successor_votes_elsewhere_is_deleted(
 ) -> None:
     config = _plan(tmp_path, Shape(members=5), None)
     monkeypatch.setattr(leftovers, "own_host", lambda _: "10.0.0.1")
-    monkeypatch.setattr(leftovers, "incarnation_of", lambda folder: "old" if folder.exists() else "")
+    monkeypatch.setattr(leftovers, "incarnation_of", lambda folder: "old" if (folder / "journal").exists() else "")
     for member in config.member:
         (tmp_path / member.name / "journal").mkdir(parents=True)
     members = [
@@ -29,3 +29,8 @@ async def test_only_a_retired_folder_whose_successor_votes_elsewhere_is_deleted(
     assert await leftovers.remove_leftovers(config, members) == ["meta-2"]
     assert await leftovers.remove_leftovers(config, members) == []
     assert [member.name for member in config.member if not config.path(member.directory).exists()] == ["meta-2"]
+
+    disk = tmp_path / "meta-3" / "disk"
+    disk.mkdir()
+    assert await leftovers.remove_leftovers(config, [MemberPlace("meta-3", ELSEWHERE, retired=("old",))]) == ["meta-3"]
+    assert [*disk.parent.iterdir()] == [disk]
