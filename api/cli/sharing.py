@@ -17,7 +17,9 @@ from cluster.errors import Unavailable
 from cluster.identity import make_node_certificate, speaks_tcp
 from cluster.local.hosts import local_nodes_only
 from cluster.local.key_files import wait_until_loaded
+from cluster.ports import host_of
 from cluster.trust.register import Register
+from metaraft.protocol.addresses import dial_address, remembered
 from metaraft.protocol.client import MetaClient
 
 HOSTS_S = 20.0
@@ -36,14 +38,14 @@ class Sharing:
     def __init__(self, config: Config, *, needs_all: bool = False) -> None:
         self._config = config
         self._versions: Mapping[str, int] = {}
-        self._why_not = ""
+        self._why_not, self._remedy = "", "make the same change on each host"
         self.is_shared = False
         self.late: list[str] = []
         if speaks_tcp(config):
             try:
                 operate(msgspec.structs.replace(config, chunkd=()), partial(self._begin, needs_all=needs_all))
             except Unavailable as error:
-                self._why_not = error.message
+                self._why_not, self._remedy = error.message, "run this again when the cluster has a leader"
 
     def publish(self, items: Mapping[str, bytes]) -> None:
         """Give all hosts these contents, and wait for the hosts that run. Raises TrilithError, OSError."""
@@ -62,7 +64,7 @@ class Sharing:
         if self.late:
             say(f"not yet on {', '.join(self.late)}; a host gets the change when it runs (`trilith status` shows it)")
         elif not self.is_shared and _has_other_hosts(self._config):
-            say(f"only this host was changed, because {self._why_not}; make the same change on each host")
+            say(f"only this host was changed, because {self._why_not}; {self._remedy}")
 
     async def _begin(self, meta: MetaClient, _nodes: Nodes, *, needs_all: bool) -> None:
         config, until = self._config, trio.current_time() + HOSTS_S
@@ -100,7 +102,7 @@ def certify_node(config: Config, name: str, role: str, *, renew: bool = False) -
     def register(certificate: bytes) -> None:
         try:
             if known.revision:
-                host = _host_of(known, name)
+                host = _host_of(config, known, name)
                 operate(config, lambda meta, _nodes: register_keys(config, meta, host, [certificate]))
         except Unavailable as error:
             if renew and _has_other_hosts(config):
@@ -116,7 +118,11 @@ def certify_node(config: Config, name: str, role: str, *, renew: bool = False) -
         make_node_certificate(folder, name, role, renew=renew, announce=register)
 
 
-def _host_of(register: Register, name: str) -> str:
+def _host_of(config: Config, register: Register, name: str) -> str:
+    """The host of a node's new key. A member may have moved since its last key was registered."""
+    for member in config.member:
+        if member.name == name and (host := host_of(dial_address(config, member, remembered(config)))):
+            return host
     return next((entry.host for entry in reversed(register.active) if entry.key.name == name), "")
 
 

@@ -23,6 +23,9 @@ from cluster.sealing import ClusterKeys, key_id
 ROOT_KEY = "root key"
 CLUSTER_KEY = "cluster key"
 CERTIFICATE = "certificate"
+CERTIFICATE_USE = "choice of the certificate"
+"""An item without content. Each version points the API processes that have a certificate of their own to the shared
+one. It is apart from `CERTIFICATE`, which also changes when a host joins."""
 AUTHORITY = "key of the CA"
 SETTING = "setting "
 """Begins the name of a setting's item, as in `setting s3.region`."""
@@ -71,7 +74,8 @@ def write_items(config: Config, items: Mapping[str, bytes]) -> None:
     }
     if values:
         note_change(config, change_settings(config, values, write=True))
-    if CERTIFICATE in items:
+    if CERTIFICATE_USE in items:
+        files_of(config, CERTIFICATE)[-1].stat()  # raises if the certificate could not be written
         note_change(config, use_certificate(config))
 
 

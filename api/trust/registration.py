@@ -73,6 +73,12 @@ async def read_trust(config: Config, meta: Metadata) -> Trust | None:
     return Trust(register, found.files, found.hosts)
 
 
+async def read_register(config: Config, meta: Metadata) -> Register:
+    """The register in the log; an empty one if the cluster has none. Raises Unavailable."""
+    trust = await read_trust(config, meta)
+    return Register(config.cluster_id) if trust is None else trust.register
+
+
 async def change_register(config: Config, meta: Metadata, change: Callable[[Register], Register]) -> Register | None:
     """Commit a change, and return the new register. None as for `read_trust`. Raises TrilithError."""
     attempts = 0
@@ -122,7 +128,8 @@ def rotation_advice() -> str:
         "  the cluster key:  trilith cluster-key rotate\n"
         "  then named keys:  trilith kms rotate NAME\n"
         "  then users' keys: trilith key add USER, and trilith key remove ACCESS_KEY\n"
-        "  the certificate:  trilith certificate renew --new-authority, or trilith certificate set for your own"
+        "  the certificate:  trilith certificate renew --new-authority, or trilith certificate set for your own\n"
+        "If the hosts run trilith autojoin, also put a new secret into its file on each remaining host."
     )
 
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from api.data.space import disks_in_use
 from api.trust.registration import change_register, deadline
 from chunkd.protocol.messages import Method as DiskMethod
-from cluster.config import CHUNK_DAEMON, Config, address
+from cluster.config import CHUNK_DAEMON, MEMBER, Config, address
 from cluster.errors import UNDECODABLE, TrilithError
 from cluster.identity import NodeIdentity
 from cluster.rpc.client import Channel
@@ -22,7 +22,7 @@ from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import Method as MemberMethod
 from metaraft.protocol.queries.chunks import GetSpace
 
-SERVERS = ("metaraft", CHUNK_DAEMON)
+SERVERS = (MEMBER, CHUNK_DAEMON)
 """The roles that have an address in the log."""
 
 

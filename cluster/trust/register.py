@@ -23,7 +23,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster import import_lazily
-from cluster.config import CHUNK_DAEMON
+from cluster.config import CHUNK_DAEMON, MEMBER
 from cluster.errors import Refused
 from cluster.identity import peer_name, peer_role
 from cluster.limits import NODE_KEYS_MAX
@@ -86,6 +86,11 @@ class Register(msgspec.Struct, frozen=True, array_like=True):
     def recipients(self) -> list[KeyEntry]:
         """The active entries of the keys that open the shared files."""
         return [entry for entry in self.active if entry.key.role == RECIPIENT]
+
+    @property
+    def withdrawn_hosts(self) -> set[str]:
+        """The hosts that have no active key left."""
+        return {entry.host for entry in self.entries} - {entry.host for entry in self.active}
 
     def find(self, key: NodeKey) -> KeyEntry | None:
         """The entry of a key, which may be withdrawn."""
@@ -153,12 +158,18 @@ def with_keys(register: Register, host: str, keys: Iterable[NodeKey], sponsor: S
 def with_keys_in_use(register: Register, host: str, keys: Collection[NodeKey], sponsor: Sponsor) -> Register:
     """Record the keys that a host uses: add them, and withdraw the host's earlier keys of the same nodes.
 
-    Keys that were made for an unknown host get this host. If the host's address has changed, all its keys get the new
-    one.
+    Keys that were made for an unknown host get this host. So does the key that this host has made for a member, which
+    may have run on another host at that time. If the host's address has changed, all its keys get the new one.
     """
     former = {entry.host for entry in register.recipients if entry.key in keys}
+    own = {key.public for key in keys}
+
+    def belongs_here(entry: KeyEntry) -> bool:
+        has_moved_here = entry.key.role == MEMBER and entry.sponsor in own
+        return entry.host in former or (entry.key in keys and (_is_unplaced(entry) or has_moved_here))
+
     entries = [
-        replace(entry, host=host) if entry.host in former or (entry.key in keys and _is_unplaced(entry)) else entry
+        replace(entry, host=host) if belongs_here(entry) else entry
         for entry in with_keys(register, host, keys, sponsor).entries
     ]
     used = {(one.key.name, one.key.role): one for one in entries if one.key in keys and not one.withdrawn}
@@ -169,7 +180,7 @@ def with_keys_in_use(register: Register, host: str, keys: Collection[NodeKey], s
             successor is not None
             and entry.revision < successor.revision
             and (entry.host == host or _is_unplaced(entry))
-            and all(entry.key.public != key.public for key in keys)  # two members may share a key
+            and entry.key.public not in own  # two members may share a key
         )
 
     entries = [replace(entry, withdrawn=True) if is_replaced(entry) else entry for entry in entries]
@@ -177,7 +188,8 @@ def with_keys_in_use(register: Register, host: str, keys: Collection[NodeKey], s
 
 
 def without_hosts(register: Register, hosts: Collection[str], chunkds: Collection[str]) -> Register:
-    """Withdraw all keys of the hosts that have one of these addresses, or one of these chunk daemons.
+    """Withdraw all keys of the hosts that have one of these addresses, or one of these chunk daemons. A node's
+    name serves as the address of a key whose host is not known.
 
     Nothing changes if the keys of these daemons were withdrawn already, because a successor may have the address.
     """

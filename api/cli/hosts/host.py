@@ -33,6 +33,7 @@ from api.cli.options import directory_argument
 from api.cli.output import command, print_error, say, unwrap_interrupt
 from api.client.endpoint import directory_of
 from api.data.nodes import Nodes
+from api.trust.registration import read_register
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused, TrilithError
 from cluster.local.hosts import is_named, is_this_host
@@ -263,13 +264,17 @@ async def _invite_missing(folder: Path, hosts: str, secret_file: Path) -> None:
 
 
 def _missing(folder: Path, names: Sequence[str]) -> int:
-    """How many hosts of the list have no node. Raises TrilithError while there is no leader."""
+    """How many hosts of the list have no node. Raises TrilithError while there is no leader.
+
+    A host that was locked out is not missing. It still has the secret, so an invitation would let it back in.
+    """
     config = load(folder / FILE_NAME)
 
     async def known(meta: MetaClient, nodes: Nodes) -> set[str]:
         members = await read_members(meta, config)
         info = await nodes.space.read(since=trio.current_time())
-        return {*hosts_of_disks(info).values(), *(member.host for member in members)}
+        locked_out = (await read_register(config, meta)).withdrawn_hosts
+        return {*hosts_of_disks(info).values(), *(member.host for member in members), *locked_out}
 
     return len(set(names) - session.operate(config, known))
 

@@ -22,7 +22,7 @@ from api.cli.hosts.protocol import DISKS_MAX, PORTS, ROLES, Grant, Join, Joined,
 from api.data.nodes import Nodes
 from api.trust.items import CERTIFICATE, read_item
 from api.trust.registration import own_gate, read_trust, register_keys, withdraw_host
-from api.trust.sharing import own_recipient, share
+from api.trust.sharing import apply_shared, own_recipient, share
 from cluster.config import CHUNK_DAEMON, ApiConfig, Config, Identity, StewardConfig, address, dump
 from cluster.disk import write_file
 from cluster.errors import Refused
@@ -135,27 +135,16 @@ class Invitation:
                 f"has lost its folder, `trilith host replace {join.address}` invites it again",
             )
         if place is None:
-            if self._lost is not None:  # before the new host is registered, which may have the same address
-                await withdraw_host(self._config, self._meta, self._lost.addresses, self._lost.chunkds)
+            if (lost := self._lost) is not None:  # before the new host is registered, which may have the same address
+                await withdraw_host(self._config, self._meta, {*lost.addresses, *lost.members}, lost.chunkds)
             place = self._choose(join, members, [disk.node for disk in info.disks])
             self._places[join.address] = place
             self._report(f"{join.address} is joining")
         grant = await trio.to_thread.run_sync(self._make_grant, join, place, members)
-        files = await self._public_files(sorted(self._places))
+        files = await certificate_for(self._config, self._meta, sorted(self._places))
         certificates = map(str.encode, grant.certificates.values())
         files[REGISTER_FILE] = await register_keys(self._config, self._meta, join.address, certificates)
         return msgspec.structs.replace(grant, tls_files=files)
-
-    async def _public_files(self, hosts: list[str]) -> dict[str, bytes]:
-        """The certificate for clients. If the cluster issues it, all hosts get one for these `hosts` too."""
-        config = self._config
-        folder = config.path(config.identity.tls)
-        if public.has_authority(folder):
-            public.issue(folder, hosts)
-            trust = await read_trust(config, self._meta)
-            if trust is not None and trust.files.versions:  # otherwise the hosts share nothing yet
-                await share(config, self._meta, own_recipient(config), {CERTIFICATE: read_item(config, CERTIFICATE)})
-        return public.read_public(folder)
 
     def _choose(self, join: Join, members: Collection[MemberPlace], chunkds: Iterable[str]) -> Place:
         issued = self._config.path(self._config.identity.tls).glob("*.pem")
@@ -200,6 +189,21 @@ class Invitation:
             further_chunkds=place.further_chunkds,
             new_member=place.new_member,
         )
+
+
+async def certificate_for(config: Config, meta: MetaClient, hosts: list[str]) -> dict[str, bytes]:
+    """The files of the certificate for clients. If the cluster issues it, all hosts get one for these `hosts` too.
+    Raises TrilithError, OSError."""
+    folder, trust = config.path(config.identity.tls), await read_trust(config, meta)
+    shared = trust.files if trust is not None and trust.files.versions else None
+    if shared is not None:  # this host may not have the latest certificate yet
+        await trio.to_thread.run_sync(apply_shared, config, shared, own_recipient(config))
+    if public.has_authority(folder):
+        public.issue(folder, hosts)
+        if shared is not None:
+            changes = {CERTIFICATE: read_item(config, CERTIFICATE)}
+            await share(config, meta, own_recipient(config), changes, shared.versions)
+    return public.read_public(folder)
 
 
 def _check(join: Join) -> None:

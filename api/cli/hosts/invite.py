@@ -29,6 +29,7 @@ from api.cli.hosts.places import (
     follow_members,
     publish_addresses,
     read_members,
+    require_own_keys,
 )
 from api.cli.hosts.protocol import SECRET_BYTES, Token, encode_token
 from api.cli.hosts.shared_secret import read_secret, shared_token
@@ -37,7 +38,7 @@ from api.cli.options import Duration, config_of, dir_option
 from api.cli.output import command, human_seconds, say
 from api.cli.session import operate
 from api.data.nodes import Nodes
-from api.trust.registration import require_authority, rotation_advice
+from api.trust.registration import read_register, require_authority, rotation_advice
 from cluster.config import Config
 from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
@@ -182,6 +183,8 @@ async def _invite(
     await publish_addresses(meta, config, info)
     info = await nodes.space.read(since=trio.current_time())
     lost = None if replace is None else find_lost(replace, members, info, nodes.status())
+    if lost is not None:
+        require_own_keys(await read_register(config, meta), members, lost.addresses)
     invitation = Invitation(config, meta, nodes, hosts=hosts, lost=lost, report=say, members=wanted)
     token, context = make()
     _, _, _, place = listen_address(token.host, token.port)

@@ -13,6 +13,7 @@ from cluster.config import Address, Config, MemberConfig, TcpAddress, address
 from cluster.errors import Refused, Unavailable
 from cluster.local.sections import move_member, write_members
 from cluster.ports import host_of
+from cluster.trust.register import Register
 from metaraft.protocol.addresses import dial_address, remembered, with_members
 from metaraft.protocol.client import MetaClient, Metadata
 from metaraft.protocol.commands.disks import RegisterDisk
@@ -115,6 +116,19 @@ def find_lost(host: str, members: Collection[MemberPlace], info: SpaceInfo, stat
             f"{', '.join(responding)} of {host} still respond; a host is replaced after `trilith down` or its loss",
         )
     return lost
+
+
+def require_own_keys(register: Register, members: Collection[MemberPlace], leaving: Collection[str]) -> None:
+    """Raises Refused (HostNeeded) if a member that stays has only keys of the `leaving` hosts, as after a move with a
+    copied key. It would be locked out with them."""
+    for member in members:
+        owners = {entry.host for entry in register.active if entry.key.name == member.name}
+        if member.host not in leaving and owners and owners <= {*leaving}:
+            raise Refused(
+                "HostNeeded",
+                f"{member.name} uses a key that {', '.join(sorted(owners))} has too, and would be locked out with it. "
+                f"Run `trilith process cert {member.name} --renew` on {member.host} first",
+            )
 
 
 async def publish_addresses(meta: Metadata, config: Config, info: SpaceInfo) -> None:

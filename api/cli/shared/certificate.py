@@ -11,7 +11,7 @@ from api.cli.local.first_start import advice_for_clients
 from api.cli.options import config_of, dir_option
 from api.cli.output import command, say
 from api.cli.sharing import Sharing
-from api.trust.items import CERTIFICATE, SETTING
+from api.trust.items import CERTIFICATE, CERTIFICATE_USE, SETTING, read_item
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.local import public
@@ -86,7 +86,7 @@ def _present_file(config: Config) -> Path | None:
 
 
 def _spread(config: Config, sharing: Sharing) -> None:
-    sharing.spread(CERTIFICATE)
+    sharing.publish({CERTIFICATE: read_item(config, CERTIFICATE), CERTIFICATE_USE: b""})
     is_open = any(api.tls_cert or api.insecure_listen for api in config.api)
     if not config.s3.public_listen and not is_open:
         sharing.publish({f"{SETTING}s3.public_listen": msgspec.json.encode(all_addresses(own_host(config)))})

@@ -33,7 +33,10 @@ def trust_notes(trust: Trust | None, nodes: Collection[str]) -> list[str]:
             )
         if state is not None and state.foreign_keys:
             names = ", ".join(state.foreign_keys)
-            notes.append(f"{host} has the private keys of {names}, and could use them after its removal; delete them")
+            notes.append(
+                f"{host} has the private keys of {names}, which belong to other hosts; delete them, or run "
+                "`trilith process cert NAME --renew` there if the process has moved to it"
+            )
         if state is not None and state.needs_restart:
             notes.append(f"{host} needs a restart to use the present settings: `trilith down`, then `trilith up`")
     return notes

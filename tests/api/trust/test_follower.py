@@ -8,9 +8,10 @@ import pytest
 import trio
 from msgspec.structs import replace
 
+from api.cli.hosts.invitation import certificate_for
 from api.operator.status.trust import trust_notes
 from api.trust.follower import TrustFollower
-from api.trust.items import CLUSTER_KEY, ROOT_KEY, SETTING, read_item
+from api.trust.items import CERTIFICATE, CERTIFICATE_USE, CLUSTER_KEY, ROOT_KEY, SETTING, read_item
 from api.trust.registration import deadline, own_gate, read_trust, register_keys, withdraw_host
 from api.trust.sharing import APPLIED_FILE, own_recipient, share
 from chunkd.server import ChunkServer
@@ -25,6 +26,7 @@ from cluster.identity import (
     read_credentials,
     write_credentials,
 )
+from cluster.local import public
 from cluster.ports import free_ports
 from cluster.trust.register import Register
 from metaraft.protocol.client import MetaClient
@@ -228,3 +230,24 @@ async def test_an_edit_on_one_host_stays_and_is_reported_and_concurrent_changes_
         await third.follow()
         assert own.read_bytes() == (first.folder / "cluster.key").read_bytes()
         assert [copy.read_bytes() for copy in third.folder.glob("cluster.key.*")] == [unknown]
+
+
+async def test_a_joining_host_neither_brings_an_earlier_certificate_back_nor_replaces_that_of_an_operator(tmp_path):
+    async with three_hosts(tmp_path) as (first, second, third):
+        await settle(first, second, third)
+        public.issue(first.folder / "tls", ["s3.example"])
+        await first.share({CERTIFICATE: read_item(first.config, CERTIFICATE)})
+        await second.follow()
+        public.renew(first.folder / "tls", ["s3.example"])
+        await first.share({CERTIFICATE: read_item(first.config, CERTIFICATE)})
+        authority, file = (first.folder / "tls/public-ca.pem").read_bytes(), third.folder / FILE_NAME
+        own = [replace(api, tls_cert="/etc/own.pem", tls_key="/etc/own.key") for api in third.config.api]
+        file.write_text(dump(replace(third.config, api=tuple(own))))
+
+        assert (await certificate_for(second.config, second.meta, ["10.0.0.4"]))["public-ca.pem"] == authority
+        await third.follow()
+        assert public.names_of(third.folder / "tls") == ["s3.example", "10.0.0.4"]
+        assert load(file).api[2].tls_cert == "/etc/own.pem"
+        await first.share({CERTIFICATE_USE: b""})
+        await third.follow()
+        assert load(file).api[2].tls_cert == "tls/public.pem"

@@ -62,3 +62,13 @@ def test_a_full_register_drops_withdrawn_keys_before_it_refuses(monkeypatch):
     after = with_keys(without_hosts(FIRST, ["h1"], []), "h2", [RENEWED], SPONSOR)
     assert [entry.key for entry in after.entries] == [API, OWN, RENEWED]
     assert not after.admits(DISK)
+
+
+def test_a_member_that_has_moved_with_a_new_key_is_not_withdrawn_with_its_former_host():
+    old, new = NodeKey("meta-1", "metaraft", b"m"), NodeKey("meta-1", "metaraft", b"n")
+    api = NodeKey("api-2", "api", SPONSOR.entry(FIRST, old, "").sponsor)
+    before = committed(with_keys(with_keys(FIRST, "h1", [old], Sponsor(make_key()[0])), "h2", [api], SPONSOR))
+    certified = committed(with_keys(before, "h1", [new], SPONSOR))  # on h2, while the member still runs on h1
+    moved = with_keys_in_use(certified, "h2", [new, api], SPONSOR)
+    assert hosts(without_hosts(moved, ["h1"], [])) == {api: "h2", new: "h2"}
+    assert with_keys_in_use(before, "h2", [old, api], SPONSOR) == before  # a copied key stays that of both

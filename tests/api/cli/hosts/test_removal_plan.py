@@ -7,6 +7,7 @@ from api.cli.hosts.places import MemberPlace
 from api.cli.hosts.removal_plan import plan_removal
 from cluster.config import TcpAddress
 from cluster.errors import Refused
+from cluster.trust.register import KeyEntry, NodeKey, Register
 from metaraft.protocol.model import Disk
 
 
@@ -28,8 +29,11 @@ def disks(count: int) -> list[Disk]:
     ]
 
 
-def plan(host: str, places: list[MemberPlace], found: list[Disk], down: tuple[int, ...] = (), copies: int = 3):
-    return plan_removal(host, places, found, [disk.disk_id for disk in found if disk.disk_id[0] not in down], copies)
+def plan(host, places, found, down=(), copies=3, keys=()):
+    """`keys` has the node and the host of each registered key."""
+    register = Register(entries=tuple(KeyEntry(NodeKey(name, "", b""), owner, 1, b"", b"") for name, owner in keys))
+    working = [disk.disk_id for disk in found if disk.disk_id[0] not in down]
+    return plan_removal(host, places, found, working, copies, register)
 
 
 @pytest.mark.parametrize("name", ["10.0.0.2", "rack-2"])
@@ -83,3 +87,22 @@ def test_a_name_must_mean_one_host(name: str) -> None:
     *three, fourth = disks(4)
     with pytest.raises(Refused, match=r"no host is called .*; there are: 10\.0\.0\.1, "):
         plan(name, members(1, 2, 3), [*three, replace(fourth, zone="rack-1")])
+
+
+@pytest.mark.parametrize(("node", "host"), [("chunk-4", "10.0.0.4"), ("api-4", "api-4")], ids=["half joined", "API"])
+def test_a_host_that_has_only_keys_can_be_removed(node: str, host: str) -> None:
+    found = plan(host, members(1, 2, 3), disks(3), keys=[(node, host)])
+    assert (found.host, found.disks, found.members) == (host, (), {})
+
+
+@pytest.mark.parametrize(("node", "host"), [("chunk-2", "second.example"), ("meta-2", "meta-2")])
+def test_the_keys_of_a_disk_or_a_member_are_not_withdrawn_under_another_name(node: str, host: str) -> None:
+    with pytest.raises(Refused, match="no host is called"):
+        plan(host, members(1, 2, 3), disks(4), keys=[(node, host)])
+
+
+def test_a_host_cannot_leave_while_a_member_elsewhere_uses_its_key() -> None:
+    copied = [("meta-2", "10.0.0.4")]
+    with pytest.raises(Refused, match=r"process cert meta-2 --renew` on 10\.0\.0\.2"):
+        plan("10.0.0.4", members(1, 2, 3), disks(4), keys=copied)
+    assert plan("10.0.0.4", members(1, 2, 3), disks(4), keys=[*copied, ("meta-2", "10.0.0.2")]).host == "10.0.0.4"

@@ -2,12 +2,14 @@
 
 import ssl
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 import trio
 from click.testing import CliRunner
 
+from api.cli.hosts import host as autojoin
 from api.cli.hosts.exchange import InvitationServer, connected, make_context
 from api.cli.hosts.host import host, read_hosts, refuse_second_cluster
 from api.cli.hosts.protocol import Joined, Noted, Request, Response, Token
@@ -15,6 +17,8 @@ from api.cli.hosts.shared_secret import PORT, read_secret, shared_token
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.ports import HOST_PORT, require_reachable_name
+from cluster.trust.register import KeyEntry, NodeKey, Register
+from metaraft.protocol.model import Disk, SpaceInfo
 
 SECRET = b"0123456789abcdef0123456789abcdef"
 
@@ -80,6 +84,27 @@ async def test_a_first_host_without_its_folder_makes_no_second_cluster(tmp_path:
         with pytest.raises(Refused) as refused:
             await refuse_second_cluster(tmp_path, ["127.0.0.8", "127.0.0.9"])
     assert refused.value.code == "ClusterExists"
+
+
+def test_no_invitation_opens_for_a_host_that_was_locked_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def entry(name: str, *, withdrawn: bool) -> KeyEntry:
+        return KeyEntry(NodeKey("api", "api", name.encode()), name, 1, b"", b"", withdrawn)
+
+    def returns(value: object):
+        async def call(*_: object, **__: object) -> object:
+            return value
+
+        return call
+
+    register = Register(entries=(entry("removed", withdrawn=True), entry("joining", withdrawn=False)))
+    space = SpaceInfo(1, 1, 0, (Disk(b"1" * 16, "chunk-1", "first", 100, address="tcp:first:9010"),))
+    nodes = SimpleNamespace(space=SimpleNamespace(read=returns(space)))
+    monkeypatch.setattr(autojoin, "load", lambda _: None)
+    monkeypatch.setattr(autojoin, "read_members", returns([]))
+    monkeypatch.setattr(autojoin, "read_register", returns(register))
+    monkeypatch.setattr(autojoin.session, "operate", lambda _, act: trio.run(act, None, nodes))
+    assert autojoin._missing(tmp_path, ["first", "removed"]) == 0
+    assert autojoin._missing(tmp_path, ["first", "removed", "joining", "new"]) == 2
 
 
 def test_a_name_that_means_loopback_is_refused() -> None:
