@@ -9,9 +9,9 @@ from pathlib import Path
 import msgspec
 import trio
 
+from api.access.rights import POLICY_NAME
 from api.cli.session import connected
 from api.client.endpoint import Access
-from api.operations.users import POLICY_NAME
 from chaos.bench.servers import Servers
 from chaos.bench.throughput import Operation, Target, content, getter, send, timed
 from chaos.harness.local_cluster import LocalCluster

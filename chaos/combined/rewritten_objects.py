@@ -14,7 +14,7 @@ from cluster.errors import TrilithError
 from metaraft.protocol.classes.commands import AddClass
 from metaraft.protocol.classes.names import STANDARD, class_name
 from metaraft.protocol.commands.buckets import SetScheme
-from metaraft.protocol.model import CODED_BYTES_MIN, Parts, Replicated
+from metaraft.protocol.model import CODED_BYTES_MIN, Parts, Replicated, Scheme
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.rewriting.goals import goal_of
 
@@ -23,6 +23,8 @@ CLASS = "STANDARD_IA"
 
 MOVED_ABOVE = 3 * CODED_BYTES_MIN // 2
 """The rule moves larger objects, which are half of all."""
+
+SCHEMES: tuple[Scheme, ...] = (Replicated(3), SCHEME)
 
 CHANGE_S = 15.0
 """The time between two changes of the scheme (chosen: faults often keep a rewrite from ending in it)."""
@@ -51,7 +53,7 @@ class RewrittenObjects(CodedObjects):
         """Use the objects and change their scheme until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(super().run)
-            for scheme in itertools.cycle((Replicated(3), SCHEME)):
+            for scheme in itertools.cycle(SCHEMES):
                 with suppress(TrilithError):
                     deadline = trio.current_time() + CHANGE_S
                     await self._site.meta.commit(SetScheme(self.bucket, scheme), deadline=deadline)
