@@ -113,7 +113,6 @@ async def _announce(supervisor: Supervisor, config: Config, folder: Path) -> Non
         say(f"This host's nodes run: {', '.join(node.name for node in config.nodes)}")
         notify("READY=1")
         return
-    access = local(config, endpoints.operator)
     logs = config.path(config.run)
     started = trio.current_time()
     late = False
@@ -122,8 +121,8 @@ async def _announce(supervisor: Supervisor, config: Config, folder: Path) -> Non
     apis, own = {api.name for api in config.api}, {node.name for node in config.nodes}
 
     def request_status() -> Facts | str:
-        try:
-            with Client(access, timeout_s=_STATUS_S) as client:
+        try:  # the keys are read each time: a host that was down may receive a new root key while it starts
+            with Client(local(config, endpoints.operator), timeout_s=_STATUS_S) as client:
                 return decode(client.call("GET", "/status", repeatable=False), Facts)
         except TrilithError as error:
             return error.message
