@@ -1,7 +1,6 @@
 """The examples of docs/cdn.md: nginx as a shared cache, and the webhook that purges a CDN."""
 
 import json
-import os
 import subprocess
 import sys
 from functools import partial
@@ -14,6 +13,7 @@ from tests.api.events.notifications.site import running_site
 from tests.clients.test_proxies import REPOSITORY, bucket, is_listening, proxied, running_proxy  # noqa: F401
 from tests.polling import block_until, until
 from tests.probe.conftest import Http
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.clients
 
@@ -31,7 +31,7 @@ def test_nginx_shares_public_responses_and_no_others(proxy, bucket):  # noqa: F8
     read = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
     office = {"Resource": f"arn:aws:s3:::{name}/office", "Condition": {"IpAddress": {"aws:SourceIp": "127.0.0.9"}}}
     policy = {"Statement": [read | {"Resource": f"arn:aws:s3:::{name}/open/*"}, read | office]}
-    content = os.urandom(300_000)
+    content = random_bytes(300_000)
 
     def get(key, method="GET", **headers):
         named = {header.replace("_", "-"): value for header, value in headers.items()}

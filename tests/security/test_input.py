@@ -115,8 +115,8 @@ UNPACKING = re.compile(
 )
 
 
-UNPACKING_NOTHING_OF_CLIENTS = ["api/console/files.py", "api/cli/importing/iam_export.py"]
-"""Files of the product itself, and a file that the operator names, up to a limit."""
+UNPACKING_NOTHING_OF_CLIENTS = ["api/console/files.py", "api/console/zips/writer.py", "api/cli/importing/iam_export.py"]
+"""Files of the product itself, a writer that only packs, and a file that the operator names, up to a limit."""
 
 
 def test_s25_no_source_decompresses_what_clients_send() -> None:

@@ -207,11 +207,9 @@ async def test_s13_anonymous_requests_get_the_same_error_for_existing_and_missin
                     for condition in CONDITIONS
                 }
                 assert [answer[0] for answer in seen] == [403], (setting, method, seen)
-            seen = {
-                shown(await on.anonymous("GET", target))
-                for target in ("/anns/k?versionId=null", "/anns/n?versionId=null", "/anns/k?tagging", "/anns/n?acl")
-            }
-            assert [answer[0] for answer in seen] == [403]
+            for query in ("versionId=null", "tagging", "acl"):
+                seen = {shown(await on.anonymous("GET", f"/anns/{key}?{query}")) for key in "knd"}
+                assert [answer[0] for answer in seen] == [403], (setting, query, seen)
 
 
 async def test_s13_who_may_read_a_part_of_a_bucket_learns_nothing_about_the_rest() -> None:

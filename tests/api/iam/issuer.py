@@ -3,7 +3,6 @@
 import base64
 import hashlib
 import json
-import secrets
 import ssl
 import threading
 import time
@@ -14,6 +13,8 @@ from urllib.parse import parse_qsl, quote_plus, urlencode
 
 from joserfc import jwt
 from joserfc.jwk import ECKey
+
+from tests.seeded import random_bytes
 
 KEY = ECKey.generate_key("P-256", {"kid": "one"})
 
@@ -49,7 +50,7 @@ class Issuer(ThreadingHTTPServer):
         asked = dict(parse_qsl(url.partition("?")[2]))
         assert (asked["client_id"], asked["response_type"], asked["code_challenge_method"]) == ("files", "code", "S256")
         assert "openid" in asked["scope"].split()
-        code = secrets.token_hex()
+        code = random_bytes(16).hex()
         self._codes[code] = asked
         return {"code": code, "state": asked["state"], "iss": self.url}
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from api.cli.local.up import _shape_for_hosts
+from api.cli.local.up import _new_shape
 from api.cli.main import main
 from cluster.config import FILE_NAME, Config, MemberConfig, dump
 from cluster.identity import peer_role
@@ -43,10 +43,10 @@ def test_an_address_of_this_host_makes_a_cluster_that_others_can_join(
     options: dict[str, object], address: str | None
 ) -> None:
     given = dict.fromkeys(("members", "chunkds", "apis", "transport", "port", "admin_port", "listen"))
-    found = _shape_for_hosts(given | {"insecure_listen": False} | options)
+    options = dict(options)
+    found = _new_shape(given | {"insecure_listen": False, "former_listen": options.pop("listen", None)} | options)
     if address is None:
-        assert found is None
+        assert not found.address
         return
-    assert found is not None
     assert (found.address, found.transport, found.listen) == (address, "tcp", "127.0.0.1")
     assert (found.members, found.chunkds) == (int(str(options.get("members", 3))), options.get("chunkds", 1))
