@@ -218,11 +218,14 @@ def measure_encryption(rounds: int, seconds: float, folder: Path | None, json_fi
 @click.command("coding")
 @click.option("--object-mib", type=_COUNT, default=64, show_default=True, help="Size of the objects.")
 @click.option("--rounds", type=_COUNT, default=3, show_default=True, help="Turns of each bucket in each workload.")
-@click.option("--seconds", type=_SECONDS, default=3.5, show_default=True, help="Length of a turn.")
+@click.option("--seconds", type=_SECONDS, default=2.0, show_default=True, help="Length of a turn.")
+@click.option("--hosts", "on_hosts", is_flag=True, help="On three hosts in network namespaces, with two disks each.")
 @disks_option
 @results_option
 @reports_errors
-def measure_coding(object_mib: int, rounds: int, seconds: float, folder: Path | None, json_file: Path | None) -> None:
+def measure_coding(
+    object_mib: int, rounds: int, seconds: float, on_hosts: bool, folder: Path | None, json_file: Path | None
+) -> None:
     """Measure PUT, GET and degraded GET with the coding 4+2 against three replicas."""
     report: list[coding.Cost] = []
 
@@ -233,8 +236,8 @@ def measure_coding(object_mib: int, rounds: int, seconds: float, folder: Path | 
 
     quiet()
     _print_head("workload", "scheme", "MB/s", "of 3 copies", "server CPU ms")
-    size = object_mib * MIB
-    run_benchmark(folder, functools.partial(coding.run, size=size, rounds=rounds, seconds=seconds, done=done))
+    with benchmark_folder(folder) as made:
+        coding.run(made, on_hosts=on_hosts, size=object_mib * MIB, rounds=rounds, seconds=seconds, done=done)
 
 
 @click.command("edge")

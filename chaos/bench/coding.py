@@ -5,22 +5,28 @@ For degraded reads two daemons are paused, which is what a host of three has.
 """
 
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from statistics import median
 
 import msgspec
 import trio
 
+from chaos.bench.hosts import CLIENT_HOST, HOSTS, three_hosts
 from chaos.bench.servers import Servers
-from chaos.bench.throughput import Figure, Target, getter, putter, send, timed
+from chaos.bench.throughput import Figure, MakeClient, Target, getter, putter, send
 from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.namespaces import connected_hosts, entered
 from chunkd.protocol.failure_detector import DOWN_S
 from cluster.local.create import default_apis
 
 SCHEMES: dict[str, dict[str, object]] = {"3 copies": {"copies": 3}, "4+2": {"coded": "4+2"}}
-PAUSED = ("chunk-5", "chunk-6")
 CLIENTS = 4
+
+_SETTLE_S = 1.0
+"""The pause after a turn, in which the last replicas of its writes are stored."""
 
 
 class Cost(msgspec.Struct):
@@ -34,46 +40,80 @@ class Cost(msgspec.Struct):
     cpu_ms: float
 
 
-async def run(folder: Path, *, size: int, rounds: int, seconds: float, done: Callable[[Cost], None]) -> None:
-    """Measure a new cluster in `folder` with objects of `size` bytes, and call `done` with each result."""
-    cluster = LocalCluster(folder / "cluster", "--apis", str(default_apis()), "--chunkds", "6")
-    async with cluster.running():
-        await cluster.wait_all_up()
-        targets = {scheme: await _bucket(cluster, number, scheme) for number, scheme in enumerate(SCHEMES)}
-        stored: dict[str, list[str]] = {scheme: [] for scheme in SCHEMES}
-        servers = Servers.of(cluster)
+def run(folder: Path, *, on_hosts: bool, size: int, rounds: int, seconds: float, done: Callable[[Cost], None]) -> None:
+    """Measure a new cluster in `folder` with objects of `size` bytes, and call `done` with each result. Blocks."""
+    with ExitStack() as stack:
+        if on_hosts:
+            stack.enter_context(connected_hosts(len(HOSTS)))
+            hosts = stack.enter_context(three_hosts(folder, disks=2))
+            stack.enter_context(entered(CLIENT_HOST))
+            parts = [hosts[host] for host in sorted(HOSTS, key=lambda host: host != CLIENT_HOST)]
+        else:
+            options = "--apis", str(default_apis()), "--chunkds", "6"
+            parts = [stack.enter_context(LocalCluster(folder / "cluster", *options))]
+        trio.run(partial(_measure, parts, size, rounds, seconds, done))
 
-        async def turn(method: str, scheme: str) -> Figure:
-            target, keys = targets[scheme], stored[scheme]
-            make = putter(target, method, size, keys) if method == "PUT" else getter(target, keys, size)
-            figure = await timed(method, CLIENTS, size, seconds, make, servers)
-            target.close()
-            del keys[:-CLIENTS]  # reads come from the page cache, where decoding costs most
-            return figure
 
-        async def compare(method: str) -> list[Figure]:
-            """Report both schemes, and return the figures of the replicas."""
-            figures: dict[str, list[Figure]] = {scheme: [] for scheme in SCHEMES}
-            for number in range(rounds):
-                for scheme in [*SCHEMES][:: -1 if number % 2 else 1]:
-                    figures[scheme].append(await turn(method, scheme))
-            for scheme, own in figures.items():
-                done(_cost(method, scheme, own, figures["3 copies"]))
-            return figures["3 copies"]
+async def _measure(
+    parts: Sequence[LocalCluster], size: int, rounds: int, seconds: float, done: Callable[[Cost], None]
+) -> None:
+    """The clients use the first of the cluster's `parts`, and the last one has the disks that are paused."""
+    await parts[0].wait_all_up()
+    targets = {scheme: await _bucket(parts[0], number, scheme) for number, scheme in enumerate(SCHEMES)}
+    stored: dict[str, list[str]] = {scheme: [] for scheme in SCHEMES}
+    servers = Servers(tuple(pid for part in parts for pid in Servers.of(part).pids))
 
-        await compare("PUT")
-        for scheme in SCHEMES:  # a first read makes the daemons verify their files, in the other bucket's turn
-            await turn("GET", scheme)
-        await trio.sleep(seconds)
-        healthy = await compare("GET")
-        try:
-            for name in PAUSED:
-                cluster.signal(name, signal.SIGSTOP)
-            await trio.sleep(DOWN_S)
-            done(_cost("degraded GET", "4+2", [await turn("GET", "4+2") for _ in range(rounds)], healthy))
-        finally:
-            for name in PAUSED:
-                cluster.signal(name, signal.SIGCONT)
+    async def turn(method: str, scheme: str) -> Figure:
+        target, keys = targets[scheme], stored[scheme]
+        make = putter(target, method, size, keys) if method == "PUT" else getter(target, keys, size)
+        figure = await _turn(make, size, seconds, servers)
+        target.close()
+        del keys[:-CLIENTS]  # reads come from the page cache, where decoding costs most
+        await trio.sleep(min(_SETTLE_S, seconds))
+        return figure
+
+    async def compare(method: str) -> list[Figure]:
+        """Report both schemes, and return the figures of the replicas."""
+        for scheme in SCHEMES:  # not counted: buffers are new, and a first read makes the daemons verify their files
+            await turn(method, scheme)
+        figures: dict[str, list[Figure]] = {scheme: [] for scheme in SCHEMES}
+        for number in range(rounds):
+            for scheme in [*SCHEMES][:: -1 if number % 2 else 1]:
+                figures[scheme].append(await turn(method, scheme))
+        for scheme, own in figures.items():
+            done(_cost(method, scheme, own, figures["3 copies"]))
+        return figures["3 copies"]
+
+    await compare("PUT")
+    healthy = await compare("GET")
+    paused = [node.name for node in parts[-1].config.chunkd][-2:]
+    try:
+        for name in paused:
+            parts[-1].signal(name, signal.SIGSTOP)
+        await trio.sleep(DOWN_S)
+        await turn("GET", "4+2")  # the parity is not cached yet
+        done(_cost("degraded GET", "4+2", [await turn("GET", "4+2") for _ in range(rounds)], healthy))
+    finally:
+        for name in paused:
+            parts[-1].signal(name, signal.SIGCONT)
+
+
+async def _turn(make: MakeClient, size: int, seconds: float, servers: Servers) -> Figure:
+    """Each client begins requests for so long, and the turn ends with the last one. It has so few requests that
+    counting those within a fixed time would give only multiples of the number of clients."""
+    latencies: list[float] = []
+    began, cpu_s = trio.current_time(), servers.cpu_s()
+
+    async def run_client(number: int) -> None:
+        operation = make(number)
+        while (now := trio.current_time()) < began + seconds or not latencies:
+            await operation()
+            latencies.append(trio.current_time() - now)
+
+    async with trio.open_nursery() as nursery:
+        for number in range(CLIENTS):
+            nursery.start_soon(run_client, number)
+    return Figure.of("", CLIENTS, size, latencies, trio.current_time() - began, servers.cpu_s() - cpu_s)
 
 
 async def _bucket(cluster: LocalCluster, number: int, scheme: str) -> Target:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
+from subprocess import PIPE, STDOUT
 
 import trio
 
@@ -32,8 +33,8 @@ def run(folder: Path, *, seconds: float, say: Callable[[str], object]) -> list[t
 
 
 @contextmanager
-def three_hosts(folder: Path) -> Iterator[dict[int, LocalCluster]]:
-    """A cluster that is made as the manual says, by the number of each host. Raises RuntimeError."""
+def three_hosts(folder: Path, disks: int = 1) -> Iterator[dict[int, LocalCluster]]:
+    """A cluster that is made as the manual says, with so many disks on each host. Raises RuntimeError."""
     hosts = {host: LocalCluster(folder / f"host-{host}") for host in HOSTS}
 
     def command(host: int, *arguments: str, check: bool = True) -> None:
@@ -42,21 +43,28 @@ def three_hosts(folder: Path) -> Iterator[dict[int, LocalCluster]]:
         if check and done.returncode:
             raise RuntimeError(f"trilith {arguments[0]} failed on host {host}: {done.stderr}")
 
+    def disks_of(host: int) -> list[str]:
+        made = [folder / f"disk-{host}-{number}" for number in range(disks)]
+        for disk in made:
+            disk.mkdir()
+        return [f"--disk={disk}" for disk in made]
+
     first, *others = HOSTS
     with ExitStack() as stop:
         for host in HOSTS:
             stop.callback(command, host, "down", check=False)
-        command(first, "init", "--address", address_of(first))
+        command(first, "init", "--address", address_of(first), *disks_of(first))
         command(first, "up", "--detach")
         with entered(first):
             line = "host", "add", "--count", str(len(others)), "--dir", str(hosts[first].folder)
             program = sys.executable, "-P", "-m", "api.cli.main"
-            inviting = stop.enter_context(subprocess.Popen([*program, *line], stdout=subprocess.PIPE, text=True))  # noqa: S603 - ourselves
+            inviting = subprocess.Popen([*program, *line], stdout=PIPE, stderr=STDOUT, text=True)  # noqa: S603 - ourselves
+        stop.enter_context(inviting)
         stop.callback(inviting.terminate)
         assert inviting.stdout is not None
         token = next((word for text in inviting.stdout for word in text.split() if word.startswith("trilith1.")), "")
         for host in others:
-            command(host, "join", token)
+            command(host, "join", token, *disks_of(host))
         with entered(first):
             hosts[first].wait_until(hosts[first].all_up)
         yield hosts
