@@ -11,7 +11,7 @@ import trio
 from quart import Blueprint, ResponseReturnValue, jsonify
 
 from api.edge.register.facts import edge_facts
-from api.edge.register.origins import ORIGINS_MAX, Listener, check_origin, default_origins, own_certificates
+from api.edge.register.origins import ORIGINS_MAX, Listener, check_origin, own_certificates, token_origins
 from api.edge.register.register import read_edges
 from api.edge.register.schema import EdgeAdded, EdgeList, NewEdge
 from api.edge.token import Token, digest_of, new_secret
@@ -60,12 +60,12 @@ def edges_blueprint(
     async def new_token(body: NewEdge) -> Token:
         if len(body.origins) > ORIGINS_MAX:
             raise Refused("InvalidArgument", f"an edge has at most {ORIGINS_MAX} origins, not {len(body.origins)}")
-        own, public = await trio.to_thread.run_sync(listener), config.s3.public_url.rstrip("/")
-        origins = tuple(map(check_origin, body.origins)) or ((public,) if public else ())
-        if not (is_fixed := bool(origins)):
+        own = await trio.to_thread.run_sync(listener)
+        origins, is_fixed = tuple(map(check_origin, body.origins)), True
+        if not origins:
             facts = await status()
             hosts = [*(one.host for one in facts.members), *(one.host for one in facts.chunkds)]
-            origins = await trio.to_thread.run_sync(default_origins, own, hosts)
+            origins, is_fixed = await trio.to_thread.run_sync(token_origins, own, hosts)
         certificates = await trio.to_thread.run_sync(own_certificates, own.authority or own.chain)
         return Token(body.name, new_secret(), origins, certificates, is_fixed)
 

@@ -22,7 +22,7 @@ _COLUMNS = ("NAME", "STATE", "ADDRESS", "HIT RATE", "SERVED", "FETCHED", "CACHE"
     metavar="URL",
     type=TEXT,
     multiple=True,
-    help="Where the edge reaches the object port; repeatable (default: the public URL, or each host).",
+    help="Where the edge reaches the object port; repeatable (default: each host, or a public URL with a name).",
 )
 @reaches_operator
 @command

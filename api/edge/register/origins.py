@@ -1,7 +1,7 @@
 """Finds the URLs and the certificates with which an edge on another host reaches the object port."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -19,25 +19,26 @@ _LOCAL_ROUTE = re.compile(r"(\S+)\n +/32 host LOCAL")
 
 class Listener(NamedTuple):
     """Where the object port of this host listens. `chain` is the file of its certificates, if it speaks TLS, and
-    `authority` that of the cluster's own authority, if that has issued them."""
+    `authority` that of the cluster's own authority, if that has issued them. `public_url` is the cluster's setting."""
 
     address: str
     port: int
     chain: Path | None
     authority: Path | None = None
+    public_url: str = ""
 
 
 def own_listener(config: Config, name: str, port: int) -> Listener:
     """The listener of an API process for other machines, which may have been opened since it started. Reads files."""
     own, folder = next(api for api in config.api if api.name == name), config.path(config.identity.tls)
-    address, public = parse_listen(own.object_listen)[0], config.s3.public_listen
+    address, s3 = parse_listen(own.object_listen)[0], config.s3
     with suppress(OSError, Refused):
-        public = load(config.path(FILE_NAME)).s3.public_listen
+        s3 = load(config.path(FILE_NAME)).s3
     chain = config.path(own.tls_cert) if own.tls_cert else None
-    if public and is_loopback(address):
-        address, chain = public, folder / CERTIFICATE
+    if s3.public_listen and is_loopback(address):
+        address, chain = s3.public_listen, folder / CERTIFICATE
     is_own = chain == folder / CERTIFICATE and has_authority(folder)
-    return Listener(address, port, chain, folder / AUTHORITY if is_own else None)
+    return Listener(address, port, chain, folder / AUTHORITY if is_own else None, s3.public_url.rstrip("/"))
 
 
 def check_origin(url: str) -> str:
@@ -48,6 +49,16 @@ def check_origin(url: str) -> str:
         if is_bare and parts.scheme in ("http", "https") and parts.hostname and parts.port != 0 and len(url) < 300:
             return url.removesuffix("/")
     raise Refused("InvalidArgument", f"the origin {url[:80]!r} is not http://HOST:PORT or https://HOST:PORT")
+
+
+def token_origins(listener: Listener, hosts: Collection[str]) -> tuple[tuple[str, ...], bool]:
+    """The origins of a new token, and whether the edge must keep to them. Reads files.
+
+    A public URL that is just the object port of one host does not count, because the edge would fail with that host.
+    """
+    public, found = listener.public_url, default_origins(listener, hosts)
+    is_one_host = public in found and urlsplit(public).hostname in hosts
+    return ((public,), True) if public and not is_one_host else (found, False)
 
 
 def default_origins(listener: Listener, hosts: Iterable[str]) -> tuple[str, ...]:

@@ -4,12 +4,13 @@ import subprocess
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from api.edge.register.facts import SILENT_S, edge_facts, edge_notes
-from api.edge.register.origins import Listener, default_origins, own_certificates, own_listener
+from api.edge.register.origins import Listener, default_origins, own_certificates, own_listener, token_origins
 from api.edge.register.register import Register
 from api.edge.token import parse_token
-from cluster.config import S3Config
+from cluster.config import FILE_NAME, S3Config, dump
 from cluster.errors import Refused
 from cluster.local.public import AUTHORITY, issue
 from metaraft.protocol.commands.edges import Edge, EdgeReport
@@ -79,3 +80,17 @@ def test_a_token_leads_to_the_public_port_and_trusts_the_authority_of_the_cluste
     listener = own_listener(config, "api-1", 9000)
     assert default_origins(listener, ["10.0.0.1"]) == ("https://10.0.0.1:9000",)
     assert own_certificates(listener.authority) == (folder / AUTHORITY).read_text()
+
+
+@pytest.mark.parametrize(
+    ("url", "is_fixed"),
+    [("", False), ("https://10.0.0.1:9000/", False), ("https://10.0.0.1", True), ("https://s3.example.com:9000", True)],
+)
+def test_a_public_url_that_is_one_host_does_not_tie_an_edge_to_that_host(tmp_path, url, is_fixed):
+    started, hosts = make_config(tmp_path), ["10.0.0.1", "10.0.0.2"]
+    opened = replace(started, s3=S3Config(public_url=url, public_listen="0.0.0.0"))
+    started.path(FILE_NAME).write_text(dump(opened))
+    (folder := started.path(started.identity.tls)).mkdir(mode=0o700)
+    issue(folder, ["s3.example.com", *hosts])
+    expected = (url,) if is_fixed else ("https://10.0.0.1:9000", "https://10.0.0.2:9000")
+    assert token_origins(own_listener(started, "api-1", 9000), hosts) == (expected, is_fixed)
