@@ -126,9 +126,11 @@ def rotation_advice() -> str:
         "The host still has the secrets that it was given. Unless you erase its drives, replace them, on any host:\n"
         "  the root key:     trilith key rotate-root --revoke\n"
         "  the cluster key:  trilith cluster-key rotate\n"
+        "  then the old one: trilith cluster-key remove --end-sessions\n"
         "  then named keys:  trilith kms rotate NAME\n"
         "  then users' keys: trilith key add USER, and trilith key remove ACCESS_KEY\n"
         "  the certificate:  trilith certificate renew --new-authority, or trilith certificate set for your own\n"
+        "After a new authority, each client must fetch it, and each edge needs a new token.\n"
         "If the hosts run trilith autojoin, also put a new secret into its file on each remaining host."
     )
 

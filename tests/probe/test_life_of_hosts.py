@@ -108,6 +108,7 @@ def test_nine_commands_and_no_lost_write(life):
         removed = subprocess.run(line, capture_output=True, text=True, timeout=JOIN_S, check=False)
         assert removed.stdout == f"{address_of(2)} is removed and locked out\n", removed.stderr
         assert "trilith key rotate-root" in removed.stderr
+        assert "trilith cluster-key remove --end-sessions" in removed.stderr
         life.serving.remove(2)
         life.is_safe(4, 3, 4, 5)
         assert sorted(life.members(3).values()) == [address_of(host) for host in (3, 4, 5)]

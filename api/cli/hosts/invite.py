@@ -27,13 +27,14 @@ from api.cli.hosts.places import (
     describe_survival,
     find_lost,
     follow_members,
+    hosts_of_disks,
     publish_addresses,
     read_members,
     require_own_keys,
 )
 from api.cli.hosts.protocol import SECRET_BYTES, Token, encode_token
 from api.cli.hosts.shared_secret import read_secret, shared_token
-from api.cli.local.first_start import advice_for_clients, public_options, take_public_access
+from api.cli.local.first_start import advice_for_clients, public_options, stale_url_advice, take_public_access
 from api.cli.options import Duration, config_of, dir_option
 from api.cli.output import command, human_seconds, say
 from api.cli.session import operate
@@ -196,6 +197,9 @@ async def _invite(
     if waiting.cancelled_caught:
         raise Unavailable("InvitationExpired", f"the invitation has expired; {invitation.describe()}")
     if lost is not None:
+        present = hosts_of_disks(await nodes.space.read(since=trio.current_time())).values()
+        if advice := stale_url_advice(config, lost.addresses.difference(present), own_host(config)):
+            say(advice)
         say(rotation_advice())
     return f"{describe_survival(members)}\n{status(config.base)} says when any one host may be lost"
 

@@ -18,6 +18,7 @@ import trio
 
 from api.cli.hosts.places import publish_addresses, read_members
 from api.cli.hosts.removal_plan import RemovalPlan, plan_removal
+from api.cli.local.first_start import stale_url_advice
 from api.cli.metadata.voters import describe_voters
 from api.cli.nodes.last_replicas import restore_if_needed
 from api.cli.nodes.movement import copies_needed, deadline, leaving, loses_coding
@@ -30,6 +31,7 @@ from api.trust.registration import read_register, rotation_advice, withdraw_host
 from cluster.config import Config, TcpAddress
 from cluster.errors import Refused, Unavailable
 from cluster.local.hints import status
+from cluster.local.hosts import own_host
 from cluster.local.sections import write_members
 from cluster.text import plural
 from metaraft.members.operator import Operator, member_of
@@ -71,6 +73,8 @@ def remove(host: str, lose_chunks: bool, plan: bool, directory: str | None, yes:
     is_locked_out = operate(config, partial(_remove, config, planned.host, lose_chunks=lose_chunks))
     click.echo(f"{planned.host} is removed{' and locked out' if is_locked_out else ''}")
     say(f"If it still runs, stop it with `trilith down` there. Keep its drives until {status(config.base)} reports ok.")
+    if advice := stale_url_advice(config, [planned.host], own_host(config)):
+        say(advice)
     say(rotation_advice() if is_locked_out else "Its keys still work, so erase its drives then.")
 
 

@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -94,6 +94,18 @@ def public_endpoint(config: Config, host: str) -> str:
     if not config.api or not config.s3.public_listen:
         return ""
     return f"https://{join_listen(host, parse_listen(config.api[0].object_listen)[1])}"
+
+
+def stale_url_advice(config: Config, gone: Collection[str], host: str) -> str:
+    """What to do if the public URL has the address of a host that is `gone`; otherwise empty. `host` is this host's
+    address, which the advice suggests unless it is gone too."""
+    if urlsplit(url := config.s3.public_url).hostname not in gone:
+        return ""
+    direct = "" if host in gone else public_endpoint(config, host)
+    return (
+        f"The public URL {url} leads to the host that has left. Links and new edges use it, so change it:\n"
+        f"  trilith settings set s3.public_url={direct or 'URL'}"
+    )
 
 
 def advice_for_clients(config: Config, host: str) -> str:

@@ -71,6 +71,9 @@ def renew(names: tuple[str, ...], new_authority: bool, directory: str | None) ->
     else:
         public.issue(folder, names)
     _spread(config, sharing)
+    if new_authority:
+        say("Clients and edges that trust only the former authority fail at their next connection.")
+        say("Give each edge a new token: `trilith edge remove NAME`, then `trilith edge add NAME`.")
 
 
 def _folder(config: Config) -> Path:

@@ -5,14 +5,16 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
-from api.cli.local.first_start import ROOT_VARIABLES, advice_for_clients, root_key
+from api.cli.local.first_start import ROOT_VARIABLES, advice_for_clients, root_key, stale_url_advice
 from api.cli.local.up import _check_first_start, _new_shape, _options, init
-from cluster.config import FILE_NAME, load
+from cluster.config import FILE_NAME, S3Config, load
 from cluster.errors import Refused
 from cluster.identity import Credentials, read_credentials
 from cluster.local import create
 from cluster.local.public import key_pin, names_of
+from tests.api.whole_cluster import make_config
 
 
 @pytest.fixture
@@ -40,6 +42,14 @@ def test_init_takes_disks_a_root_key_and_a_public_url(tmp_path: Path) -> None:
         with pytest.raises(Refused) as refused:
             _check_first_start(config, other)
         assert refused.value.code == "ShapeFixed"
+
+
+def test_a_public_url_of_a_host_that_has_left_is_named_with_the_remedy(tmp_path: Path) -> None:
+    config = make_config(tmp_path, s3=S3Config(public_url="https://10.0.0.1:9000", public_listen="0.0.0.0"))
+    assert stale_url_advice(config, ["10.0.0.1"], "10.0.0.2").endswith("set s3.public_url=https://10.0.0.2:9000")
+    assert stale_url_advice(config, ["10.0.0.1"], "10.0.0.1").endswith("set s3.public_url=URL")
+    assert not stale_url_advice(config, ["10.0.0.3"], "10.0.0.2")
+    assert not stale_url_advice(replace(config, s3=S3Config()), ["10.0.0.1"], "10.0.0.2")
 
 
 @pytest.mark.probe
