@@ -1,1 +1,1 @@
-"""Every `trilith` command. `main.py` has the table of them."""
+"""Every `trilith` command. `commands.py` has the table of them."""

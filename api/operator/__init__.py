@@ -1,1 +1,1 @@
-"""The operator API: status, health checks, metrics, users and keys, and checks of policies."""
+"""The operator API: status, health checks, metrics, users, keys, targets, storage classes and edges."""

@@ -1,1 +1,1 @@
-"""The steward: background jobs for garbage collection, orphans, repair and conversion of buckets."""
+"""The steward: background jobs for garbage collection, orphans, repair, rewrites, lifecycle and deliveries."""

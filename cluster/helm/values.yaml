@@ -1,4 +1,5 @@
-# Hosts of the cluster, one for each pod. It can grow: each new pod joins. To shrink it, drain and remove disks first.
+# Hosts of the cluster, one for each pod. It can grow: each new pod joins.
+# Before you lower the number, remove the hosts of the last pods with `trilith host remove`.
 replicas: 3
 
 image:
@@ -9,7 +10,7 @@ image:
 # A secret with the key `secret`, of 32 characters or more, by which the pods know each other; empty: a job makes one.
 existingSecret: ""
 
-# Sections of cluster.toml as text, for all pods: copies, [s3], [[oidc]], [audit], [metrics], [limits] and [timings].
+# Sections of cluster.toml as text, for all pods: copies, coded, [s3], [[oidc]], [audit], [metrics], [limits] and [timings].
 # settings: |
 #   [s3]
 #   trusted_proxies = ["10.0.0.0/8"]

@@ -1,1 +1,1 @@
-"""Direct reads: an API on the host of the members reads the leader's database itself."""
+"""Direct reads: an API process itself reads the database of a member on its host."""

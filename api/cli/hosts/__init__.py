@@ -1,1 +1,1 @@
-"""Commands that invite other hosts to a running cluster, and make a host part of it."""
+"""Commands for the hosts of a running cluster: inviting, joining, listing, replacing and removing them."""

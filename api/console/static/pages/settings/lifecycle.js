@@ -115,7 +115,7 @@ const Scan = ({ scan }) => html`
     ${" "}${count(scan.expired)} expired${scan.moved > 0 && `, ${count(scan.moved)} moved`}${scan.skipped > 0 && `, ${count(scan.skipped)} locked or changed meanwhile`}.</p>
 `;
 
-// `classes`: those of the cluster, which only the root key can know.
+// `classes`: those of the cluster, which only those who may read the status can know.
 export function Lifecycle({ bucket, classes }) {
   const path = bucketPath(bucket, "/lifecycle");
   const found = useLoaded((signal) => call("GET", path, undefined, { signal }).catch((error) => {
