@@ -40,7 +40,7 @@ def test_the_documented_commands_work_as_written(cluster: LocalCluster, tmp_path
     (tmp_path / "cat.jpg").write_bytes(b"a cat")
     rule = {"AllowedMethods": ["GET"], "AllowedOrigins": ["https://a.example"]}
     (tmp_path / "cors.json").write_text(json.dumps({"CORSRules": [rule]}))
-    policy = blocks("json")[0]
+    policy = next(text for text in blocks("json") if '"Principal"' in text)
     (tmp_path / "policy.json").write_text(policy)
     doubtful = [
         {"Effect": "Allow", "Action": "s3:HeadBucket", "Resource": "*"},
