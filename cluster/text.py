@@ -7,7 +7,6 @@ escaped. Counts in messages have the right plural.
 import codecs
 import json
 import re
-from fractions import Fraction
 
 import msgspec
 
@@ -68,6 +67,8 @@ def parse_size(text: str) -> int | None:
     match = _SIZE.fullmatch(text)
     if match is None:
         return None
+    from fractions import Fraction  # with `decimal`, half a MiB in each process
+
     size = Fraction(match[1]) * 1024 ** " kmgt".index((match[2] or " ").lower())
     return int(size) if match[2] or size.is_integer() else None
 
@@ -77,6 +78,8 @@ def parse_seconds(text: str) -> float | None:
     match = _DURATION.fullmatch(text)
     if match is None:
         return None
+    from fractions import Fraction
+
     unit = match[2].lower()
     return float(Fraction(match[1]) * (Fraction(1, 1000) if unit == "ms" else _SECONDS[unit[0]]))
 

@@ -3,7 +3,6 @@
 import re
 from collections.abc import Iterable, Sequence
 from http import HTTPStatus
-from importlib.metadata import version
 from types import NoneType
 from typing import Any, NamedTuple, get_args
 
@@ -11,6 +10,7 @@ import msgspec
 
 from api.openapi.operations import Operation
 from api.openapi.parameters import PARAMETERS, REQUIRED
+from trilith import __version__
 
 type Json = dict[str, Any]
 
@@ -57,7 +57,7 @@ def document(title: str, text: str, routes: Sequence[Route], error: type) -> Jso
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, content, error)
     return {
         "openapi": "3.1.0",
-        "info": {"title": title, "version": version("trilith"), "description": text},
+        "info": {"title": title, "version": __version__, "description": text},
         "security": [{name: []} for name in _SECURITY],
         "paths": dict(sorted(paths.items())),
         "components": {

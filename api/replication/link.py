@@ -6,22 +6,16 @@ Otherwise only that key is held back, and is retried with backoff.
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 
 import trio
 from msgspec.structs import replace
 
-from api.access.call import Call
-from api.access.principal import Principal
-from api.operations.object_reads import Reads
+from api.replication.source import Cluster
 from api.replication.target import Remote
 from api.replication.transfer import Transfer
 from cluster.errors import Corrupt, Refused, TrilithError
-from cluster.limits import Timings
 from cluster.log import get_logger
-from metaraft.protocol.base import Command, Query
-from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Which
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.replication.commands import NoteDelivery, NoteLinkError, RecheckKey
@@ -37,32 +31,7 @@ RETRY_S_MAX = 60.0
 _RECHECK_S = 2.0
 """How long a steward that stops waits to report a request that may be late."""
 
-_STEWARD = Principal("", "root", "steward")
-
 _log = get_logger("steward")
-
-
-@dataclass(frozen=True, slots=True)
-class Cluster:
-    """This cluster, as the steward of one epoch sees it."""
-
-    cluster_id: str
-    meta: Metadata
-    reads: Reads
-    timings: Timings
-    epoch: int
-
-    def deadline(self) -> float:
-        return trio.current_time() + self.timings.metadata_deadline_s
-
-    def new_call(self) -> Call:
-        return Call(_STEWARD, self.deadline(), "")
-
-    async def read[A](self, query: Query[A]) -> A:
-        return await self.meta.read(query, deadline=self.deadline())
-
-    async def commit(self, command: Command[object]) -> None:
-        await self.meta.commit(command, deadline=self.deadline())
 
 
 class LinkSender:

@@ -5,6 +5,7 @@ Each link has tasks of its own, so a target that is down or slow delays no other
 
 from collections.abc import Collection
 from functools import partial
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -12,10 +13,10 @@ from api.events.registry import read_targets
 from api.events.targets import destination_of
 from api.operations.object_reads import Reads
 from api.operations.replication.states import read_links
-from api.replication.link import Cluster, LinkSender
-from api.replication.target import Remote
+from api.replication.source import Cluster
 from api.steward.jobs import Job
 from api.steward.repair.throttle import throttled
+from cluster import import_lazily
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.log import get_logger
@@ -24,6 +25,13 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.replication.commands import AdvanceLink
 from metaraft.protocol.replication.model import Link
 from metaraft.protocol.targets import Target
+
+if TYPE_CHECKING:
+    from api.replication import link as senders
+    from api.replication import target as remotes
+else:  # the S3 client takes megabytes, and most clusters replicate nothing
+    senders = import_lazily("api.replication.link")
+    remotes = import_lazily("api.replication.target")
 
 POLL_S = 0.25
 """How often the steward reads the links (chosen). It bounds the delay of a version in an idle link."""
@@ -58,7 +66,7 @@ class _Links:
         self._links: dict[int, Link] = {}
         self._polled = trio.Event()
         self._tasks: dict[int, tuple[Target, trio.CancelScope]] = {}
-        self._remotes: dict[Target, Remote] = {}
+        self._remotes: dict[Target, remotes.Remote] = {}
 
     async def run(self) -> float:
         """Work until the metadata fails. All transfers stop then, because another steward may take over."""
@@ -100,7 +108,7 @@ class _Links:
     async def _send(self, link: Link) -> None:
         target, scope = self._tasks[link.link_id]
         with scope:
-            sender = LinkSender(self._cluster, link, partial(self._remote, target))
+            sender = senders.LinkSender(self._cluster, link, partial(self._remote, target))
             await sender.run(partial(self._wait_for_work, link.link_id))
         del self._tasks[link.link_id]
 
@@ -110,10 +118,10 @@ class _Links:
             if (link := self._links.get(link_id)) is not None and (link.waiting or link.error):
                 return
 
-    def _remote(self, target: Target) -> Remote:
+    def _remote(self, target: Target) -> "remotes.Remote":
         """The links to one target share its connections and its bandwidth. Raises Refused (NoClusterKey)."""
         if target not in self._remotes:
-            self._remotes[target] = Remote(target, destination_of(target, self._sealer))
+            self._remotes[target] = remotes.Remote(target, destination_of(target, self._sealer))
         return self._remotes[target]
 
     def _close_remotes(self, but: Collection[Target]) -> None:

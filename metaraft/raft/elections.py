@@ -14,14 +14,12 @@ Source: pysyncobj 0.3.17, `syncobj.py`; Ongaro and Ousterhout (2014); Ongaro's d
 import math
 import random
 
-from pysyncobj.node import Node
-
 from cluster.limits import Limits, Timings
 from metaraft.raft.log import Log
 from metaraft.raft.membership import Membership, MembershipHistory
 from metaraft.raft.messages import Message, PreVote, PreVoteResponse, RequestVote, TimeoutNow, VoteResponse
 from metaraft.raft.progress import Peer
-from metaraft.raft.pysyncobj_adapter import LibraryJournal, Outbox, clock, configuration, syncobj
+from metaraft.raft.pysyncobj_adapter import LibraryJournal, Node, Outbox, clock, configuration, syncobj
 
 FOLLOWER = syncobj._RAFT_STATE.FOLLOWER
 CANDIDATE = syncobj._RAFT_STATE.CANDIDATE

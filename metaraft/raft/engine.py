@@ -13,8 +13,6 @@ Source: pysyncobj 0.3.17, `syncobj.py`; Ongaro and Ousterhout (2014); Ongaro's d
 
 from operator import attrgetter
 
-from pysyncobj.node import Node
-
 from metaraft.raft.elections import CANDIDATE, FOLLOWER, LEADER, Elector
 from metaraft.raft.log import Accepted, BrokenInvariant, LostEntries, take
 from metaraft.raft.membership import Change, LeaderProgress, encode_change
@@ -31,7 +29,7 @@ from metaraft.raft.messages import (
     requester_of,
 )
 from metaraft.raft.progress import Peer
-from metaraft.raft.pysyncobj_adapter import clock
+from metaraft.raft.pysyncobj_adapter import Node, clock
 
 _ROUND_TRIP = attrgetter("round_trip_s")
 

@@ -14,14 +14,17 @@ import socket
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from pysyncobj.config import SyncObjConf
-from pysyncobj.node import Node
-from pysyncobj.transport import Transport
-from pysyncobj.version import VERSION
-
+from cluster import import_with
 from cluster.limits import Timings
 from metaraft.raft.log import BrokenInvariant, Log
 from metaraft.raft.messages import Message, VoteResponse
+
+import_with({"cryptography.fernet": None}, "pysyncobj")  # only for the library's own connections, which are not used
+
+from pysyncobj.config import SyncObjConf  # noqa: E402 - after that import
+from pysyncobj.node import Node as Node  # noqa: E402, PLC0414 - exported
+from pysyncobj.transport import Transport  # noqa: E402
+from pysyncobj.version import VERSION  # noqa: E402
 
 VERSION_KNOWN = "0.3.17"
 

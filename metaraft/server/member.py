@@ -14,7 +14,6 @@ import secrets
 import time
 from collections.abc import Callable
 from functools import partial
-from importlib.metadata import version
 
 import trio
 
@@ -66,6 +65,7 @@ from metaraft.storage.filesystem import unsafe_when_full
 from metaraft.storage.member_folder import initial_membership, journal_directory, store_directory
 from metaraft.storage.quarantine import quarantine, quarantine_if_corrupt
 from metaraft.storage.scrub import scrub_forever
+from trilith import __version__
 
 NOTE_S = 1.0
 """Interval of the members' notes and reports, which carry what Raft does not."""
@@ -76,7 +76,6 @@ SKEW_MS_MAX = 2000
 CUT_EVERY_S = 2.0
 """Minimum interval between cuts of the log: each costs a sync of the database."""
 
-_VERSION = version("trilith")
 _log = get_logger("metaraft")
 
 
@@ -433,7 +432,7 @@ class Member:
                 log_bytes=self.journal.bytes,
                 free_bytes=self._space[0],
                 state_time_ms=self.ready_loop.state_time_ms(),
-                version=_VERSION,
+                version=__version__,
                 pid=os.getpid(),
                 since_ms=self._since_ms,
                 level=facts.level,

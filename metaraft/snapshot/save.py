@@ -14,7 +14,6 @@ import os
 import shutil
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from importlib.metadata import version
 from pathlib import Path
 
 import msgspec
@@ -31,6 +30,7 @@ from metaraft.protocol.messages import SERVICE, BackupRequest, Method, encode
 from metaraft.snapshot.backup_file import FOOTER_BYTES, Manifest, check_bytes, finish, read_manifest
 from metaraft.snapshot.backup_stream import COPIED, RECORD
 from metaraft.snapshot.snapshot_file import FileSink, SnapshotInfo, damaged, run_beside
+from trilith import __version__
 
 PARTIAL = ".partial"
 """Suffix of an incomplete file."""
@@ -155,7 +155,7 @@ class _Save:
         if snapshot.cluster_id != self.config.cluster_id or snapshot.index < at_least:
             raise damaged(self.partial, f"it ends at entry {snapshot.index} of cluster {snapshot.cluster_id}")
         self.watcher.step("checking rows", None)
-        manifest = finish(self.partial, snapshot, version("trilith"))
+        manifest = finish(self.partial, snapshot, __version__)
         self.watcher.step("verifying", manifest.size)
         if read_manifest(self.partial) != manifest:
             raise damaged(self.partial, "its footer is not what was written")

@@ -121,11 +121,11 @@ def test_a_process_without_standard_error_runs_without_a_log() -> None:
 @pytest.mark.parametrize(
     ("modules", "unused"),
     [
-        ("api.process", {"rich"}),
-        ("api.steward.process", {"rich", "asyncio", "cryptography.x509"}),
+        ("api.process", {"rich", "pysyncobj"}),
+        ("api.steward.process", {"rich", "asyncio", "cryptography.x509", "pysyncobj", "api.client"}),
         ("chunkd.__main__", {"rich", "asyncio", "cryptography.x509"}),
-        ("metaraft.__main__", {"rich", "asyncio", "cryptography.x509", "cryptography.fernet"}),
-        ("api.cli.local.up", {"rich", "asyncio", "cryptography.x509"}),
+        ("metaraft.__main__", {"rich", "asyncio", "cryptography.x509", "cryptography.fernet", "email"}),
+        ("api.cli.local.up", {"rich", "asyncio", "cryptography.x509", "metaraft"}),
     ],
 )
 def test_no_process_imports_what_it_does_not_use(modules: str, unused: set[str]) -> None:

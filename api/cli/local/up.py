@@ -25,7 +25,6 @@ from api.cli.local.first_start import (
     root_key_option,
     take_public_access,
 )
-from api.cli.local.new_node import add_node, plan_node
 from api.cli.options import directory_argument, shape_of, shape_options
 from api.cli.output import command, say
 from api.client import known_clusters
@@ -267,6 +266,8 @@ def _with_chunkds(config: Config, count: int | None) -> Config:
             "ShapeFixed",
             "this cluster has several hosts: start it, and run `trilith disk add` on the host of each new daemon",
         )
+    from api.cli.local.new_node import add_node, plan_node  # the supervisor would keep megabytes of modules
+
     for _ in range(count - present):
         config, node = add_node(config, plan_node(config))
         say(f"added {node.name}")

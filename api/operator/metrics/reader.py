@@ -1,7 +1,6 @@
 """Reads the metrics of this process from its parts."""
 
 from collections.abc import Callable, Mapping
-from importlib.metadata import version
 
 from api.data.buffers import BufferPool
 from api.data.nodes import Nodes
@@ -10,6 +9,7 @@ from api.operator.history import History
 from api.operator.metrics.process import Buffers, Port, ProcessMetrics, Requests
 from api.server.asgi import ObjectPort
 from api.server.connection_limits import Connections
+from trilith import __version__
 
 
 def metrics_reader(
@@ -21,7 +21,7 @@ def metrics_reader(
     events: History,
 ) -> Callable[[], ProcessMetrics]:
     """A function that returns the present metrics. `ports` is keyed by name, and the caller may add ports later."""
-    program = version("trilith")
+    program = __version__
 
     def read() -> ProcessMetrics:
         return ProcessMetrics(
