@@ -7,7 +7,6 @@ An address is `unix:PATH` or `tcp:HOST:PORT` (`listen` with port 0: any free one
 nodes use; by default it is that of `listen`.
 """
 
-import difflib
 import ipaddress
 import json
 import re
@@ -431,6 +430,8 @@ def _unknown_key(raw: dict[str, Any], struct: type[msgspec.Struct], where: str) 
     fields = {field.name: field.type for field in msgspec.structs.fields(struct)}
     for key, value in raw.items():
         if key not in fields:
+            import difflib  # each process would keep it in memory
+
             known = sorted(set(fields) - {"base"})
             near = difflib.get_close_matches(key, known, n=1)
             hint = f"did you mean {near[0]!r}?" if near else f"known are: {', '.join(known)}"

@@ -67,7 +67,7 @@ def parse_size(text: str) -> int | None:
     match = _SIZE.fullmatch(text)
     if match is None:
         return None
-    from fractions import Fraction  # with `decimal`, half a MiB in each process
+    from fractions import Fraction  # each process would keep it in memory
 
     size = Fraction(match[1]) * 1024 ** " kmgt".index((match[2] or " ").lower())
     return int(size) if match[2] or size.is_integer() else None
