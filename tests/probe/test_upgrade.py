@@ -12,6 +12,7 @@ from botocore.exceptions import ClientError
 from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
+from cluster.text import plural
 from metaraft.rows.schema import LEVEL
 from tests.patience import be_patient
 from tests.polling import block_until
@@ -167,5 +168,5 @@ def test_the_only_disk_of_an_earlier_cluster_can_be_replaced_after_raising_the_l
     assert lost.returncode == CommandExit.INCOMPLETE
     missing = json.loads(lost.stdout)["missing"]
     status = upgraded.command("status", folder, check=False)
-    assert f"  {missing} chunks have no replica; " in status.stdout
+    assert f"  {plural(missing, 'chunk has', 'chunks have')} no replica; " in status.stdout
     assert "too few replicas" not in status.stdout

@@ -361,12 +361,14 @@ async def test_a_node_is_added_and_ended_on_request(tmp_path: Path, monkeypatch:
             assert "chunk-9 is not started: no node is called" in await messages.next()
             ask_to_start(run, "chunk-2")
             await until(lambda: read_pid(run / "chunk-2.pid") is not None)
-            for name in ("meta-1", "chunk-9", "chunk-2"):
+            for name in ("api-1", "chunk-9", "chunk-2"):
                 ask_to_end(run, name)
             assert await messages.next() == "chunk-2 has ended, as requested"
             assert read_pid(run / "chunk-2.pid") is None
             assert [child.name for child in made.children] == ["meta-1", "chunk-1", "api-1", "steward-1"]
-            assert read_pid(run / "meta-1.pid") is not None
+            ask_to_end(run, "meta-1")
+            assert await messages.next() == "meta-1 has ended, as requested"
+            assert [child.name for child in made.children] == ["chunk-1", "api-1", "steward-1"]
 
 
 @pytest.mark.probe
