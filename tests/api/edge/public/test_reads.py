@@ -47,7 +47,8 @@ class Public:
 
     async def settle(self):
         """Wait until the edge has heard of all changes so far."""
-        await self.cluster.put("/objects/probe", random_bytes(8))
+        body = random_bytes(8)  # a write is refused once if the API process has not seen a change of the encryption
+        await until(lambda: self.cluster.call("PUT", "/objects/probe", body), lambda answer: answer.status < 300)
         revision = int((await self.cluster.get("/objects/probe")).headers["x-revision"])
         await until(lambda: self.reads.follower._cursor.revision >= revision)
 
