@@ -1,4 +1,4 @@
-"""Removes what a member leaves behind on this host after it has moved to another one."""
+"""Removes the files of a member from this host after the member has moved to another host."""
 
 import shutil
 from collections.abc import Iterable, Iterator

@@ -117,7 +117,7 @@ async def _publish_members(operator: Operator, members: list[MemberConfig]) -> N
     assignments = (await operator.leader()).in_force.assignments
     for node in members:
         assigned = assignments.get(node.slot)
-        # A member that has moved away keeps its address, although this host's file may not have that one yet.
+        # A member that has moved away keeps its address, although cluster.toml here may still have the old one.
         if assigned is not None and not (assigned.address and host_of(address(assigned.address, operator.config.base))):
             await set_address(operator, node.slot, node.dial)
 

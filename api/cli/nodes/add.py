@@ -116,7 +116,7 @@ def add_daemon(
     weight: int = 100,
     plan: bool = False,
 ) -> None:
-    """Add a chunk daemon on this host. The arguments are those of `trilith disk add`."""
+    """Add a chunk daemon on this host, as `trilith disk add` does."""
     may_register = _may_register(config)
     info = _read_space(config) if may_register else None
     node = None if info is None else find_unfinished(config, info, name, directory)

@@ -56,7 +56,7 @@ def remove(name: str, lose_chunks: bool, plan: bool, directory: str | None) -> N
 
 
 def remove_daemon(config: Config, name: str, *, lose_chunks: bool = False, plan: bool = False) -> None:
-    """Remove a chunk daemon. The arguments are those of `trilith disk remove`."""
+    """Remove a chunk daemon, as `trilith disk remove` does."""
     node = next((node for node in config.chunkd if node.name == name), None)
     with meter(in_bytes=False) as progress:
 

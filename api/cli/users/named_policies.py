@@ -125,7 +125,7 @@ def remove_policy(iam: Iam, name: str) -> None:
 
 
 def _policies(iam: Iam) -> list[xml.Node]:
-    """Those of the account, then those that are built in."""
+    """The account's policies, and then the built-in policies."""
     return sorted(iam.listed("ListPolicies", "Policies"), key=lambda each: _arn(each).startswith(_BUILT_IN))
 
 

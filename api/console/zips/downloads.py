@@ -248,7 +248,7 @@ def _proof(request: Request, selection: str) -> str:
 
 
 def _file_name(selection: Selection) -> str:
-    """The name of the only selected folder, or else that of the folder or bucket that has the selection."""
+    """The zip is named after the only selected folder, or else after the folder or bucket around the selection."""
     only = next(iter(selection.prefixes)) if len(selection.prefixes) == 1 and not selection.keys else ""
     path = selection.folder + (only if only.endswith("/") else "")
     return f"{path.rstrip('/').rpartition('/')[2] or selection.bucket}.zip"

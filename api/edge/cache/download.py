@@ -244,7 +244,7 @@ class Download:
 
 
 async def _result[T](future: Future[T]) -> T:
-    """Unlike trio's threads, that of a future starts at once, and so runs while this task sends."""
+    """Wait for a future. Its thread starts at once, unlike a thread of trio, and so runs while this task sends."""
     if future.done():
         await trio.lowlevel.checkpoint()
         return future.result()

@@ -67,7 +67,7 @@ class Fills:
         return sum(block_set(fill.first, fill.stop) for fill in self._running.get(chunk_id, ()))
 
     def read_ahead(self, chunk: Chunk, ticket: bytes, first: int, stop: int) -> None:
-        """Begin to fetch those of the blocks [first, stop) that are missing, as far as there is room."""
+        """Begin to fetch the missing blocks in [first, stop), as far as there is room."""
         while missing := block_set(first, stop) & ~chunk.blocks & ~self.claimed(chunk.chunk_id):
             if self._count >= FETCHES_MAX // 2 or not self._store.is_writable:
                 return

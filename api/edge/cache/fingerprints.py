@@ -40,7 +40,7 @@ class Fingerprints:
         self._bytes = 0
 
     def add(self, chunk_id: bytes, length: int, first: int, fingerprints: bytes) -> None:
-        """Remember the blocks from `first` on, which have just been verified. `length` is that of the chunk."""
+        """Remember the blocks from `first` on, which have just been verified. `length` is the chunk's size."""
         known = self._chunks.get(chunk_id)
         if known is None:
             known = self._chunks[chunk_id] = bytearray(block_count(length) * FINGERPRINT_BYTES)

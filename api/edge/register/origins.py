@@ -100,7 +100,7 @@ def _names(chain: Path) -> list[str]:
 
 
 def _own_addresses() -> list[str]:
-    """The IPv4 addresses of this machine; that of loopback only if there is no other."""
+    """The IPv4 addresses of this machine. The loopback address counts only if there is no other."""
     try:
         found = _LOCAL_ROUTE.findall(Path("/proc/net/fib_trie").read_text())
     except OSError:

@@ -1,4 +1,4 @@
-"""The metrics of an edge, in the format of Prometheus. Those of HTTP have the same names as at the origin."""
+"""The metrics of an edge, in the format of Prometheus. The HTTP metrics have the same names as at the origin."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
