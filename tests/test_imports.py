@@ -29,7 +29,7 @@ COMMAND_LINE = "api.cli"
 LAYERS = """
 cluster < cluster.local < cluster.trust < cluster.rpc < cluster.tracing
 metaraft.raft < metaraft.journal, metaraft.protocol
-metaraft.protocol.base < metaraft.protocol.iam < metaraft.protocol
+metaraft.protocol.command_and_query < metaraft.protocol.iam < metaraft.protocol
 metaraft.protocol < metaraft.rows < metaraft.state, metaraft.query
 metaraft.rows < metaraft.state.iam < metaraft.state
 metaraft.rows < metaraft.state.feed < metaraft.state

@@ -11,7 +11,7 @@ from api.access.authority import Authority
 from api.access.principal import Context, Principal
 from api.http.messages import Notes
 from cluster.errors import Refused
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.feed import Origin
 from metaraft.protocol.model import Bucket

@@ -14,7 +14,7 @@ from api.data.coding.fragments import Shape
 from api.data.segments import Page, Segment, gone
 from chunkd.protocol.files_ahead import Replica
 from cluster.errors import Refused
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import Coded, Scheme
 from metaraft.protocol.queries.chunks import GetHolders
 from metaraft.protocol.queries.stripes import GetStripes, ListedStripe

@@ -31,8 +31,8 @@ from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
 from cluster.log import get_logger
-from metaraft.protocol.base import Query
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Inline, Part, Parts, Version
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.queries.stripes import ListedStripe

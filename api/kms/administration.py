@@ -16,8 +16,8 @@ from api.kms.service import KeyService
 from cluster.config import KEY_NAME
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.ports import is_loopback
-from metaraft.protocol.base import Command, Done
 from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.named_keys import (
     KEY_USERS_MAX,
     AddNamedKey,

@@ -9,7 +9,7 @@ from api.access.call import Call
 from api.data.writer import Stored
 from api.http.conditions import with_header
 from cluster.errors import Refused, Unavailable
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.envelope import ObjectName, Objects
 from metaraft.protocol.model import Bucket

@@ -14,8 +14,8 @@ from api.operations.lifecycle.scan import Read, Step, next_step
 from api.operations.values import Written
 from cluster.errors import Refused, TrilithError
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.base import Query
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.lifecycle import RESTORE_DAYS_MAX, RestoreObject, SetLifecycle
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Bucket, Upload

@@ -12,7 +12,7 @@ import msgspec
 
 from api.access.call import Call
 from api.operations.commits import read
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Bucket, Which
 from metaraft.protocol.queries.diff import DiffBucket, DiffFound

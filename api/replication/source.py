@@ -8,8 +8,8 @@ from api.access.call import Call
 from api.access.principal import Principal
 from api.operations.object_reads import Reads
 from cluster.limits import Timings
-from metaraft.protocol.base import Command, Query
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Command, Query
 
 _STEWARD = Principal("", "root", "steward")
 

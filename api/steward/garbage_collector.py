@@ -45,8 +45,8 @@ from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
-from metaraft.protocol.base import Command, Query
 from metaraft.protocol.client import TimedMetadata
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.queries.buckets import GetBucket

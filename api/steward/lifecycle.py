@@ -23,8 +23,8 @@ from api.steward.repair.throttle import throttled
 from cluster.errors import Corrupt, Refused
 from cluster.limits import KIB, Timings
 from cluster.log import get_logger
-from metaraft.protocol.base import Query
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.lifecycle import Expire, Expiry, ScanStep
 from metaraft.protocol.model import Bucket
 

@@ -8,7 +8,7 @@ from chaos.sim.mutants import mutant
 from metaraft.direct import notices
 from metaraft.direct.notices import NoticeWriter
 from metaraft.direct.unapplied_keys import UnappliedKeys
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.raft.core import CoreStatus
 
 _note_keys = UnappliedKeys.note_proposed

@@ -33,7 +33,7 @@ from chaos.sim.simulate_chunks import deterministic, logging_to
 from cluster.config import ChunkdConfig, Config
 from cluster.identity import NodeIdentity
 from cluster.limits import Timings
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.objects import DeleteObject, PutObject
 from metaraft.protocol.commands.steward import AcquireLease

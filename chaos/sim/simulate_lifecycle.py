@@ -23,7 +23,7 @@ from chaos.sim.lifecycle.metadata import TEN_YEARS_MS, ClockedState, ClockedWorl
 from chaos.sim.lifecycle.workload import BUCKETS, Workload
 from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_chunks import deterministic, logging_to
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.queries.lifecycle import ScansFound
 from metaraft.protocol.queries.objects import VersionsFound
 

@@ -18,7 +18,7 @@ from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.rpc.server import Channel
 from metaraft.protocol.addresses import dial_address, remember, remembered, with_members
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.envelope import Objects
 from metaraft.protocol.feed import Origin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects

@@ -10,7 +10,7 @@ from typing import Literal
 
 import msgspec
 
-from metaraft.protocol.base import Command, Done, Query
+from metaraft.protocol.command_and_query import Command, Done, Query
 from metaraft.protocol.model import Usage
 
 type QuotaKind = Literal["bucket", "user"]

@@ -8,7 +8,7 @@ from typing import ClassVar, Literal
 
 import msgspec
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.jobs.model import JobDone
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Scheme, Upload, Versioning
 from metaraft.protocol.past.model import Snapshot

@@ -31,7 +31,7 @@ from typing import NamedTuple, Protocol, cast
 import msgspec
 
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.envelope import Envelope, Objects
 from metaraft.protocol.feed import Origin

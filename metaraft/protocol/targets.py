@@ -8,7 +8,7 @@ from typing import Literal
 import msgspec
 
 from cluster.limits import KIB
-from metaraft.protocol.base import Command, Done, Query
+from metaraft.protocol.command_and_query import Command, Done, Query
 
 TARGETS_MAX = 100
 """Targets of a cluster. The steward keeps connections to each, and one query returns them all (chosen)."""

@@ -3,7 +3,7 @@
 import msgspec
 
 from cluster.limits import KIB
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import (
     CreateBucket,
     DeleteBucket,

@@ -38,7 +38,7 @@ from itertools import islice
 
 import msgspec
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.chunks import (
     AddHolders,
     DropHolder,

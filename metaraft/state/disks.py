@@ -11,7 +11,7 @@ Rules:
 
 import msgspec
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.disks import ChangeDisk, NoteDown, RegisterDisk, RemoveDisk, ReplaceDisk
 from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
 from metaraft.protocol.model import Disk, UnderReplicated

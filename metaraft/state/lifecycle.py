@@ -15,8 +15,8 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from metaraft.protocol.base import Done
 from metaraft.protocol.classes.names import class_name
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.lifecycle import (
     EXPIRIES_MAX,
     NEWER_VERSIONS_MAX,

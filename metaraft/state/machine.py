@@ -24,7 +24,7 @@ import msgspec
 
 from cluster.errors import UNDECODABLE
 from metaraft.protocol import commands
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.classes.commands import AddClass, RemoveClass, SetClassDisks
 from metaraft.protocol.clock import TOLERANCE_MS, Clock
 from metaraft.protocol.envelope import Batch, Envelope

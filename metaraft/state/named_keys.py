@@ -10,7 +10,7 @@ Rules:
 from msgspec.structs import replace
 
 from cluster.config import KEY_NAME
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.named_keys import (
     KEY_USERS_MAX,
     KEY_VERSIONS_MAX,

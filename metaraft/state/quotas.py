@@ -8,7 +8,7 @@ from itertools import chain, islice
 
 from msgspec.structs import replace
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.iam.model import Entity, User
 from metaraft.protocol.model import Bucket, Usage
 from metaraft.protocol.quotas import Quota, SetQuota

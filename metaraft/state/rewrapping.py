@@ -7,7 +7,7 @@ is conditional on the wrapped key that its sender has read.
 import msgspec
 from msgspec.structs import replace
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.named_keys import REWRAPS_MAX, Rewrap, RewrapKeys, SetObjectKey
 from metaraft.protocol.model import Bucket, Upload, Version
 from metaraft.protocol.results import Failed, Result, refused

@@ -5,7 +5,7 @@ import re
 from msgspec.structs import replace
 
 from cluster.text import plural
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.protocol.targets import TARGET_BYTES_MAX, TARGET_NAME_BYTES_MAX, TARGETS_MAX, RemoveTarget, SetTarget
 from metaraft.rows.encoding import encode_row

@@ -14,7 +14,7 @@ import struct
 
 import msgspec
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload
 from metaraft.protocol.conditions import unmet
 from metaraft.protocol.encryption import Encryption

@@ -24,8 +24,8 @@ from chunkd.store.layout import prepare
 from cluster.config import Config
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
-from metaraft.protocol.base import Command, Done, Query
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Command, Done, Query
 from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.model import Bucket, Chunk, Disk, Replicated, SpaceInfo, Version

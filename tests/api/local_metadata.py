@@ -13,8 +13,8 @@ from api.operations.permissions.bucket_access import BucketAccess
 from cluster.errors import Refused, Unavailable
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
-from metaraft.protocol.base import Command, Query
 from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.envelope import Objects
 from metaraft.protocol.feed import Origin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects

@@ -7,7 +7,7 @@ from random import Random
 from lmdb.verify import verify
 
 from cluster.limits import MIB, Limits
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting, SetVersioning
 from metaraft.protocol.commands.chunks import AddHolders, Dereference, DropHolder, MarkGarbage, StoredChunk
 from metaraft.protocol.commands.disks import RegisterDisk

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.chunks import Ack, StoredChunk
 from metaraft.protocol.commands.disks import RegisterDisk

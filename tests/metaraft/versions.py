@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import SetVersioning
 from metaraft.protocol.commands.chunks import Dereference, StoredChunk
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart, CreateUpload, PutPart

@@ -24,8 +24,8 @@ from api.http.ranges import Span
 from chunkd.protocol.chunk_format import block_count
 from cluster.errors import Refused
 from cluster.limits import BLOCK_BYTES
-from metaraft.protocol.base import Query
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import Which
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
 

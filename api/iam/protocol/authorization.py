@@ -17,8 +17,8 @@ from api.access.policies.document import EVERYTHING, Policy
 from api.access.principal import Facts, Principal
 from api.iam.protocol.rights import exceeds
 from cluster.errors import Refused
-from metaraft.protocol.base import Query
 from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subject, entity_subject, key_subject
 from metaraft.protocol.iam.model import Entity
 from metaraft.protocol.iam.queries import (

@@ -20,8 +20,8 @@ from api.operations.commits import commit, read
 from api.s3.protocol import xml
 from cluster.errors import Refused
 from cluster.sealing import Sealer
-from metaraft.protocol.base import Command, Query
 from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.iam.model import (
     AWS_ACCOUNT,
     TAG_KEY_CHARACTERS_MAX,

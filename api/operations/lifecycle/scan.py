@@ -13,7 +13,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from api.operations.lifecycle.rules import Ending, Rules, coldest_due
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.lifecycle import Action, Expiry
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Versioning

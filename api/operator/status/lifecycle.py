@@ -3,8 +3,8 @@
 from api.operations.lifecycle.stored import due_scans
 from api.operator.schema import LifecycleFacts
 from cluster.errors import TrilithError
-from metaraft.protocol.base import Query
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.queries.lifecycle import ScansFound
 
 STALLED_S = 900

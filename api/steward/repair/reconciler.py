@@ -45,8 +45,8 @@ from api.steward.repair.throttle import throttled
 from cluster.errors import Refused
 from cluster.limits import Timings
 from cluster.log import get_logger
-from metaraft.protocol.base import Command
 from metaraft.protocol.client import TimedMetadata
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
 from metaraft.protocol.model import RepairProgress, Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListedChunk

@@ -25,8 +25,8 @@ from api.steward.rewriting.content import Content
 from api.steward.rewriting.room import Room
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import LIST_LIMIT_MAX, Timings
-from metaraft.protocol.base import Command, Query
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Inline, Part, Parts, Version
 from metaraft.protocol.queries.objects import GetParts
 from metaraft.protocol.rewriting.commands import ATTEMPT_BYTES, Rewrite, StagePart, staged_references_max

@@ -14,7 +14,7 @@ import trio
 
 from chaos.sim.chunks.world import Process, World
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.envelope import Batch, Envelope, Objects
 from metaraft.protocol.feed import Origin

@@ -19,7 +19,7 @@ from chaos.sim.chunks.cluster import BUCKETS, ZONES, Cluster
 from chaos.sim.chunks.world import TIMINGS, Process
 from cluster.config import ChunkdConfig
 from cluster.errors import Refused, TrilithError, Unavailable
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket, SetScheme
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo

@@ -22,8 +22,8 @@ from api.operations.commits import Commits
 from chaos.sim.chunks.contents import CHUNK_BYTES
 from chaos.sim.chunks.damage import Damage
 from chaos.sim.chunks.world import World
-from metaraft.protocol.base import Command
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.model import ChunkRef, Scheme
 
 _PRINCIPAL = Principal("simulated", "root")

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from chaos.sim.oracle.model import CHUNK_BYTES, SCHEME
 from cluster.errors import OutcomeUnknown
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.chunks import Ack, Dereference, MarkGarbage, StoredChunk

@@ -12,7 +12,7 @@ from chaos.sim.chunks.world import TIMINGS
 from chaos.sim.lifecycle.invariants import DAY_MS
 from chaos.sim.lifecycle.metadata import ClockedWorld
 from cluster.errors import TrilithError
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.lifecycle import SetLifecycle
 from metaraft.protocol.commands.locks import SetBucketLock, SetLegalHold, SetRetention

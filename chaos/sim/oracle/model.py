@@ -10,8 +10,8 @@ from typing import Any, NamedTuple, Self
 
 import msgspec
 
-from metaraft.protocol.base import Done
 from metaraft.protocol.clock import Clock, Reading
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.chunks import Ack, Dereference, MarkGarbage, StoredChunk

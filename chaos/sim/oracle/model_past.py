@@ -8,7 +8,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from chaos.sim.oracle.model import Model, refused
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.buckets import DeleteBucket
 from metaraft.protocol.commands.objects import DeleteObject

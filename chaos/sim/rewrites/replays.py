@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from chaos.sim.chunks.metadata import MetadataClient, State
 from chaos.sim.chunks.world import Process, World
 from cluster.errors import OutcomeUnknown, TrilithError
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.rewriting.commands import Rewrite, StagePart
 
 

@@ -14,9 +14,9 @@ from chaos.sim.chunks.world import TIMINGS, World
 from chaos.sim.rewrites.content import SimulatedContent
 from cluster.errors import TrilithError
 from cluster.limits import KIB, MIB
-from metaraft.protocol.base import Command, Query
 from metaraft.protocol.classes.commands import AddClass, RemoveClass, SetClassDisks
 from metaraft.protocol.classes.names import CLASS_NAMES
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketEncryption, SetScheme, SetVersioning
 from metaraft.protocol.commands.feeds import SwitchFeed
 from metaraft.protocol.commands.lifecycle import Expire, Expiry, SetLifecycle

@@ -1,6 +1,6 @@
 """Commands that define storage classes. `SpaceInfo.classes` lists the classes."""
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.model import Scheme
 
 

@@ -2,7 +2,7 @@
 
 from typing import ClassVar, Literal
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Scheme

@@ -4,7 +4,7 @@ from typing import ClassVar
 
 import msgspec
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.model import Scheme
 from metaraft.protocol.results import Converted, Dereferenced, GarbageMarked
 

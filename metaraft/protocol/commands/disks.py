@@ -2,7 +2,7 @@
 
 from typing import Literal
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.model import Disk
 
 

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 
 EDGES_MAX = 200
 """Edges of a cluster. One query returns them all, and each commits a report every few seconds (chosen)."""

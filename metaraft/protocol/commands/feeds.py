@@ -1,6 +1,6 @@
 """Commands on change feeds and their subscriptions (`metaraft.protocol.feed`)."""
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.feed import Progress, Subscriber, SubscriptionId
 from metaraft.protocol.results import Trimmed
 

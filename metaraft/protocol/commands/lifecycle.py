@@ -5,7 +5,7 @@ from typing import Literal
 import msgspec
 
 from cluster.limits import KIB
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.model import Which
 from metaraft.protocol.results import Expired, Restored
 

@@ -1,6 +1,6 @@
 """Commands of object lock."""
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.locks import BucketLock, Retention
 from metaraft.protocol.model import Which
 from metaraft.protocol.results import ObjectDone

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.model import Which
 from metaraft.protocol.named_keys import KeyVersion, NamedKey, VaultKey, WrappedKey
 from metaraft.protocol.results import ObjectDone

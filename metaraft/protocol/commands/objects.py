@@ -4,7 +4,7 @@ from typing import ClassVar
 
 import msgspec
 
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import Acl

@@ -1,6 +1,6 @@
 """Commands on the state of the whole cluster: the steward's lease and reports, the feature level and the clock."""
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.model import RepairProgress
 from metaraft.protocol.results import LeaseGranted
 

@@ -1,6 +1,6 @@
 """Transactions, which apply several commands on objects together or not at all, and the commands made for them."""
 
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, PutObject, SetTags
 from metaraft.protocol.commands.uploads import CompleteUpload
 from metaraft.protocol.model import Which

@@ -2,7 +2,7 @@
 
 from typing import ClassVar
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.encryption import Encryption

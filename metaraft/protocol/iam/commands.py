@@ -14,7 +14,7 @@ refusals:
 
 from typing import ClassVar
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.iam.model import AccessKey, Entity, Group, InstanceProfile, KeyUse, ManagedPolicy, Role, User
 
 

@@ -9,7 +9,7 @@ be cached then. `subjects` names all that the rules were read from (`metaraft.pr
 
 import msgspec
 
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subjects
 from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, InstanceProfile, ManagedPolicy, Role, User
 

@@ -1,6 +1,6 @@
 """Commands that start, advance and end jobs."""
 
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.jobs.model import JobDone, JobState, Scope, Skip, Starter, Step
 

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.jobs.model import BucketJob, Scope, Step, mark_of
 from metaraft.protocol.model import Version
 from metaraft.protocol.past.model import Point

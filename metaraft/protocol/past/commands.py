@@ -1,6 +1,6 @@
 """Commands on the snapshots, the window and the schedules of a bucket. Each may be refused with NoSuchBucket."""
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.past.model import Schedule
 from metaraft.protocol.results import Erased, SnapshotAdded, Trimmed
 

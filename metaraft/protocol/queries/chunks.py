@@ -4,7 +4,7 @@ from typing import Annotated
 
 import msgspec
 
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import Chunk, Coded, Scheme, SpaceInfo
 
 

@@ -4,7 +4,7 @@ from typing import Literal
 
 import msgspec
 
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.past.model import Point
 from metaraft.protocol.queries.objects import ListedObject

@@ -7,7 +7,7 @@ that an edge does not learn the names of private objects from evictions. Two equ
 import msgspec
 from blake3 import blake3
 
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.edges import Edge
 
 type Tag = int

@@ -5,8 +5,8 @@ The `bucket` of a query may be an alias (`metaraft.protocol.past.aliases`). The 
 
 import msgspec
 
-from metaraft.protocol.base import Query
 from metaraft.protocol.classes.names import STANDARD
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, UploadedPart, Version, Which
 from metaraft.protocol.queries.stripes import ListedStripe

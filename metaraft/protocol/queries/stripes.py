@@ -2,7 +2,7 @@
 
 import msgspec
 
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import Coded
 
 

@@ -1,7 +1,7 @@
 """Commands of bucket replication: set the rules, and record what the steward has done about them."""
 
 from cluster.limits import KIB
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.replication.model import Delivery, Rules
 
 RULES_BYTES_MAX = 960 * KIB

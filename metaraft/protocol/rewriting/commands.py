@@ -4,7 +4,7 @@ They name the version by its key and revision. Refused: NoSuchBucket, StaleStewa
 rewritten, or has another goal by now.
 """
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import ChunkRef, Inline, Scheme

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import Scheme
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.rewriting.model import Queued, RewriteProgress

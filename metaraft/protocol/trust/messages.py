@@ -7,7 +7,7 @@ cannot read the shared files.
 import msgspec
 
 from cluster.trust.register import Register
-from metaraft.protocol.base import Command, Done, Query
+from metaraft.protocol.command_and_query import Command, Done, Query
 
 TRUST_LEVEL = 3
 

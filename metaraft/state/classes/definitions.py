@@ -2,10 +2,10 @@
 
 from msgspec.structs import replace
 
-from metaraft.protocol.base import Done
 from metaraft.protocol.classes.commands import AddClass, RemoveClass, SetClassDisks
 from metaraft.protocol.classes.names import CLASS_NAMES
 from metaraft.protocol.classes.pools import new_shortage, shortage
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.model import COPIES_MAX, Coded, DefinedClass, Disk, Scheme, StorageClass, invalid_coding
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.classes import all_classes, class_key, find_class

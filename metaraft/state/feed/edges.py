@@ -4,7 +4,7 @@ import re
 
 from msgspec.structs import replace
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.edges import (
     CACHE_CONTROL_BYTES_MAX,
     EDGE_NAME_BYTES_MAX,

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.feeds import (
     RemoveSubscription,
     ReplayChanges,

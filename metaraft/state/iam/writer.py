@@ -8,7 +8,7 @@ from typing import Protocol
 
 import msgspec
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.iam.model import (
     AWS_ACCOUNT,
     PATH_CHARACTERS_MAX,

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import astuple, replace
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.model import Bucket, Usage
 from metaraft.protocol.past.commands import AddSnapshot, RemoveSnapshot, SetSchedules
 from metaraft.protocol.past.model import (

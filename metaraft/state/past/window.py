@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.past.commands import SetHistory
 from metaraft.protocol.past.model import HISTORY_MS_MAX

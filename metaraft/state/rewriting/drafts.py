@@ -9,7 +9,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.model import Assembled, Body, Bucket, ChunkRef, Inline, Part, PartHead, Parts, Version
 from metaraft.protocol.results import MESSAGE_CHARACTERS_MAX, Failed, Result, refused
 from metaraft.protocol.rewriting.commands import (

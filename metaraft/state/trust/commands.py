@@ -1,6 +1,6 @@
 """Commands on the register and the shared files. Pure: see `metaraft.state.machine`."""
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.results import Result, refused
 from metaraft.protocol.trust.messages import SetHostState, SetRegister, SetSharedFiles
 from metaraft.rows.encoding import encode_row

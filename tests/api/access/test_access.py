@@ -21,7 +21,7 @@ from api.operations.users import NewKey, NewUser, Users
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting, SetVersioning
 from metaraft.protocol.iam.commands import AddAccessKey, AddUser, ChangeAccessKey, RemoveAccessKey
 from metaraft.protocol.iam.model import BUCKET_POLICY, AccessKey, User

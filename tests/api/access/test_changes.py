@@ -19,7 +19,7 @@ from api.operations.names import may_exist
 from cluster.errors import Refused
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting
 from metaraft.protocol.commands.steward import RaiseLevel, Touch
 from metaraft.protocol.iam import commands as iam

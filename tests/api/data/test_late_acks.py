@@ -10,7 +10,7 @@ import trio.testing
 from api.data import late_acks
 from api.data.late_acks import LateAcks
 from cluster.errors import Unavailable
-from metaraft.protocol.base import Command, Done, Query
+from metaraft.protocol.command_and_query import Command, Done, Query
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries import QueryResult

@@ -8,7 +8,7 @@ from trio.testing import MockClock
 from api.data.space import SpaceView, disks_of_node, in_use, may_register
 from cluster.config import FORMAT, Config
 from cluster.errors import Unavailable
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.model import Disk, SpaceInfo
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.queries.chunks import SpaceFound

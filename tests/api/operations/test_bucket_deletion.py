@@ -12,8 +12,8 @@ from api.access.principal import Principal
 from api.operations import buckets
 from api.operations.buckets import Buckets
 from cluster.errors import Refused, Unavailable
-from metaraft.protocol.base import Command
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload

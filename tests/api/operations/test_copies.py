@@ -14,7 +14,7 @@ from api.http.version_ids import parse_version
 from api.operations.values import Changes, Description, NamedPart, NewObject, PartStored, Source, Written
 from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES, Limits
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.objects import Condition, CopyObject
 from metaraft.protocol.commands.uploads import CopyPart
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, Replicated, Upload, Which

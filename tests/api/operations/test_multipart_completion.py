@@ -10,7 +10,7 @@ import trio
 from api.http.conditions import NO_CONDITION
 from api.http.digests import DIGESTS, Digester
 from api.operations.values import NamedPart, Written
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Upload

@@ -21,8 +21,8 @@ from api.s3.permissions.acls import Acls
 from api.s3.permissions.bucket_rules import BucketRuleHandlers
 from api.s3.permissions.new_buckets import NewBuckets
 from api.s3.protocol.request import Authenticated, Handler
-from metaraft.protocol.base import Command
 from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.results import Result

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.objects import DeleteObject, PutObject
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload

@@ -12,7 +12,7 @@ from api.http.conditions import NO_CONDITION
 from api.steward.garbage_collector import GarbageCollector, Tally
 from api.steward.horizon import Horizon
 from cluster.errors import Unavailable
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.steward import AcquireLease
 from metaraft.protocol.model import Chunk
 from metaraft.protocol.results import LeaseGranted

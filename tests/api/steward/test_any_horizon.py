@@ -10,7 +10,7 @@ import pytest
 
 from chunkd.store.seen_revisions import Seen
 from cluster.errors import Refused, Unavailable
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.chunks import Ack, AddHolders, Dereference, DropHolder, MarkGarbage, StoredChunk
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.queries.chunks import FindOrphans, GetHolders

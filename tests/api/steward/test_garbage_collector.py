@@ -13,7 +13,7 @@ from api.steward import garbage_collector
 from api.steward.garbage_collector import Tally
 from api.steward.horizon import Horizon
 from cluster.errors import Refused, Unavailable
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
 from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.commands.uploads import AbortUpload

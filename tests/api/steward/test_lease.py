@@ -8,7 +8,7 @@ from trio.testing import MockClock
 from api.steward.lease import RENEW_S, StewardLease
 from cluster.errors import Unavailable
 from cluster.limits import Timings
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.steward import AcquireLease
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from tests.api.local_metadata import FakeMetadata

@@ -16,7 +16,7 @@ from api.steward.repair.reconciler import Reconciler
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.identity import NodeIdentity
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.objects import PutObject
 from tests.api.local_operations import LocalOperations
 from tests.api.refusals import refusal

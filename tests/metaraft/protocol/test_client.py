@@ -15,8 +15,8 @@ from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
 from cluster.rpc.server import Reply, Request, Service, serve
-from metaraft.protocol.base import Done
 from metaraft.protocol.client import MetaClient
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.envelope import Envelope

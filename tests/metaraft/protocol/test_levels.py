@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from cluster.local.create import FOUNDING_LEVEL
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.chunks import AddHolders

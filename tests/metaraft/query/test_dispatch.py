@@ -5,7 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster.errors import Refused
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
 from metaraft.protocol.commands.chunks import Dereference, MarkGarbage
 from metaraft.protocol.commands.objects import DeleteObject

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import PartHead, Replicated, Upload
 from metaraft.protocol.queries.uploads import (

@@ -6,7 +6,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import SetVersioning
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.commands.objects import DeleteObject

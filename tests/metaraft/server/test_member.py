@@ -14,7 +14,7 @@ from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unava
 from cluster.identity import OPERATOR_NAME
 from cluster.rpc.server import Channel
 from metaraft.journal.journal import Journal
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.steward import RaiseLevel, Touch

@@ -16,8 +16,8 @@ import trio.testing
 from cluster.config import FILE_NAME, Config
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.exit_codes import RoleExit
-from metaraft.protocol.base import Done
 from metaraft.protocol.client import MetaClient
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.model import Replicated

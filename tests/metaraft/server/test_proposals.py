@@ -5,7 +5,7 @@ import pytest
 
 from cluster.errors import Unavailable
 from cluster.limits import Limits
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
 from metaraft.protocol.commands.objects import SetAcl
 from metaraft.protocol.commands.steward import RaiseLevel

@@ -17,7 +17,7 @@ from cluster.errors import Corrupt
 from cluster.limits import Limits, Timings
 from metaraft.journal.journal import Entry, Journal
 from metaraft.journal.preallocation import Preallocation
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.envelope import Batch
 from metaraft.protocol.messages import encode

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from itertools import islice
 from pathlib import Path
 
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.raft.membership import Membership, SlotAssignment
 from metaraft.snapshot.backup_file import finish
 from metaraft.snapshot.snapshot_file import create_snapshot

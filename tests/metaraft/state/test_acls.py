@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import SetVersioning
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetAcl, SetTags
 from metaraft.protocol.commands.steward import RaiseLevel

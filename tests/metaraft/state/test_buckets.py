@@ -2,7 +2,7 @@
 
 import pytest
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting, SetVersioning
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload

@@ -2,7 +2,7 @@
 
 import pytest
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetScheme
 from metaraft.protocol.commands.chunks import Convert, MarkGarbage
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.chunks import (
     AddHolders,
     Dereference,

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.feeds import (
     TRIMMED_MAX,

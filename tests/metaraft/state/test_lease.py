@@ -2,7 +2,7 @@
 
 import pytest
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.steward import AcquireLease

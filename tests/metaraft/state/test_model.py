@@ -15,7 +15,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, MultipleResults, RuleBasedStateMachine, invariant, multiple, precondition, rule
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.chunks import Ack, AddHolders, Dereference, DropHolder, MarkGarbage, StoredChunk
 from metaraft.protocol.commands.disks import RegisterDisk

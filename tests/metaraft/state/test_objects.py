@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject
 from metaraft.protocol.conditions import Present, unmet

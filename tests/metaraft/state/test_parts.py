@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.model import Checksum, Coded, PartHead, Replicated, Upload, Usage, Which

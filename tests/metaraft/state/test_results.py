@@ -5,7 +5,7 @@ from random import Random
 import msgspec
 import pytest
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.commands.steward import RaiseLevel, Touch

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import msgspec
 import pytest
 
-from metaraft.protocol.base import Done
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, PutObject
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload

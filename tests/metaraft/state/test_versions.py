@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.chunks import Dereference
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, SetTags
 from metaraft.protocol.conditions import Present, unmet

@@ -14,7 +14,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
 from metaraft.protocol.commands.disks import RegisterDisk

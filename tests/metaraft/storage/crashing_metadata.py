@@ -21,7 +21,7 @@ import msgspec
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule
 
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.queries import QueryRequest, QueryResult
 from metaraft.protocol.results import Result
 from metaraft.rows.lmdb import DATA_FILE

@@ -7,7 +7,7 @@ import pytest
 import trio
 import trio.testing
 
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.chunks import Dereference
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.commands.steward import RaiseLevel, Touch

@@ -13,7 +13,7 @@ import pytest
 
 from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, MIB, Limits
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Inline, Usage, Which
 from metaraft.protocol.queries import QueryRequest, QueryResult

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from metaraft.protocol.base import Command
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.chunks import Dereference
 from metaraft.protocol.commands.disks import RegisterDisk

@@ -12,8 +12,8 @@ from api.cli.metadata.level import raise_to
 from cluster.errors import OutcomeUnknown
 from cluster.identity import OPERATOR_NAME
 from cluster.local.create import Shape, create
-from metaraft.protocol.base import Command
 from metaraft.protocol.client import MetaClient
+from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.results import Result
 from metaraft.rows.schema import LEVEL
 from metaraft.storage.database import Store

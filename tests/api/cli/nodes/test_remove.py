@@ -9,7 +9,7 @@ import trio
 from api.cli.nodes.movement import copies_needed, leaving, rebalancing, why_needed
 from api.cli.nodes.remove import DiskRemoval, complete_removal, was_removed
 from cluster.errors import Refused
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.chunks import DropHolder
 from metaraft.protocol.commands.disks import ChangeDisk, RemoveDisk
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo

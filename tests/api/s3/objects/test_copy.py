@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from cluster.limits import Limits
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.objects import CopyObject
 from tests.api.local_operations import LIMITS
 from tests.api.s3.dialect_client import ALICE, BOB

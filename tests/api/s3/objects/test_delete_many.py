@@ -12,7 +12,7 @@ from api.access.call import STEPS_S_MAX
 from api.access.principal import ANONYMOUS, Principal
 from api.s3.protocol import xml
 from cluster.errors import OutcomeUnknown, Unavailable
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.buckets import SetBucketSetting
 from metaraft.protocol.commands.objects import DeleteObject, DeleteObjects, SetTags
 from metaraft.protocol.iam.model import BUCKET_POLICY

@@ -18,7 +18,7 @@ from api.steward.repair.repair import CopyJob
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Timings
-from metaraft.protocol.base import Query
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
 from metaraft.protocol.commands.disks import ReplaceDisk
 from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair

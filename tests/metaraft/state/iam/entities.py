@@ -1,6 +1,6 @@
 """An account with users, groups, roles and policies, for tests."""
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.iam.commands import AddAccessKey, AddUser, CreateGroup, CreatePolicy, CreateRole, CreateUser
 from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, ManagedPolicy, Role, User
 from metaraft.snapshot.access_references import wrong_access_rows

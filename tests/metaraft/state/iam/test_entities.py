@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from metaraft.protocol.base import Command, Query
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.iam.commands import (
     AddAccessKey,
     AddUser,

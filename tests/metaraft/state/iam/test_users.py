@@ -6,7 +6,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from metaraft.protocol.base import Command, Done, Query
+from metaraft.protocol.command_and_query import Command, Done, Query
 from metaraft.protocol.iam.commands import AddAccessKey, AddUser, RemoveAccessKey, RemoveUser
 from metaraft.protocol.iam.model import AccessKey, User
 from metaraft.protocol.queries.users import AccessKeyFound, GetAccessKey, GetUser, ListUsers, UserFound, UsersFound

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from metaraft.protocol.base import Command, Done
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands import AnyCommand
 from tests.metaraft.structs import drawn, structs_in
 
