@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from cluster.errors import Unavailable
-from cluster.threads import in_thread
+from cluster.tasks import in_thread
 
 READ_THREADS = 8
 """Chosen: enough to keep a disk's queue busy."""

@@ -25,6 +25,7 @@ from api.s3.auth.signer import DEFAULT_REGION
 from api.s3.formats.replication import ACCEPTS_REPLICAS
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import KIB, MIB
+from cluster.tasks import open_tasks
 from metaraft.protocol.targets import Target
 
 PARALLEL = 16
@@ -148,17 +149,12 @@ class Remote:
             response.body()
             return response.headers
 
-        async with trio.open_nursery() as nursery:
+        async with open_tasks() as nursery:
             if body is not None:
                 nursery.start_soon(self._fill, pipe, body)
-            try:
-                return await self.run(call)
-            except TrilithError as error:
-                failure = error
-            finally:
-                nursery.cancel_scope.cancel()
-        await trio.lowlevel.checkpoint()
-        raise failure  # outside the nursery, which would wrap it in a group
+            received = await self.run(call)
+            nursery.cancel_scope.cancel()
+        return received
 
     async def run[T](self, call: Callable[[S3Client], T]) -> T:
         """Call a function with a client, in a thread."""

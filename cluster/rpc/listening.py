@@ -18,6 +18,7 @@ from cluster.log import get_logger
 from cluster.ports import host_of
 from cluster.rpc.server import Service, serve
 from cluster.rpc.sockets import shortcut
+from cluster.tasks import open_tasks
 
 _WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - only compared
 
@@ -33,18 +34,13 @@ async def serve_node(
     task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve until cancelled. Reports started, and raises, as `serve` does for `listen`."""
-    async with trio.open_nursery() as nursery:
+    async with open_tasks() as nursery:
         if host := host_of(listen):  # the shortcut comes first, or else a client of this host might stay with TCP
             dialled = _dial_for_hosts(me.name, config) if host in _WILDCARDS else None
             await _start_shortcut(nursery, service, dialled or listen, me, config)
         else:
             nursery.start_soon(_serve_other_hosts, nursery, service, me, config)
-        try:
-            await serve(service, listen, me, config.limits, config.timings, task_status=task_status)
-        except (Refused, Unavailable) as error:  # raised below, because the nursery would wrap it in a group
-            failure = error
-        nursery.cancel_scope.cancel()
-    raise failure
+        await serve(service, listen, me, config.limits, config.timings, task_status=task_status)
 
 
 async def _start_shortcut(

@@ -21,7 +21,7 @@ import trio
 
 from cluster.limits import Limits
 from cluster.log import get_logger
-from cluster.threads import in_thread
+from cluster.tasks import in_thread
 from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import accepted_when_full, journal_bytes
 from metaraft.journal.records import RECORD_BYTES

@@ -27,8 +27,9 @@ import trio
 from blake3 import blake3
 
 from cluster.disk import free_bytes, sync_directory
-from cluster.errors import Corrupt, TrilithError, Unavailable
+from cluster.errors import Corrupt, Unavailable
 from cluster.limits import MIB
+from cluster.tasks import open_tasks
 from metaraft.rows.lmdb import LMDB_MAJOR, LmdbReader, errors
 from metaraft.storage.database import Store
 from metaraft.storage.inspect import Stored, check_cluster, walk_rows
@@ -100,16 +101,10 @@ async def create_in_thread(
 
 async def run_beside[T](background: Callable[[], Awaitable[object]], work: Callable[[], Awaitable[T]]) -> T:
     """Run `work`, and run `background` until `work` ends. Errors of `work` are raised as they are, not in a group."""
-    done: T | TrilithError | OSError
-    async with trio.open_nursery() as nursery:
+    async with open_tasks() as nursery:
         nursery.start_soon(background)
-        try:
-            done = await work()
-        except (TrilithError, OSError) as error:
-            done = error
+        done = await work()
         nursery.cancel_scope.cancel()
-    if isinstance(done, TrilithError | OSError):
-        raise done
     return done
 
 

@@ -24,7 +24,7 @@ import trio
 from cluster.disk import FULL
 from cluster.errors import UNDECODABLE, Corrupt
 from cluster.log import get_logger
-from cluster.threads import in_thread
+from cluster.tasks import in_thread
 from metaraft.journal.journal import Journal
 from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.commands.objects import DeleteObject, PutObject

@@ -30,6 +30,7 @@ from api.steward.repair.throttle import throttled
 from chunkd.protocol.client import ChunkClient, Verdict
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import Timings
+from cluster.tasks import open_tasks
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Scheme
 from metaraft.protocol.queries.buckets import GetBucket
@@ -101,18 +102,11 @@ class Reading:
                 total += sum(file.size * len(file.holders) for chunk in page for file in chunk.files)
                 total += sum(chunk.size for chunk in page if chunk.fragments)
         self._progress.start("verifying", total)
-        failure: TrilithError | None = None
-        async with trio.open_nursery() as nursery:
+        async with open_tasks() as nursery:
             nursery.start_soon(self._say_progress, total)
-            async with trio.open_nursery() as workers:
-                try:
-                    await self._distribute(workers)
-                except TrilithError as error:  # raised later, because the nursery would wrap it in a group
-                    failure = error
-                    workers.cancel_scope.cancel()
+            async with open_tasks() as workers:
+                await self._distribute(workers)
             nursery.cancel_scope.cancel()
-        if failure is not None:
-            raise failure
         self.read.unread = sorted(self._unread.values(), key=lambda one: one.node)
 
     async def _say_progress(self, total: int) -> None:

@@ -1,4 +1,4 @@
-"""Blocking calls in a thread."""
+"""Work in other tasks, and in a thread."""
 
 import contextvars
 import threading
@@ -6,7 +6,27 @@ import threading
 import pytest
 import trio
 
-from cluster.threads import in_thread
+from cluster.errors import Refused
+from cluster.tasks import in_thread, open_tasks
+
+
+async def test_tasks_are_awaited_unless_the_block_fails_and_its_error_is_in_no_group():
+    ended = trio.Event()
+
+    async def end():
+        await trio.lowlevel.checkpoint()
+        ended.set()
+
+    async def fail():
+        async with open_tasks() as nursery:
+            nursery.start_soon(trio.sleep_forever)
+            raise Refused("NoSuchKey", "there is none")
+
+    async with open_tasks() as nursery:
+        nursery.start_soon(end)
+    assert ended.is_set()
+    with pytest.raises(Refused):
+        await fail()
 
 
 async def test_a_call_runs_in_another_thread_with_the_context_of_its_caller():

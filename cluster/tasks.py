@@ -1,10 +1,28 @@
-"""Blocking calls in a thread, for those that each write makes."""
+"""Work beside the calling task: in other tasks, or in a thread."""
 
 import contextvars
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from functools import partial
 
 import trio
+
+from cluster.errors import TrilithError
+
+
+@asynccontextmanager
+async def open_tasks() -> AsyncIterator[trio.Nursery]:
+    """A nursery whose block may fail. Its TrilithError or OSError cancels the tasks, and is raised as it is, not in a
+    group."""
+    failure: TrilithError | OSError | None = None
+    async with trio.open_nursery() as nursery:
+        try:
+            yield nursery
+        except (TrilithError, OSError) as error:
+            failure = error
+            nursery.cancel_scope.cancel()
+    if failure is not None:
+        raise failure
 
 
 async def in_thread[*A, T](call: Callable[[*A], T], *arguments: *A) -> T:
