@@ -1,1 +1,3 @@
 """Entry point of a metadata member."""
+
+import cluster  # noqa: F401 - before trio, so that trio imports less

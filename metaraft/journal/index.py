@@ -5,8 +5,10 @@ running journal and the replay at startup make the same calls, so both have the 
 """
 
 from array import array
-from bisect import bisect_right
-from collections.abc import Iterator
+from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
+
+from metaraft.raft.membership import CHANGE
 
 
 class Span:
@@ -32,6 +34,10 @@ class LogIndex:
         self.first_index = next_index
         self.next_index = next_index
         self.spans = [Span(sequence, next_index)]
+        self.last_term = 0
+        """Term of the last entry; 0 in an empty log."""
+        self.membership_changes: list[int] = []
+        """The indexes of the entries that change the membership."""
         self._term_starts: list[int] = []  # first entry of each term: few, even in a log of millions
         self._terms: list[int] = []
 
@@ -39,13 +45,16 @@ class LogIndex:
         """Later entries are in this segment."""
         self.spans.append(Span(sequence, self.next_index))
 
-    def append(self, index: int, term: int, position: int) -> None:
+    def append(self, index: int, term: int, position: int, data: bytes) -> None:
         """Add the next entry, at `position` of the newest segment."""
         assert index == self.next_index, f"entry {index} does not follow {self.next_index - 1}"
         assert term >= self.last_term, f"entry {index} of term {term} follows one of term {self.last_term}"
-        if not self._terms or self._terms[-1] != term:
+        if term != self.last_term or not self._terms:
             self._term_starts.append(index)
             self._terms.append(term)
+            self.last_term = term
+        if data[:1] == CHANGE:
+            self.membership_changes.append(index)
         self.spans[-1].positions.append(position)
         self.next_index = index + 1
 
@@ -63,6 +72,8 @@ class LogIndex:
         while self._term_starts and self._term_starts[-1] >= index:
             self._term_starts.pop()
             self._terms.pop()
+        self.last_term = self._terms[-1] if self._terms else 0
+        del self.membership_changes[bisect_left(self.membership_changes, index) :]
 
     def reset(self, index: int, term: int, position: int) -> None:
         """Replace all entries by one with a higher index, at `position` of the newest segment."""
@@ -71,13 +82,8 @@ class LogIndex:
             span.first = index
             del span.positions[:]
         self.first_index = self.next_index = index
-        self._term_starts, self._terms = [], []
-        self.append(index, term, position)
-
-    @property
-    def last_term(self) -> int:
-        """Term of the last entry; 0 in an empty log."""
-        return self._terms[-1] if self._terms else 0
+        self._term_starts, self._terms, self.last_term, self.membership_changes = [], [], 0, []
+        self.append(index, term, position, b"")
 
     def term_at(self, index: int) -> int | None:
         """Term of an entry; None if it is not in the log."""
@@ -85,20 +91,13 @@ class LogIndex:
             return None
         return self._terms[bisect_right(self._term_starts, index) - 1]
 
-    def locate(self, index: int) -> tuple[int, int]:
-        """(sequence of the segment, position) of an entry."""
+    def locate(self, index: int, stop: int) -> tuple[int, Sequence[int]]:
+        """The sequence of the segment that holds entry `index`, and the positions of its entries from there to
+        `stop - 1`."""
         for span in reversed(self.spans):
             if span.first <= index < span.stop:
-                return span.sequence, span.positions[index - span.first]
+                return span.sequence, span.positions[index - span.first : stop - span.first]
         raise IndexError(f"entry {index} is not in the log, which is {self.first_index} to {self.next_index - 1}")
-
-    def positions_from(self, index: int, stop: int) -> Iterator[tuple[int, int]]:
-        """(index, position) of the entries `index` to `stop - 1` in the segment that holds `index`."""
-        for span in reversed(self.spans):
-            if span.first <= index < span.stop:
-                positions = span.positions[index - span.first : stop - span.first]
-                return zip(range(index, stop), positions, strict=False)
-        return iter(())
 
     def droppable(self, below_index: int, durable_index: int) -> int:
         """Number of oldest segments that hold no entry from `below_index` on, and are followed by an entry that is
@@ -121,4 +120,5 @@ class LogIndex:
         self.first_index = next((span.first for span in self.spans if span.positions), self.next_index)
         keep = max(0, bisect_right(self._term_starts, self.first_index) - 1)
         del self._term_starts[:keep], self._terms[:keep]
+        del self.membership_changes[: bisect_left(self.membership_changes, self.first_index)]
         return dropped

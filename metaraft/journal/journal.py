@@ -27,7 +27,7 @@ from cluster.errors import Refused
 from cluster.limits import GIB, KIB, Limits
 from metaraft.journal.entry_cache import EntryCache
 from metaraft.journal.preallocation import Preallocation
-from metaraft.journal.records import DATA_BYTES_MAX, HEADER_BYTES, RECORD_BYTES, Codec, RecordKind
+from metaraft.journal.records import DATA_BYTES_MAX, RECORD_BYTES, RecordKind
 from metaraft.journal.segment_reader import SegmentReader
 from metaraft.journal.segments import (
     ALLOCATE_BYTES,
@@ -36,11 +36,14 @@ from metaraft.journal.segments import (
     Segment,
     begin_segment,
     can_create,
+    first_records,
+    head_vote,
     preallocate,
     read_incarnation,
     recover,
     seal,
     sequences,
+    vote_field,
     write_segment,
 )
 from metaraft.raft.log import Entry
@@ -87,7 +90,7 @@ class Journal:
                 raise Refused("JournalExists", f"{directory} already has a journal; a new one would forget its votes")
             owner = Owner(cluster_id, slot, incarnation)
             segment, data = begin_segment(
-                disk, directory, owner, sequence=1, first_index=1, previous_end=0, head=_first_records
+                disk, directory, owner, sequence=1, first_index=1, previous_end=0, head=first_records
             )
             fd, _, _ = write_segment(disk, segment.path, iter((data,)), 0)
             disk.close(fd)
@@ -214,6 +217,12 @@ class Journal:
         with self._state:
             return self._index.term_at(index)
 
+    def membership_changes(self, start: int) -> list[Entry]:
+        """The entries from `start` on that change the membership. Reads no others. Raises as `entries`."""
+        with self._state:
+            indexes = [index for index in self._index.membership_changes if index >= start]
+        return [self.entry(index) for index in indexes]
+
     def entry(self, index: int) -> Entry:
         """One entry. IndexError if it is not in the log; Corrupt (JournalRot), JournalFailed for one read from disk."""
         return self.entries(index, index + 1, 0)[0]
@@ -237,7 +246,7 @@ class Journal:
                     if budget < 0 and found:
                         return found
                     found.append(next_entry)
-                    index += 1
+                index = start + len(found)
         return found
 
     def _read_older(self, index: int, stop: int, budget: int) -> list[Entry]:
@@ -254,7 +263,7 @@ class Journal:
         with self._state:
             assert index == self._index.next_index, f"entry {index} does not follow {self._index.next_index - 1}"
             assert term >= self._index.last_term, f"entry {index}: term {term} follows {self._index.last_term}"
-            self._index.append(index, term, self._record(RecordKind.ENTRY, index, term, data))
+            self._index.append(index, term, self._record(RecordKind.ENTRY, index, term, data), data)
             self._cache.append(Entry(index, term, data))
 
     def truncate_from(self, index: int) -> None:
@@ -293,7 +302,7 @@ class Journal:
             assert term > self._term or (term == self._term and self._voted_for is None), (
                 f"term {term}, vote {voted_for} cannot follow term {self._term}, vote {self._voted_for}"
             )
-            self._record(RecordKind.VOTE, _vote(voted_for), term)
+            self._record(RecordKind.VOTE, vote_field(voted_for), term)
             self._term, self._voted_for = term, voted_for
 
     def _record(self, kind: RecordKind, index: int, term: int, data: Data = b"") -> int:
@@ -431,7 +440,7 @@ class Journal:
             sequence=sequence,
             first_index=self._index.next_index,
             previous_end=self._tail,
-            head=lambda codec: _head_vote(codec, self._term, self._voted_for),
+            head=lambda codec: head_vote(codec, self._term, self._voted_for),
         )
         self._index.begin_segment(sequence)
         self._segments[sequence] = self._active = segment
@@ -480,18 +489,3 @@ def _take_lock(disk: Disk, directory: Path) -> int:
         return disk.lock(directory / _LOCK_NAME)
     except BlockingIOError as error:
         raise Refused("JournalInUse", f"another process uses {directory}") from error
-
-
-def _vote(voted_for: int | None) -> int:
-    return 0 if voted_for is None else voted_for + 1
-
-
-def _head_vote(codec: Codec, term: int, voted_for: int | None) -> bytes:
-    """Each segment begins with term and vote, because the older segments that hold them may be deleted."""
-    return codec.encode(RecordKind.VOTE, HEADER_BYTES, HEADER_BYTES, _vote(voted_for), term)
-
-
-def _first_records(codec: Codec) -> bytes:
-    """Term 0, no vote, and the empty entry 1 of term 0 that every log begins with."""
-    vote = _head_vote(codec, 0, None)
-    return vote + codec.encode(RecordKind.ENTRY, HEADER_BYTES + len(vote), HEADER_BYTES, 1, 0)

@@ -73,7 +73,7 @@ class Record(msgspec.Struct, frozen=True, gc=False):
     synced: int
     index: int
     term: int
-    data: memoryview
+    data: bytes
     end: int
 
 
@@ -89,7 +89,7 @@ class Codec(NamedTuple):
         checksum = crc32c(rest, self.seed)
         return _U32.pack(crc32c(data, checksum) if data else checksum) + rest
 
-    def claimed_bytes(self, window: memoryview, at: int, position: int) -> int | None:
+    def claimed_bytes(self, window: bytes, at: int, position: int) -> int | None:
         """Length of the record that seems to begin at window[at:], or None. The checksum is not verified; the window
         must hold RECORD_BYTES from `at` on."""
         tag: int
@@ -99,65 +99,67 @@ class Codec(NamedTuple):
             return None
         return RECORD_BYTES + length
 
-    def decode(self, window: memoryview, at: int, position: int) -> Record | None:
-        """The record at window[at:], or None if it is incomplete or invalid. `data` is a view of the window."""
-        if at + RECORD_BYTES > len(window):
-            return None
-        checksum, tag, length, back, claimed, index, term = _RECORD.unpack_from(window, at)
-        end = at + RECORD_BYTES + length
-        if tag >> 8 != self.tag or claimed != position or end > len(window):
-            return None
-        if crc32c(window[at + 4 : end], self.seed) != checksum:
-            return None
-        return Record(
-            tag & 0xFF, position, position - back, index, term, window[at + RECORD_BYTES : end], position + end - at
-        )
+    def decode(self, window: bytes, at: int, position: int) -> Record | None:
+        """The record at window[at:], or None if it is incomplete or invalid."""
+        return next(self.decode_all(window, at, position), None)
+
+    def decode_all(self, window: bytes, at: int, position: int) -> Iterator[Record]:
+        """The records from window[at:] on, up to the first that is incomplete or invalid. A start decodes a million."""
+        own_tag, seed = self
+        size, unpack = len(window), _RECORD.unpack_from
+        while (body := at + RECORD_BYTES) <= size:
+            checksum, tag, length, back, claimed, index, term = unpack(window, at)
+            end = body + length
+            if tag >> 8 != own_tag or claimed != position or end > size:
+                return
+            if crc32c(window[at + 4 : end], seed) != checksum:
+                return
+            position += end - at
+            yield Record(tag & 0xFF, claimed, claimed - back, index, term, window[body:end], position)
+            at = end
+
+    def read_window(self, read: Read, position: int, wanted: int, stop: int) -> bytes:
+        """`wanted` bytes from `position` on, or more if the record there seems to be longer and to end by `stop`."""
+        window = read(min(wanted, stop - position), position)
+        length = self.claimed_bytes(window, 0, position) if len(window) >= RECORD_BYTES else None
+        return read(length, position) if length is not None and len(window) < length <= stop - position else window
 
     def walk(self, read: Read, start: int, stop: int) -> Iterator[Record]:
         """Records from `start` on, up to the first that is invalid or ends after `stop`. Memory is bounded by the
-        window and the largest record; a record's data is valid until the next one is read."""
-        position, base, window = start, start, memoryview(b"")
-        while position + RECORD_BYTES <= stop:
-            record = self.decode(window, position - base, position)
-            if record is None:  # invalid, or not completely in the window
-                base, window = position, memoryview(read(min(_WINDOW_BYTES, stop - position), position))
-                length = self.claimed_bytes(window, 0, position) if len(window) >= RECORD_BYTES else None
-                if length is None or position + length > stop:
-                    return
-                if length > len(window):
-                    window = memoryview(read(length, position))
-                record = self.decode(window, 0, position)
-                if record is None:
-                    return
-            yield record
-            position = record.end
+        window and the largest record."""
+        while start + RECORD_BYTES <= stop:
+            record = None
+            for record in self.decode_all(self.read_window(read, start, _WINDOW_BYTES, stop), 0, start):
+                yield record
+            if record is None:
+                return
+            start = record.end
 
     def find_proof(self, read: Read, bad: int, stop: int) -> Record | None:
         """A valid record after `bad` which proves that the bytes at `bad` were once synced; None if there is none."""
         needle = _U32.pack(self.tag << 8)[1:]
         base = bad
         while base + RECORD_BYTES <= stop:
-            raw = read(min(_WINDOW_BYTES, stop - base), base)
-            window = memoryview(raw)
-            hit = raw.find(needle)
+            window = read(min(_WINDOW_BYTES, stop - base), base)
+            hit = window.find(needle)
             while hit >= 0:
                 at = hit - 5  # the tag follows the checksum and the kind
                 if at >= 0 and at + RECORD_BYTES <= len(window):
                     record = self._proof_at(read, window, at, base + at, bad)
                     if record is not None:
                         return record
-                hit = raw.find(needle, hit + 1)
-            if len(raw) < _WINDOW_BYTES:
+                hit = window.find(needle, hit + 1)
+            if len(window) < _WINDOW_BYTES:
                 return None
             base += _WINDOW_BYTES - RECORD_BYTES
         return None
 
-    def _proof_at(self, read: Read, window: memoryview, at: int, position: int, bad: int) -> Record | None:
+    def _proof_at(self, read: Read, window: bytes, at: int, position: int, bad: int) -> Record | None:
         length = self.claimed_bytes(window, at, position)
         if length is None:
             return None
         if at + length > len(window):
-            window, at = memoryview(read(length, position)), 0
+            window, at = read(length, position), 0
         record = self.decode(window, at, position)
         return record if record is not None and record.synced > bad else None
 

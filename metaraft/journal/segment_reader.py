@@ -5,11 +5,12 @@ are raised as OSError, wrong content as Corrupt (JournalRot).
 """
 
 from collections.abc import Mapping
+from functools import partial
 
 from cluster.disk import Disk
 from cluster.limits import KIB
 from metaraft.journal.index import LogIndex
-from metaraft.journal.records import RECORD_BYTES, RecordKind
+from metaraft.journal.records import DATA_BYTES_MAX, RECORD_BYTES, RecordKind
 from metaraft.journal.segments import Segment, corruption
 from metaraft.raft.log import Entry
 
@@ -28,17 +29,25 @@ class SegmentReader:
 
     def read(self, index: int, stop: int, budget: int) -> list[Entry]:
         """Entries from `index` on, with one read from one segment: at least one, at most what the read returned."""
-        sequence, position = self._index.locate(index)
-        segment = self._segments[sequence]
-        window = self._window(sequence, segment, position, budget)
+        sequence, positions = self._index.locate(index, stop)
+        segment, first = self._segments[sequence], positions[0]
+        read = partial(self._disk.read, self._descriptor(sequence, segment))
+        wanted = max(_READ_BYTES_MIN, min(_READ_BYTES_MAX, budget + RECORD_BYTES))
+        window = segment.codec.read_window(read, first, wanted, first + RECORD_BYTES + DATA_BYTES_MAX)
         found: list[Entry] = []
-        for at_index, at in self._index.positions_from(index, stop):
-            record = segment.codec.decode(window, at - position, at)
-            if record is None and found:
-                break  # beyond the window; if it is corrupt, the next read begins with it
-            if record is None or record.kind not in _ENTRY_KINDS or record.index != at_index:
-                raise corruption(segment.path, at, f"entry {at_index} is gone")
-            found.append(Entry(record.index, record.term, bytes(record.data)))
+        following = iter(positions)
+        position = next(following)
+        for record in segment.codec.decode_all(window, 0, first):
+            if record.position != position:
+                continue  # a vote, a mark, or a void entry
+            if record.index != index or record.kind not in _ENTRY_KINDS:
+                break
+            found.append(Entry(index, record.term, record.data))
+            index, position = index + 1, next(following, 0)
+            if not position:
+                break
+        if not found:  # a later entry that is corrupt is the first of the next read
+            raise corruption(segment.path, first, f"entry {index} is gone")
         return found
 
     def close_dropped(self) -> None:
@@ -51,16 +60,6 @@ class SegmentReader:
         if self._open is not None:
             self._disk.close(self._open[1])
             self._open = None
-
-    def _window(self, sequence: int, segment: Segment, position: int, budget: int) -> memoryview:
-        """The whole record at `position`, and about `budget` bytes of those after it."""
-        fd = self._descriptor(sequence, segment)
-        wanted = max(_READ_BYTES_MIN, min(_READ_BYTES_MAX, budget + RECORD_BYTES))
-        window = memoryview(self._disk.read(fd, wanted, position))
-        length = segment.codec.claimed_bytes(window, 0, position) if len(window) >= RECORD_BYTES else None
-        if length is not None and length > len(window):
-            window = memoryview(self._disk.read(fd, length, position))
-        return window
 
     def _descriptor(self, sequence: int, segment: Segment) -> int:
         if segment.fd is not None:

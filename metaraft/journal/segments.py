@@ -159,6 +159,22 @@ def begin_segment(
     return Segment(segment_path(directory, sequence), header, codec, len(data), len(data)), data
 
 
+def vote_field(voted_for: int | None) -> int:
+    """The `index` of a VOTE record."""
+    return 0 if voted_for is None else voted_for + 1
+
+
+def head_vote(codec: Codec, term: int, voted_for: int | None) -> bytes:
+    """Each segment begins with term and vote, because the older segments that hold them may be deleted."""
+    return codec.encode(RecordKind.VOTE, HEADER_BYTES, HEADER_BYTES, vote_field(voted_for), term)
+
+
+def first_records(codec: Codec) -> bytes:
+    """Term 0, no vote, and the empty entry 1 of term 0 that every log begins with."""
+    vote = head_vote(codec, 0, None)
+    return vote + codec.encode(RecordKind.ENTRY, HEADER_BYTES + len(vote), HEADER_BYTES, 1, 0)
+
+
 def seal(disk: Disk, segment: Segment, fd: int) -> None:
     """End a segment whose successor exists, durably."""
     end = segment.end
@@ -262,18 +278,20 @@ class _Replay:
                     segment.path, 0, f"begins at entry {segment.header.first_index}, not {self.index.next_index},"
                 )
             self.index.begin_segment(segment.header.sequence)
+        index, entry_kind = self.index, int(RecordKind.ENTRY)
         for record in segment.codec.walk(read, HEADER_BYTES, stop):
-            self._apply(segment, record)
+            if record.position == HEADER_BYTES and record.kind != RecordKind.VOTE:
+                raise corruption(segment.path, record.position, "no term in the first record")
+            if record.kind == entry_kind and record.index == index.next_index and record.term >= index.last_term:
+                index.append(record.index, record.term, record.position, record.data)
+            else:
+                self._apply_other(segment, record)
             segment.end = record.end
 
-    def _apply(self, segment: Segment, record: Record) -> None:
-        """Apply one record. A valid checksum with an impossible meaning is corruption too."""
+    def _apply_other(self, segment: Segment, record: Record) -> None:
+        """Apply a record that is not the next entry. A valid checksum with an impossible meaning is corruption too."""
         index, kind = self.index, record.kind
-        if record.position == HEADER_BYTES and kind != RecordKind.VOTE:
-            raise corruption(segment.path, record.position, "no term in the first record")
-        if kind == RecordKind.ENTRY and record.index == index.next_index and record.term >= index.last_term:
-            index.append(record.index, record.term, record.position)
-        elif kind == RecordKind.TRUNCATE and record.index <= index.next_index:
+        if kind == RecordKind.TRUNCATE and record.index <= index.next_index:
             index.truncate_from(record.index)
         elif kind == RecordKind.VOTE and record.term >= self.term:
             self.term, self.voted_for = record.term, record.index - 1 if record.index else None

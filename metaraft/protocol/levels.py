@@ -17,6 +17,7 @@ default it needs no level, and `metaraft.rows.encoding` leaves it out of the row
 
 from collections.abc import Callable
 from functools import cache
+from operator import attrgetter
 from typing import Any, TypeAliasType, get_args
 
 from msgspec import NODEFAULT, Struct
@@ -27,11 +28,27 @@ from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.iam.model import ADDED_KINDS, EntityKind
 from metaraft.protocol.model import ADDED_ALGORITHMS, CODING_LEVEL, Checksum, ChecksumAlgorithm, Coded
 
+type _Getter = Callable[[Struct], tuple[object, ...]]
+
 _ADDED_WORDS = {**ADDED_ALGORITHMS, **ADDED_KINDS}
 
 
 def version_needed(command: AnyCommand) -> int:
     """The lowest feature level that covers everything in the command."""
+    return command.level_min if _has_one_level(type(command)) else _level_by_fields(command)
+
+
+@cache
+def _has_one_level(kind: type[Struct]) -> bool:
+    """Whether no field of such a command can need a higher level than the command itself."""
+    return not ("scheme" in kind.__struct_fields__ or added_fields(kind) or fields_containing(kind, _may_be_added))
+
+
+def _may_be_added(annotation: object) -> bool:
+    return annotation is ChecksumAlgorithm or annotation is EntityKind or hasattr(annotation, "added")
+
+
+def _level_by_fields(command: AnyCommand) -> int:
     if type(command) is RegisterDisk:
         # The state machine ignores these two fields here, and released programs send them at level 1.
         command = RegisterDisk(replace(command.disk, down_since_ms=None, seat=b""))
@@ -42,16 +59,14 @@ def version_needed(command: AnyCommand) -> int:
         if kind is tuple:
             values += value
         elif (to_check := _fields_to_check(kind)) is not None:
-            added, checksums, nested = to_check
-            for name, default, since in added:
-                if getattr(value, name) != default:
-                    level = max(level, since)
+            added, defaults, checksums, nested = to_check
+            if added(value) != defaults:
+                used = [since for name, default, since in added_fields(kind) if getattr(value, name) != default]
+                level = max(level, *used)
             for name in checksums:
-                for algorithm in getattr(value, name):
-                    if algorithm in ADDED_ALGORITHMS:
-                        level = max(level, ADDED_ALGORITHMS[algorithm])
-            for name in nested:
-                values.append(getattr(value, name))
+                for algorithm in ADDED_ALGORITHMS.keys() & getattr(value, name):
+                    level = max(level, ADDED_ALGORITHMS[algorithm])
+            values += filter(None, nested(value))
         elif kind is dict:
             values += (*value, *value.values())
         elif kind is str:
@@ -59,6 +74,7 @@ def version_needed(command: AnyCommand) -> int:
     return level
 
 
+@cache
 def added_fields(kind: type[Struct]) -> list[tuple[str, object, int]]:
     """The name, default and level of each field that was added to a struct, in the order of the fields."""
     added = getattr(kind, "added", {})
@@ -89,11 +105,19 @@ def fields_containing(kind: type[Struct], wanted: Callable[[object], bool]) -> l
 
 
 @cache
-def _fields_to_check(kind: type) -> tuple[list[tuple[str, object, int]], list[str], list[str]] | None:
-    """The added fields of a struct, its dicts of checksums, and its other fields that may contain additions; None for
-    other types. The remaining fields are skipped, so the cost does not grow with the number of chunks in a command."""
+def _fields_to_check(kind: type) -> tuple[_Getter, tuple[object, ...], list[str], _Getter] | None:
+    """The added fields of a struct and their defaults, its dicts of checksums, and its other fields that may contain
+    additions; None for other types. The remaining fields are skipped, so the cost does not grow with the number of
+    chunks in a command."""
     if not issubclass(kind, Struct):
         return None
     checksums = [field.name for field in fields(kind) if field.type == dict[ChecksumAlgorithm, Checksum]]
-    nested = fields_containing(kind, lambda one: one is ChecksumAlgorithm or one is EntityKind or hasattr(one, "added"))
-    return added_fields(kind), checksums, [name for name in nested if name not in checksums]
+    nested = fields_containing(kind, _may_be_added)
+    added = {name: default for name, default, _ in added_fields(kind)}
+    others = [name for name in nested if name not in checksums]
+    return _getter([*added]), tuple(added.values()), checksums, _getter(others)
+
+
+def _getter(names: list[str]) -> _Getter:
+    """As `attrgetter`, which returns a tuple only for several names."""
+    return attrgetter(*names) if len(names) > 1 else lambda value: tuple([getattr(value, name) for name in names])

@@ -64,9 +64,8 @@ class Zones:
 
     def survives(self, holders: Iterable[bytes]) -> bool:
         """Whether a replica remains, whichever zone is lost."""
-        per_zone = self._per_zone(holders)
-        largest_loss = max(per_zone.values(), default=0) if self.count >= ZONES_MIN else 1
-        return per_zone.total() > largest_loss
+        counted = self.by_disk.keys() & holders
+        return len(self._zones_of(counted) if self.count >= ZONES_MIN else counted) > 1
 
     def is_stripe_durable(self, scheme: Coded, holders: Sequence[Iterable[bytes]]) -> bool:
         """Whether k distinct fragments remain, whichever zone is lost. `holders` has the disks of each fragment."""
@@ -95,11 +94,11 @@ class Zones:
     def is_crowded(self, scheme: Scheme, holders: Iterable[bytes]) -> bool:
         """Whether replicas share a zone although their pool has a further zone for one of them. A missing replica is
         expected in a further zone, because the last replicas of a new chunk arrive after its commit."""
-        per_zone = self._per_zone(holders)
-        missing = max(0, scheme.disks - per_zone.total())
+        counted = self.by_disk.keys() & holders
+        missing = max(0, scheme.disks - len(counted))
         if scheme.pool not in self._zone_counts:
-            self._zone_counts[scheme.pool] = len(self._per_zone(self.pool(scheme.pool)))
-        return len(per_zone) + missing < min(scheme.disks, self._zone_counts[scheme.pool])
+            self._zone_counts[scheme.pool] = len(self._zones_of(self.by_disk.keys() & self.pool(scheme.pool)))
+        return len(self._zones_of(counted)) + missing < min(scheme.disks, self._zone_counts[scheme.pool])
 
-    def _per_zone(self, holders: Iterable[bytes]) -> Counter[str]:
-        return Counter(self.by_disk[disk_id] for disk_id in self.by_disk.keys() & holders)
+    def _zones_of(self, disk_ids: Iterable[bytes]) -> set[str]:
+        return set(map(self.by_disk.__getitem__, disk_ids))

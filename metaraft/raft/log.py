@@ -64,6 +64,9 @@ class Log(Protocol):
     def entries(self, start: int, stop: int, bytes_max: int) -> Sequence[Entry]:
         """Entries from `start` to before `stop`: at least one, then as many as fit `bytes_max`."""
 
+    def membership_changes(self, start: int) -> Sequence[Entry]:
+        """The entries from `start` on that change the membership."""
+
     def add(self, index: int, term: int, data: bytes) -> None: ...
 
     def truncate_from(self, index: int) -> None: ...

@@ -49,8 +49,6 @@ SLOT_NUMBER_MAX = 999
 RESIZE_LEVEL = 3
 """The feature level that introduced `AddLearner`, `RemoveSlot` and `ChangeAddress`."""
 
-_SCAN_BYTES = 4 << 20
-
 
 def is_incarnation(text: str) -> bool:
     """Whether the text has the form of an incarnation: `INCARNATION_DIGITS` hex digits."""
@@ -199,11 +197,8 @@ class MembershipHistory:
 
     def __init__(self, membership: Membership, log: Log, applied: int) -> None:
         self._history: list[tuple[int, Membership]] = [(0, membership)]  # (term of the entry, membership)
-        start = applied + 1
-        while start <= log.last_index:
-            for entry in log.entries(start, log.last_index + 1, _SCAN_BYTES):
-                self.appended(entry.index, entry.term, entry.data)
-                start = entry.index + 1
+        for entry in log.membership_changes(applied + 1):
+            self.appended(entry.index, entry.term, entry.data)
 
     @property
     def current(self) -> Membership:

@@ -48,7 +48,7 @@ def _struct_trimmer(kind: type[msgspec.Struct]) -> _Trim | None:
     names, config = kind.__struct_fields__, kind.__struct_config__
     defaults = tuple(default for _, default, _ in added_fields(kind))
     first = len(names) - len(defaults)
-    nested = {names.index(name) for name in fields_containing(kind, lambda one: hasattr(one, "added"))}
+    nested = [names.index(name) for name in fields_containing(kind, lambda one: hasattr(one, "added"))]
     tag = {} if config.tag is None else {config.tag_field: config.tag}
 
     def used_values(value: msgspec.Struct) -> tuple[object, ...]:
@@ -60,7 +60,11 @@ def _struct_trimmer(kind: type[msgspec.Struct]) -> _Trim | None:
         return values
 
     def trim(value: msgspec.Struct) -> object:
-        values = [_trimmed(one) if index in nested else one for index, one in enumerate(used_values(value))]
+        values = list(used_values(value))
+        for index in nested:
+            if index >= len(values):
+                break
+            values[index] = _trimmed(values[index])
         if config.array_like:
             return [*tag.values(), *values]
         return tag | dict(zip(kind.__struct_encode_fields__, values, strict=False))

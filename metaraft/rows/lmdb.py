@@ -16,7 +16,7 @@ import lmdb
 
 from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB
-from metaraft.rows.schema import SET_HASH_MODULUS, row_hash, seal, unseal
+from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash, seal, unseal
 
 type _Transaction = lmdb.Transaction[bytes]
 type _Cursor = lmdb.Cursor[bytes]

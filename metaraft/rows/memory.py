@@ -4,7 +4,8 @@ two stores can be compared."""
 import bisect
 from collections.abc import Iterator
 
-from metaraft.rows.schema import SET_HASH_MODULUS, Kind, row_hash, seal
+from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash, seal
+from metaraft.rows.schema import Kind
 
 
 class MemoryRows:

@@ -1,4 +1,4 @@
-"""Row format of the metadata: kinds, keys and checksums. Pure; every format on disk starts here.
+"""Row format of the metadata: the kinds of rows, their keys and their values. Pure; every format on disk starts here.
 
 Kinds and their keys (big-endian integers, so byte order is the order of numbers; `0x00` is one NUL byte):
 
@@ -63,7 +63,7 @@ Rules:
 * An object key has 1 to 1,024 bytes of UTF-8 and no U+0000, so the NUL after it sorts before any longer key.
 * No row grows with the number of keys.
 * A stored value ends with the CRC32C of key and value.
-* The **set hash** is the sum, modulo 2**128, of `row_hash` over all rows except LOCAL ones.
+* The **set hash** is the sum, modulo 2**128, of `checksums.row_hash` over all rows except LOCAL ones.
 * A change to any of these formats or rules needs a new `SCHEMA`.
 """
 
@@ -72,11 +72,8 @@ import struct
 from collections.abc import Iterator
 from typing import ClassVar, Protocol
 
-import blake3
 import msgspec
-from awscrt.checksums import crc32c
 
-from cluster.errors import Corrupt
 from cluster.limits import KEY_BYTES_MAX
 from metaraft.protocol.clock import Clock
 from metaraft.protocol.model import Coded, Part, Replicated, Scheme, Versioning
@@ -87,7 +84,6 @@ SCHEMA = 1
 LEVEL = 3
 """Highest feature level that this program knows."""
 
-SET_HASH_MODULUS = 1 << 128
 REVISION_MAX = (1 << 64) - 1
 DISK_ID_BYTES = 16
 CHUNK_ID_BYTES = 32
@@ -471,30 +467,3 @@ def invalid_key(key: str, encoded: bytes) -> str | None:
     if "\x00" in key:
         return f"a key must not contain U+0000; this one does at {key.index(chr(0))}"
     return None
-
-
-# ---- checksums
-
-_pack_crc = struct.Struct("<I").pack
-_pack_length = struct.Struct("<H").pack
-_blake3 = blake3.blake3
-
-RESIDUE = 0x48674BC7
-"""CRC32C of anything followed by its own little-endian CRC32C."""
-
-
-def seal(key: bytes, value: bytes) -> bytes:
-    """The value as it is stored: followed by its checksum."""
-    return value + _pack_crc(crc32c(key + value))
-
-
-def unseal(key: bytes, stored: bytes) -> bytes:
-    """The value without its checksum. Raises Corrupt (RowRot) if that is wrong."""
-    if crc32c(key + stored) != RESIDUE:
-        raise Corrupt("RowRot", f"the row {key.hex()} is not what its checksum says")
-    return stored[:-4]
-
-
-def row_hash(key: bytes, stored: bytes) -> int:
-    """A row's summand in the set hash."""
-    return int.from_bytes(_blake3(key + stored + _pack_length(len(key))).digest(16), "little")

@@ -155,6 +155,10 @@ class ProposalQueue:
                 self._in_flight[index] = _InFlight(term, state_time_ms, replies)
         self._taken = []
 
+    def is_awaited(self, index: int) -> bool:
+        """Whether clients wait for an entry up to `index`."""
+        return bool(self._in_flight) and min(self._in_flight) <= index
+
     def executed(self, done: Executed) -> None:
         """A committed entry was executed: answer the clients whose commands had this place in the log."""
         flight = self._in_flight.pop(done.index, None)

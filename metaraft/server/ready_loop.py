@@ -107,6 +107,7 @@ class ReadyLoop:
             on_executed=self._on_executed,
             on_applied=self._on_applied,
             has_space=lambda: not self.commits.short and not database.preallocated.wanted,
+            is_awaited=self._logic.is_awaited,
         )
         self._core = core
         self._journal = journal

@@ -113,11 +113,12 @@ class MemberLogic:
             self._hurry(confirmed.index)
         return ready
 
+    def is_awaited(self, index: int) -> bool:
+        """Whether a client may wait for an entry up to `index`. Nobody waits for the backlog of a new leader."""
+        return self.commits.is_awaited(index) or self.changes.in_log
+
     def executed(self, done: Iterable[Executed]) -> None:
-        """Committed entries were executed: answer waiting clients. Without any, `done`, which may be long, is not
-        read."""
-        if not self.commits.entries_in_flight and not self.changes.in_log:
-            return
+        """Committed entries were executed: answer waiting clients."""
         for entry in done:
             self.commits.executed(entry)
             self.changes.executed(entry)

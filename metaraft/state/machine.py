@@ -24,9 +24,9 @@ import msgspec
 
 from cluster.errors import UNDECODABLE
 from metaraft.protocol import commands
-from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.classes.commands import AddClass, RemoveClass, SetClassDisks
 from metaraft.protocol.clock import TOLERANCE_MS, Clock
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.iam import commands as access
 from metaraft.protocol.jobs import commands as jobs
@@ -388,4 +388,4 @@ class Machine:
         result = _FUNCTIONS[type(command)](counters, envelope.space, command)
         if counters.state.access_revision != counters.access_changes.revision:
             counters.note_subjects(changed_subjects(command))
-        return result, not (isinstance(result, Failed) and result.kind == "unavailable")
+        return result, type(result) is not Failed or result.kind != "unavailable"

@@ -130,8 +130,9 @@ def _invalid_seals(command: PutObject) -> str | None:
     body = command.body
     assert isinstance(body, Inline | Parts), "the body was checked"
     pieces = body.parts if isinstance(body, Parts) else (body,)
-    if any(bool(piece.seal) != (command.encryption is not None) for piece in pieces):
-        return "all parts of an encrypted object have a seal, and those of a plain object have none"
+    for piece in pieces:
+        if bool(piece.seal) != (command.encryption is not None):
+            return "all parts of an encrypted object have a seal, and those of a plain object have none"
     return None
 
 

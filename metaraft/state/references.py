@@ -55,7 +55,7 @@ def check_new(
         if not is_storable(scheme, counters.state.level) or (isinstance(scheme, Replicated) and scheme.n > COPIES_MAX):
             return refused("BadBody", f"there are no chunks of {scheme}")
     by_id = {chunk.chunk_id: chunk for chunk in stored}
-    counts: Counter[bytes] = Counter()
+    counts: dict[bytes, int] = {}
     for part in parts:
         if part.scheme != scheme:
             return refused("BadBody", f"a part is stored as {part.scheme}; the bucket keeps {scheme}")
@@ -63,7 +63,7 @@ def check_new(
             chunk = by_id.get(ref.chunk_id)
             if chunk is None or chunk.size != ref.chunk_bytes:
                 return refused("BadBody", f"no acknowledgement of chunk {ref.chunk_id.hex()} came with its reference")
-            counts[ref.chunk_id] += 1
+            counts[ref.chunk_id] = counts.get(ref.chunk_id, 0) + 1
     changes: list[ChunkChange] = []
     for chunk_id, count in counts.items():
         chunk = by_id[chunk_id]

@@ -139,9 +139,12 @@ class Applier:
         on_applied: Callable[[], None],
         linger_s: float = LINGER_S,
         has_space: Callable[[], bool] = lambda: True,
+        is_awaited: Callable[[int], bool] = lambda _index: True,
     ) -> None:
         """`on_executed` gets the results of a slice, before its transaction ends; `on_applied` is called after that.
-        `has_space`: whether there is much preallocated space; what an open transaction needs is not counted yet."""
+        `has_space`: whether there is much preallocated space; what an open transaction needs is not counted yet.
+        `is_awaited`: whether a client waits for an entry up to an index; if not, `on_executed` gets no results."""
+        self._is_awaited = is_awaited
         self._has_space = has_space
         self._journal = journal
         self._database = database
@@ -269,4 +272,5 @@ class Applier:
 
     def _executed(self, entries: Sequence[Entry], results: list[list[bytes]]) -> None:
         assert len(entries) == len(results), "each entry has its results"
-        self._on_executed(Executed(entry.index, entry.term, each) for entry, each in zip(entries, results, strict=True))
+        awaited = zip(entries, results, strict=True) if self._is_awaited(entries[-1].index) else ()
+        self._on_executed(Executed(entry.index, entry.term, each) for entry, each in awaited)

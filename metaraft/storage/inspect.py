@@ -6,8 +6,9 @@ import lmdb
 import msgspec
 
 from cluster.errors import Corrupt, Refused
+from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash
 from metaraft.rows.lmdb import LmdbReader, checked_rows
-from metaraft.rows.schema import SCHEMA, SET_HASH_MODULUS, Kind, Reader, row_hash
+from metaraft.rows.schema import SCHEMA, Kind, Reader
 
 FORMAT_KEY = bytes([Kind.LOCAL]) + b"format"
 APPLIED_KEY = bytes([Kind.LOCAL]) + b"applied"

@@ -16,8 +16,9 @@ from collections.abc import Callable, Sequence
 import lmdb
 import trio
 
+from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash
 from metaraft.rows.lmdb import checked_rows, errors
-from metaraft.rows.schema import SET_HASH_MODULUS, Kind, row_hash
+from metaraft.rows.schema import Kind
 from metaraft.storage.applier import failing_disk
 from metaraft.storage.inspect import hash_bytes, wrong_set_hash
 

@@ -8,8 +8,9 @@ import lmdb
 import msgspec
 
 from cluster.limits import MIB
+from metaraft.rows.checksums import seal, unseal
 from metaraft.rows.lmdb import LMDB_MAJOR, LmdbRows
-from metaraft.rows.schema import STATE_KEY, Kind, State, seal, unseal
+from metaraft.rows.schema import STATE_KEY, Kind, State
 
 APPLIED_KEY = bytes([Kind.LOCAL]) + b"applied"
 

@@ -280,7 +280,7 @@ def test_offsets_over_four_gibibytes(folder: Path) -> None:
     filled(journal, 50)
     journal.truncate_from(40)
     filled(journal, 10)
-    assert journal._index.locate(49)[1] > 5 * GIB
+    assert journal._index.locate(49, 50)[1][0] > 5 * GIB
     assert journal.bytes > 5 * GIB
     assert [entry.data[:4] for entry in journal.entries(2, 50, 1 << 20)] == [n.to_bytes(4) for n in range(2, 50)]
     journal.close()

@@ -8,6 +8,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from cluster.limits import Limits
 from metaraft.journal.entry_cache import EntryCache
+from metaraft.raft.membership import CHANGE
 from tests.examples import examples
 from tests.metaraft.journal.model import JournalModel, same, state_of
 
@@ -29,6 +30,10 @@ class JournalAndModel(RuleBasedStateMachine):
         for data in items:
             self.twin.add(data)
         assert self.twin.journal.dirty
+
+    @rule()
+    def change_members(self) -> None:
+        self.twin.add(CHANGE + b"any change")
 
     @rule(back=st.integers(min_value=0, max_value=12))
     def truncate(self, back: int) -> None:
@@ -86,6 +91,13 @@ class JournalAndModel(RuleBasedStateMachine):
     @invariant()
     def state_is_equal(self) -> None:
         assert same(state_of(self.twin.journal), self.twin.state)
+
+    @rule(back=st.integers(0, 40))
+    def read_membership_changes(self, back: int) -> None:
+        journal = self.twin.journal
+        start = journal.last_index - back
+        kept = journal.entries(journal.first_index, journal.last_index + 1, 1 << 30)
+        assert journal.membership_changes(start) == [e for e in kept if e.index >= start and e.data[:1] == CHANGE]
 
     @rule(start=st.integers(0, 40), length=st.integers(1, 10), bytes_max=st.integers(0, 3000))
     def read(self, start: int, length: int, bytes_max: int) -> None:

@@ -30,22 +30,22 @@ def reader(data: bytes, base: int = 0) -> Read:
 def test_a_record_is_read_as_it_was_written(kind: RecordKind, position: int, back: int, index: int, term: int) -> None:
     codec, data = HEADER.codec, b"some data" * (index % 3)
     raw = codec.encode(kind, position, position - back, index, term, data) + data
-    record = codec.decode(memoryview(b"before" + raw + b"after"), 6, position)
+    record = codec.decode(b"before" + raw + b"after", 6, position)
     assert record is not None
     assert (record.kind, record.position, record.synced) == (kind, position, position - back)
-    assert (record.index, record.term, bytes(record.data), record.end) == (index, term, data, position + len(raw))
+    assert (record.index, record.term, record.data, record.end) == (index, term, data, position + len(raw))
 
 
 def test_a_record_of_another_position_segment_or_length_is_invalid() -> None:
     codec = HEADER.codec
     raw = codec.encode(RecordKind.ENTRY, 600, 512, 9, 2, b"data") + b"data"
     other = Header("a-cluster", 3, "ab" * 16, 7, 2**40, 2**41, b"tlas4321").codec
-    assert codec.decode(memoryview(raw), 0, 600) is not None
-    assert codec.decode(memoryview(raw), 0, 608) is None
-    assert other.decode(memoryview(raw), 0, 600) is None
-    assert codec._replace(seed=codec.seed ^ 1).decode(memoryview(raw), 0, 600) is None
+    assert codec.decode(raw, 0, 600) is not None
+    assert codec.decode(raw, 0, 608) is None
+    assert other.decode(raw, 0, 600) is None
+    assert codec._replace(seed=codec.seed ^ 1).decode(raw, 0, 600) is None
     for short in range(len(raw)):
-        assert codec.decode(memoryview(raw[:short]), 0, 600) is None
+        assert codec.decode(raw[:short], 0, 600) is None
 
 
 def written(codec: Codec, base: int, sizes: list[int], batch: int = 1) -> tuple[bytes, list[int]]:

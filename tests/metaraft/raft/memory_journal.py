@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 from metaraft.raft.log import Entry
+from metaraft.raft.membership import CHANGE
 
 type _Change = tuple[str, int, int | None, bytes]
 
@@ -68,6 +69,9 @@ class MemoryJournal:
             if count and size > bytes_max:
                 return self._log[start - first : start - first + count]
         return self._log[start - first : stop - first]
+
+    def membership_changes(self, start: int) -> Sequence[Entry]:
+        return [entry for entry in self._log if entry.index >= start and entry.data[:1] == CHANGE]
 
     def add(self, index: int, term: int, data: bytes) -> None:
         assert index == self.last_index + 1, (index, self.last_index)

@@ -52,6 +52,7 @@ def test_all_waiting_commands_become_one_entry_and_each_gets_its_own_result() ->
     assert batch_of(data) == (777, bodies)
     commits.proposed([(5, 2)], 1)
     assert commits.entries_in_flight == 1
+    assert [commits.is_awaited(index) for index in (4, 5, 6)] == [False, True, True]
     commits.executed(Executed(5, 2, [result(10), result(11), result(12)]))
     assert [reply.result for reply in replies] == [Done(10), Done(11), Done(12)]
     assert [decode_commit_response(reply.body or b"").state_time_ms for reply in replies] == [777] * 3

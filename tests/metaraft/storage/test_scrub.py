@@ -12,8 +12,9 @@ from hypothesis import strategies as st
 
 from cluster.errors import Corrupt
 from cluster.limits import MIB
+from metaraft.rows.checksums import seal
 from metaraft.rows.lmdb import LMDB_MAJOR
-from metaraft.rows.schema import Kind, seal
+from metaraft.rows.schema import Kind
 from metaraft.storage.scrub import Tally
 from tests.metaraft.corruption import alter_row
 from tests.metaraft.databases import new_store, open_store, run
