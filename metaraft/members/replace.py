@@ -23,7 +23,7 @@ from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.local.sections import write_members
 from cluster.local.supervisor import RUN_NAME, ask_to_start
 from metaraft.members.folders import incarnation_of, lock_journal, prepare_successor, set_aside
-from metaraft.members.operator import PAUSE_S, Operator, may_be_done
+from metaraft.members.operator import COPYING_LEADER_S, PAUSE_S, Operator, may_be_done
 from metaraft.members.replacement_state import Plan, forget_note, make_note, was_made
 from metaraft.protocol.messages import MembersResponse
 from metaraft.raft.membership import LAG_MAX, AddLearner, PromoteLearner, ReplaceVoter, SlotAssignment
@@ -36,6 +36,9 @@ END_S = 30.0
 
 START_S = 30.0
 """How long the successor may be silent, both before its first response and while it catches up to become a voter."""
+
+REPORT_S = 5.0
+"""Shortest interval between two lines about the successor's progress."""
 
 
 class Replacement:
@@ -178,27 +181,30 @@ class Replacement:
         """Wait until the successor votes, as long as it responds while it catches up. In a joining slot it only has to
         catch up."""
         reported: int | None = None
-        deadline = trio.current_time() + START_S
+        report_at, deadline = 0.0, trio.current_time() + START_S
         while True:
-            leader = await self._operator.leader()
+            asked_at = trio.current_time()
+            leader = await self._operator.leader(COPYING_LEADER_S)
+            deadline += trio.current_time() - asked_at  # the successor was not asked meanwhile
             assigned, lacks = leader.in_force.assignments.get(self._plan.slot), leader.lacking.get(self._plan.slot)
             if assigned is None or assigned.incarnation != self._plan.successor:
                 raise Unavailable("ReplacedAgain", f"slot {self._plan.slot} has another successor by now; repeat this")
             if assigned.voter and leader.committed:
                 return
-            if assigned.joining and lacks is not None and lacks <= LAG_MAX:
+            caught_up = lacks is not None and lacks <= LAG_MAX
+            if assigned.joining and caught_up:
                 return
-            if await self._answers():
+            if lacks is not None or await self._answers():
                 deadline = trio.current_time() + START_S
             elif trio.current_time() > deadline:
                 raise self._silent(assigned)
             try:
-                if not assigned.joining:
+                if caught_up:
                     await self._operator.change(PromoteLearner(self._plan.slot, self._plan.successor))
             except TrilithError as error:
                 if not may_be_done(error):
                     raise
-            if lacks is not None and lacks != reported:
-                reported = lacks
+            if lacks is not None and lacks != reported and trio.current_time() >= report_at:
+                reported, report_at = lacks, trio.current_time() + REPORT_S
                 self._report(f"{self._node.name} lacks {lacks} entries")
             await trio.sleep(PAUSE_S)

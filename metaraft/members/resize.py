@@ -11,7 +11,7 @@ import trio
 
 from cluster.config import Config
 from cluster.errors import TrilithError
-from metaraft.members.operator import PAUSE_S, Operator, may_be_done
+from metaraft.members.operator import COPYING_LEADER_S, PAUSE_S, Operator, may_be_done
 from metaraft.protocol.addresses import added_member
 from metaraft.protocol.messages import MembersResponse
 from metaraft.raft.membership import LAG_MAX, AddLearner, Change, ChangeAddress, Membership, PromoteLearner, RemoveSlot
@@ -50,14 +50,17 @@ async def add_learner(operator: Operator, change: AddLearner) -> Membership:
 async def wait_caught_up(operator: Operator, slot: int) -> bool:
     """Wait until the member in a slot has nearly all of the log. False: it was silent for `SILENT_S`."""
     deadline = trio.current_time() + SILENT_S
-    while trio.current_time() < deadline:
-        leader = await operator.leader()
+    while True:
+        asked_at = trio.current_time()
+        leader = await operator.leader(COPYING_LEADER_S)
+        deadline += trio.current_time() - asked_at  # only a leader knows whether the member responds
         if slot in leader.lacking:
             if leader.lacking[slot] <= LAG_MAX and await _has_its_slot(operator, slot):
                 return True
             deadline = trio.current_time() + SILENT_S
+        elif trio.current_time() >= deadline:
+            return False
         await trio.sleep(PAUSE_S)
-    return False
 
 
 async def _has_its_slot(operator: Operator, slot: int) -> bool:

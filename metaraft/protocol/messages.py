@@ -122,7 +122,8 @@ class LeaderNote(msgspec.Struct, frozen=True, array_like=True):
     `safe_cut` is the log index up to which all members have acknowledged the entries. That stays true, so a late
     message is harmless. `state_time_ms` is the leader's state time when it sent the message. `dispute` names members
     whose rows differ. `need_snapshot` lists the slots whose next entry has been cut from the leader's log; their
-    members fetch a snapshot of the leader's database.
+    members fetch a snapshot of the leader's database. `retained` has, for each slot that catches up by a snapshot, the
+    index from which all members keep their logs for it.
     """
 
     term: int
@@ -130,6 +131,7 @@ class LeaderNote(msgspec.Struct, frozen=True, array_like=True):
     state_time_ms: int
     dispute: Dispute | None = None
     need_snapshot: tuple[int, ...] = ()
+    retained: dict[int, int] = {}
 
 
 class MemberReport(msgspec.Struct, frozen=True, array_like=True):

@@ -57,6 +57,7 @@ from metaraft.server.register_copy import copy_register, send_host_keys
 from metaraft.snapshot.backup_stream import Backups
 from metaraft.snapshot.fetch import SnapshotFetcher
 from metaraft.snapshot.install import finish
+from metaraft.snapshot.log_retention import LogRetention
 from metaraft.snapshot.serve import SnapshotServer
 from metaraft.storage.applier import DiskFailed, failing_disk
 from metaraft.storage.database import Store
@@ -107,6 +108,7 @@ class Member:
         self._reports = HealthReports(node.slot, config.limits)
         self._safe_cut = 0
         self._cut_at = 0.0
+        self._retention = LogRetention()
         self._skewed = False
         self._draining = False
         self._connections = MemberChannels(config, me, lambda slot, up: self.ready_loop.peer_changed(slot, up))  # noqa: PLW0108 - `run` creates the loop
@@ -145,7 +147,7 @@ class Member:
             slot_of=self._callers.slot,
             leads=lambda: self.ready_loop.leads,
             first_index=lambda: self.ready_loop.first_index,
-            match=lambda slot: self.ready_loop.status.match.get(slot, 0),
+            retention=self._retention,
         )
         self._direct = DirectReads(
             self.store, store_directory(config, node), node.slot, self.journal.incarnation, config.limits, self._callers
@@ -279,6 +281,7 @@ class Member:
         note, status = decode_note(body), self.ready_loop.status
         if note.term == status.term and slot == status.leader:
             self._safe_cut = max(self._safe_cut, note.safe_cut)
+            self._retention.follow(note.retained, trio.current_time())
             self.ready_loop.clock.follow(note.state_time_ms, trio.current_time())
             self._divergence.set_dispute(note.dispute, slot)
             self._fetcher.set_needed(slot, needed=self._node.slot in note.need_snapshot)
@@ -305,8 +308,10 @@ class Member:
             if ready_loop.leads:
                 self._safe_cut = max(self._safe_cut, status.safe_cut)
                 dispute = self._divergence.decide(trio.current_time())
+                self._retention.lead(status, ready_loop.replication_lag(), trio.current_time())
+                time_ms, retained = ready_loop.state_time_ms(), self._retention.starts
                 note = encode(
-                    LeaderNote(status.term, status.safe_cut, ready_loop.state_time_ms(), dispute, status.needs_snapshot)
+                    LeaderNote(status.term, status.safe_cut, time_ms, dispute, status.needs_snapshot, retained)
                 )
                 for channel in self._channels.values():
                     channel.post_nowait(Method.NOTE, note)
@@ -359,21 +364,17 @@ class Member:
 
     async def _maybe_cut(self, log_bytes: int) -> None:
         """Delete log that is durable in this member's database: what every member has acknowledged, and, even if a
-        member lags, all but the tail; but nothing that a member needs after the snapshot that it is installing."""
+        member lags, all but the tail; but nothing that a member needs which catches up by a snapshot."""
         now = trio.current_time()
         below = max(self._safe_cut, self.journal.tail_from(self._limits.journal_tail_bytes))
-        below = self._retained(min(below, self.ready_loop.applier.applied))
+        below = self._retention.limit(min(below, self.ready_loop.applier.applied))
         due = log_bytes > self._limits.journal_segment_bytes and now >= self._cut_at
         if not due or below <= self.journal.first_index:
             return
         self._cut_at = now + CUT_EVERY_S
         with failing_disk():
             durable = await trio.to_thread.run_sync(self.store.sync)
-        self.ready_loop.cut(self._retained(min(below, durable)))  # a snapshot may have been offered meanwhile
-
-    def _retained(self, below: int) -> int:
-        hold = self._snapshots.hold
-        return below if hold is None else min(below, hold)
+        self.ready_loop.cut(self._retention.limit(min(below, durable)))  # a snapshot may have been offered meanwhile
 
     # ---- requests of clients
 

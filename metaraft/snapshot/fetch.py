@@ -3,6 +3,7 @@
 * The member fetches a snapshot when a `LeaderNote` reports that the entries it needs were cut from the log. It retries
   until it has a snapshot or does not need one. A transfer resumes if the leader still has the same snapshot, but
   restarts after a full disk.
+* After an election the member stays with the former leader, as long as that one creates or sends the snapshot.
 * The member refuses a snapshot unless the snapshot goes beyond the member's log, has the expected BLAKE3, cluster and
   entry, and has only valid rows. The member reports a refusal to the leader, which then creates a new snapshot.
 * A fetch changes nothing in the member's journal or database before the marker is written
@@ -41,6 +42,9 @@ CALL_S = 10.0
 
 RETRY_S = 1.0
 
+FAILURES_MAX = 3
+"""After so many attempts in a row without progress, the member turns from a former leader to the present one."""
+
 ALIVE_S = 10.0
 """While the member verifies a snapshot, it sends a request at this interval so that the leader keeps its log."""
 
@@ -73,6 +77,7 @@ class SnapshotFetcher:
         self._call = call
         self._disk = disk or Disk()
         self._leader = 0
+        self._attempts_left = 0  # with the member that was asked last
         self._needed = trio.Event()
         self._partial: _Partial | None = None
         self._refused = ""  # BLAKE3 of a refused snapshot, until it was reported to a leader
@@ -87,45 +92,52 @@ class SnapshotFetcher:
 
     async def run(self) -> NoReturn:
         """Fetch when needed. Raises RestartToInstall when a snapshot is complete; DiskFailed."""
+        source = 0
         try:
             while True:
                 await self._needed.wait()
+                if self._attempts_left <= 0:
+                    source = self._leader
+                self._attempts_left -= 1
                 try:
-                    await self._fetch(self._leader)
+                    await self._fetch(source)
                 except TrilithError as error:
                     wait_s = max(RETRY_S, error.retry_after_s or 0.0)
-                    if error.code != "CopyUnderWay":
+                    if error.code == "CopyUnderWay":
+                        self._attempts_left = FAILURES_MAX
+                    else:
                         _log.warning("snapshot_fetch_failed", code=error.code, reason=error.message)
                     if isinstance(error, Corrupt | Refused):
+                        self._attempts_left = 0
                         await self._drop()
                     await trio.sleep(wait_s)
         finally:
             if self._partial is not None:
                 os.close(self._partial.descriptor)
 
-    async def _fetch(self, leader: int) -> None:
+    async def _fetch(self, source: int) -> None:
         """One attempt, which resumes an earlier one. Raises TrilithError: retry later."""
-        snapshot = await self._offered(leader)
-        partial_file = await self._begin(snapshot)
+        snapshot = await self._offered(source)
+        partial_file = await self._begin(source, snapshot)
         try:
-            await self._receive(leader, partial_file)
-            await self._verify(leader, partial_file)
+            await self._receive(source, partial_file)
+            await self._verify(source, partial_file)
         except (Corrupt, Refused):
             self._refused = snapshot.blake3
             raise
         with contextlib.suppress(TrilithError):  # without this message the leader frees the snapshot by a timeout
-            await self._ask(leader, Method.SNAPSHOT_DONE, encode(SnapshotPiece(snapshot.blake3)))
+            await self._ask(source, Method.SNAPSHOT_DONE, encode(SnapshotPiece(snapshot.blake3)))
         if not self._needed.is_set():
             await self._drop()
-            raise Unavailable("CopyNotNeeded", f"slot {leader} has the log that this member needs")
+            raise Unavailable("CopyNotNeeded", f"slot {self._leader} has the log that this member needs")
         with failing_disk():
             mark(self._member, snapshot, self._journal, self._disk)
         raise RestartToInstall(f"a snapshot at entry {snapshot.index} was fetched and is installed at the next start")
 
-    async def _offered(self, leader: int) -> SnapshotInfo:
+    async def _offered(self, source: int) -> SnapshotInfo:
         wanted = SnapshotRequest(self._journal.last_index, self._refused)
         try:
-            body = await self._ask(leader, Method.SNAPSHOT_OFFER, encode(wanted))
+            body = await self._ask(source, Method.SNAPSHOT_OFFER, encode(wanted))
         except Unavailable as error:
             if error.code == "CopyUnderWay":
                 self._refused = ""
@@ -134,9 +146,9 @@ class SnapshotFetcher:
         try:
             return _decode_snapshot(body)
         except UNDECODABLE as error:
-            raise Refused("BadCopy", f"the offer of slot {leader} cannot be decoded: {error}") from error
+            raise Refused("BadCopy", f"the offer of slot {source} cannot be decoded: {error}") from error
 
-    async def _begin(self, snapshot: SnapshotInfo) -> _Partial:
+    async def _begin(self, source: int, snapshot: SnapshotInfo) -> _Partial:
         if snapshot.cluster_id != self._cluster_id:
             raise Refused("WrongStore", f"the snapshot is of cluster {snapshot.cluster_id}, not {self._cluster_id}")
         require_beyond(snapshot, self._journal)
@@ -146,10 +158,10 @@ class SnapshotFetcher:
         with _full_disk():
             require_room(self._file.parent, snapshot.size)
             self._partial = partial_file = await trio.to_thread.run_sync(_Partial, self._file, snapshot)
-        _log.info("snapshot_fetch_started", index=snapshot.index, size=snapshot.size, slot=self._leader)
+        _log.info("snapshot_fetch_started", index=snapshot.index, size=snapshot.size, slot=source)
         return partial_file
 
-    async def _receive(self, leader: int, partial_file: _Partial) -> None:
+    async def _receive(self, source: int, partial_file: _Partial) -> None:
         """Fetch the remaining bytes."""
         size = partial_file.snapshot.size
         while partial_file.sink.size < size:
@@ -157,14 +169,15 @@ class SnapshotFetcher:
             have = partial_file.sink.size
             while have < size and have - partial_file.sink.size < WRITE_BYTES:
                 ask = SnapshotPiece(partial_file.snapshot.blake3, have, min(PIECE_BYTES, size - have))
-                piece = await self._ask(leader, Method.SNAPSHOT_READ, encode(ask))
+                piece = await self._ask(source, Method.SNAPSHOT_READ, encode(ask))
                 if len(piece) != ask.length:
-                    raise damaged(self._file, f"slot {leader} sent {len(piece)} bytes, not {ask.length}")
+                    raise damaged(self._file, f"slot {source} sent {len(piece)} bytes, not {ask.length}")
                 pieces.append(piece)
                 have += len(piece)
             await self._to_disk(partial(partial_file.sink.write, b"".join(pieces)))
+            self._attempts_left = FAILURES_MAX
 
-    async def _verify(self, leader: int, partial_file: _Partial) -> None:
+    async def _verify(self, source: int, partial_file: _Partial) -> None:
         """Sync and verify the complete file, while the leader keeps its log."""
         await self._to_disk(partial_file.sink.sync)
         if partial_file.sink.blake3 != partial_file.snapshot.blake3:
@@ -172,7 +185,7 @@ class SnapshotFetcher:
         verify = partial(verify_snapshot, self._file, partial_file.snapshot)
         try:
             await run_beside(
-                partial(self._stay_alive, leader, partial_file.snapshot),
+                partial(self._stay_alive, source, partial_file.snapshot),
                 partial(trio.to_thread.run_sync, verify, abandon_on_cancel=True),
             )
         except OSError as error:
@@ -188,14 +201,14 @@ class SnapshotFetcher:
             await self._drop()
             raise
 
-    async def _stay_alive(self, leader: int, snapshot: SnapshotInfo) -> None:
+    async def _stay_alive(self, source: int, snapshot: SnapshotInfo) -> None:
         while True:
             with contextlib.suppress(TrilithError):
-                await self._ask(leader, Method.SNAPSHOT_READ, encode(SnapshotPiece(snapshot.blake3)))
+                await self._ask(source, Method.SNAPSHOT_READ, encode(SnapshotPiece(snapshot.blake3)))
             await trio.sleep(ALIVE_S)
 
-    async def _ask(self, leader: int, method: Method, body: bytes) -> bytes:
-        return await self._call(leader, method, body, trio.current_time() + CALL_S)
+    async def _ask(self, source: int, method: Method, body: bytes) -> bytes:
+        return await self._call(source, method, body, trio.current_time() + CALL_S)
 
     async def _drop(self) -> None:
         """Remove what was fetched. (In a thread: freeing gigabytes takes a disk seconds.)"""

@@ -19,8 +19,8 @@ from cluster.disk import Disk, write_all
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.log import get_logger
 from metaraft.journal.journal import Journal
+from metaraft.rows.checksums import seal, unseal
 from metaraft.rows.lmdb import DATA_FILE
-from metaraft.rows.schema import seal, unseal
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 
 MARKER_FILE = "install"

@@ -4,9 +4,10 @@
 * The same snapshot is served again as long as the log has the entries after it, unless a member finds the snapshot
   corrupt. Without that exception, a file that became corrupt on disk would be offered forever. (The next snapshot has
   the same BLAKE3 if nothing was written in between.)
-* The leader keeps its log from the snapshot's index on (`hold`), because members continue at that index. The hold
-  begins when the creation starts. It ends when each member that uses the snapshot has installed it or has been silent
-  for a while.
+* The log is kept from the snapshot's index on, because members continue at that index. That begins when the creation
+  starts (`metaraft.snapshot.log_retention`).
+* Only a leader begins a snapshot. It completes and serves the snapshot even if it loses its leadership, so that an
+  election does not undo minutes of work. A snapshot contains only committed entries, whoever sends it.
 * The file is removed when no member fetches it any more, and at the start of the process.
 """
 
@@ -42,8 +43,8 @@ _log = get_logger("metaraft")
 
 
 class SnapshotServer:
-    """The snapshots of one member's database, one after the other. `copying` is held while one is created. `leads`,
-    `first_index` (of the log) and `match` (the last index that a slot is known to have) are called when needed."""
+    """The snapshots of one member's database, one after the other. `copying` is held while one is created. `leads` and
+    `first_index` (of the log) are called when needed."""
 
     def __init__(
         self,
@@ -55,7 +56,7 @@ class SnapshotServer:
         slot_of: Callable[[Request], int],
         leads: Callable[[], bool],
         first_index: Callable[[], int],
-        match: Callable[[int], int],
+        retention: LogRetention,
         keep_s: float = KEEP_S,
     ) -> None:
         self._store = store
@@ -65,21 +66,15 @@ class SnapshotServer:
         self._slot_of = slot_of
         self._leads = leads
         self._first_index = first_index
-        self._match = match
         self._keep_s = keep_s
         self._snapshot: SnapshotInfo | None = None
-        self._retention = LogRetention(keep_s)
+        self._retention = retention
         self._requested_at: dict[int, float] = {}  # slot that is still fetching -> time of its last request
         self._failure: tuple[float, str] | None = None
         self._send_at = 0.0  # when the next piece may be sent
         self._wanted = False
         self._from = 0  # the requested snapshot will contain at least this entry
         self._changed = trio.Event()
-
-    @property
-    def hold(self) -> int | None:
-        """The index from which to keep the log. None if no member uses a snapshot, or if another member leads."""
-        return self._retention.lowest(trio.current_time(), self._match) if self._leads() else None
 
     async def run(self) -> NoReturn:
         """Create requested snapshots, and remove unused ones. Raises DiskFailed."""
@@ -106,8 +101,6 @@ class SnapshotServer:
         """SNAPSHOT_OFFER: the current snapshot, or start creating one."""
         await trio.lowlevel.checkpoint()
         slot, wanted = self._slot_of(request), request.decoded(decode_snapshot_request, _BAD_REQUEST)
-        if not self._leads():
-            raise Unavailable("NotLeader", "this member does not lead; only the leader creates snapshots")
         snapshot, now = self._snapshot, trio.current_time()
         if snapshot is not None and snapshot.blake3 == wanted.refused:
             _log.warning("snapshot_corrupt", slot=slot, blake3=snapshot.blake3)
@@ -116,6 +109,8 @@ class SnapshotServer:
         if snapshot is not None and snapshot.index > wanted.last_index and snapshot.index >= self._first_index():
             self._use(slot, snapshot)
             return encode(snapshot)
+        if not self._leads() and not self._wanted:
+            raise Unavailable("NotLeader", "this member does not lead; only the leader creates snapshots")
         if self._failure is not None and now < self._failure[0] + RETRY_S:
             raise Unavailable("CopyFailed", self._failure[1], retry_after_s=RETRY_S)
         if self._store.applied <= wanted.last_index:

@@ -138,20 +138,22 @@ class Process(MemberProcess):
         if note.term == status.term and sender == status.leader:
             self._safe_cut = max(self._safe_cut, note.safe_cut)
             self.logic.clock.follow(note.state_time_ms, self.world.now)
+            self.snapshots.retention.follow(note.retained, self.world.now)
             self.snapshots.on_leader_note(sender, needed=self.slot in note.need_snapshot)
 
     def _maintain(self) -> None:
-        status = self.logic.status
+        status, retention = self.logic.status, self.snapshots.retention
         if self.logic.leads:
+            retention.lead(status, self.core.replication_lag(self.world.now), self.world.now)
             self._safe_cut = max(self._safe_cut, status.safe_cut)
             state_time_ms = self.logic.state_time_ms(self.world.now, self.member.wall_ms)
-            note = encode(LeaderNote(status.term, status.safe_cut, state_time_ms, need_snapshot=status.needs_snapshot))
+            note = encode(
+                LeaderNote(status.term, status.safe_cut, state_time_ms, None, status.needs_snapshot, retention.starts)
+            )
             for slot in self.channels:
                 self._post(slot, Method.NOTE, note)
         below = max(self._safe_cut, self.journal.tail_from(self.cluster.tail_bytes[self.slot]))
-        below = min(below, self.database.applied)
-        if (hold := self.snapshots.hold) is not None:
-            below = min(below, hold)
+        below = retention.limit(min(below, self.database.applied))
         due = self.journal.bytes > self.cluster.limits.journal_segment_bytes and self.world.now >= self._cut_at
         if due and below > self.journal.first_index:
             self._cut_at = self.world.now + CUT_EVERY_S

@@ -16,7 +16,7 @@ from chaos.sim.cluster.member import MemberProcess
 from cluster.disk import write_all
 from cluster.errors import Refused
 from metaraft.snapshot import install
-from metaraft.snapshot.fetch import RETRY_S
+from metaraft.snapshot.fetch import FAILURES_MAX, RETRY_S
 from metaraft.snapshot.log_retention import LogRetention
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 
@@ -65,8 +65,8 @@ class Snapshots:
         self._process = process
         self._send = send
         self._world = process.world
+        self.retention = LogRetention()
         # of the leader
-        self._holds = LogRetention()
         self._snapshot: Snapshot | None = None
         self._taken_at: int | None = None
         # of a member that lags
@@ -74,15 +74,7 @@ class Snapshots:
         """The snapshot that is being fetched."""
         self._pieces = 0
         self._needed = self._requesting = self._heard = False
-        self._leader = 0
-
-    @property
-    def hold(self) -> int | None:
-        """The first index of the log that members still need after they install a snapshot."""
-        process = self._process
-        if not process.logic.leads:
-            return None
-        return self._holds.lowest(self._world.now, lambda slot: process.logic.status.match.get(slot, 0))
+        self._leader = self._source = self._attempts_left = 0
 
     def receive(self, sender: int, frame: Frame) -> None:
         """Handle a frame of another member."""
@@ -100,16 +92,14 @@ class Snapshots:
 
     def _on_request(self, slot: int, last_index: int) -> None:
         process, snapshot = self._process, self._snapshot
-        if not process.logic.leads:
-            return
         if snapshot is not None and snapshot.info.index >= max(last_index + 1, process.journal.first_index):
-            self._holds.use(slot, snapshot.info.index, self._world.now)
+            self.retention.use(slot, snapshot.info.index, self._world.now)
             self._send(slot, SnapshotOffer(snapshot))
-        elif process.database.applied > last_index:
+        elif process.database.applied > last_index and (process.logic.leads or self._taken_at is not None):
             if self._taken_at is None:
                 self._taken_at = process.database.applied
                 process.later(self._world.random_delay(MAKE_S), self._on_taken, self._take_snapshot())
-            self._holds.use(slot, self._taken_at, self._world.now)
+            self.retention.use(slot, self._taken_at, self._world.now)
 
     def _take_snapshot(self) -> Snapshot:
         """The rows now. One read transaction sees all that is committed, and nothing committed later."""
@@ -128,7 +118,7 @@ class Snapshots:
     def _on_piece_request(self, slot: int, name: str, number: int) -> None:
         snapshot = self._snapshot
         if snapshot is not None and snapshot.name == name:
-            self._holds.use(slot, snapshot.info.index, self._world.now)
+            self.retention.use(slot, snapshot.info.index, self._world.now)
             if number < PIECES:
                 self._send(slot, Piece(name, number))
 
@@ -146,7 +136,10 @@ class Snapshots:
         if not self._needed:
             return
         if not self._heard:
-            self._send(self._leader, SnapshotRequest(self._process.journal.last_index))
+            if self._attempts_left <= 0:
+                self._source = self._leader
+            self._attempts_left -= 1
+            self._send(self._source, SnapshotRequest(self._process.journal.last_index))
         self._heard = False
         self._process.later(RETRY_S, self._request)
 
@@ -166,7 +159,7 @@ class Snapshots:
                 raise
             return
         self._heard = True
-        self._send(self._leader, PieceRequest(snapshot.name, self._pieces))
+        self._send(self._source, PieceRequest(snapshot.name, self._pieces))
 
     def _start_fetch(self, snapshot: Snapshot) -> None:
         disk = self._process.member.disk
@@ -179,10 +172,10 @@ class Snapshots:
     def _on_piece(self, name: str, number: int) -> None:
         if self.fetching is None or (self.fetching.name, self._pieces) != (name, number):
             return
-        self._heard = True
+        self._heard, self._attempts_left = True, FAILURES_MAX
         self._pieces += 1
         if self._pieces < PIECES:
-            self._send(self._leader, PieceRequest(name, self._pieces))
+            self._send(self._source, PieceRequest(name, self._pieces))
         else:
             self._process.later(self._world.random_delay(VERIFY_S), self._install, self.fetching)
 
@@ -194,7 +187,7 @@ class Snapshots:
         fd = disk.open(install.next_file(MEMBER))
         disk.fsync(fd)
         disk.close(fd)
-        self._send(self._leader, PieceRequest(snapshot.name, PIECES))
+        self._send(self._source, PieceRequest(snapshot.name, PIECES))
         self.fetching = None
         if not self._needed:
             return

@@ -20,7 +20,7 @@ from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import RoleExit
 from metaraft.members import replace as replacing
 from metaraft.members.folders import incarnation_of, lock_journal, prepare_successor
-from metaraft.members.operator import Operator, connected
+from metaraft.members.operator import LEADER_S, Operator, connected
 from metaraft.members.replace import Replacement
 from metaraft.members.replacement_state import (
     MADE_SUFFIX,
@@ -178,6 +178,24 @@ class Killing(Operator):
                 await self._members.stop(3)
             await until(self.leader, lambda leader: 3 not in leader.lacking)
         await super().change(change)
+
+
+@pytest.mark.exhaustive
+async def test_a_replacement_outlasts_a_time_without_a_leader() -> None:
+    async with site() as cluster:
+
+        async def start_while_a_voter_is_away() -> None:
+            await cluster.members.stop(1)
+            await cluster.members.start(3)
+            await trio.sleep(LEADER_S + 5)
+            await cluster.members.start(1)
+
+        def tell(text: str) -> None:
+            if "start meta-3 now" in text:
+                cluster.nursery.start_soon(start_while_a_voter_is_away)
+
+        await cluster.replace(tell)
+        assert (await cluster.assignments())[3].voter
 
 
 async def test_a_successor_that_crashes_or_has_a_wrong_address_ends_the_command_and_can_be_abandoned(

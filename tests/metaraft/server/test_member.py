@@ -14,8 +14,8 @@ from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unava
 from cluster.identity import OPERATOR_NAME
 from cluster.rpc.server import Channel
 from metaraft.journal.journal import Journal
-from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.client import MetaClient
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.steward import RaiseLevel, Touch
 from metaraft.protocol.messages import SERVICE, Method
@@ -338,7 +338,7 @@ async def test_no_cut_removes_the_log_after_a_snapshot_that_was_offered_meanwhil
             sync, cut, cuts = member.store.sync, member.ready_loop.cut, list[int]()
 
             def offered_meanwhile() -> int:
-                member._snapshots._retention.use(2, 1, float("inf"))
+                member._retention.use(2, 1, float("inf"))
                 return sync()
 
             def note(below: int) -> None:

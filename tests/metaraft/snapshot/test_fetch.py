@@ -224,6 +224,25 @@ async def test_an_interrupted_transfer_is_resumed(
     lagging.install(leader)
 
 
+async def test_a_member_turns_to_the_new_leader_only_when_the_former_one_fails_repeatedly(
+    leader: Leader, lagging: Lagging, autojump_clock: trio.testing.MockClock
+) -> None:
+    asked = []
+
+    async def call(slot: int, method: Method, body: bytes, deadline: float) -> bytes:
+        lagging.fetcher.set_needed(2, needed=True)
+        if slot == 2:
+            return await leader.call(slot, method, body, deadline)
+        asked.append(method)
+        raise Unavailable("CopyUnderWay" if len(asked) <= 10 else "NotConnected", "of the former leader")
+
+    lagging.fetcher = SnapshotFetcher(lagging.folder, lagging.journal, cluster_id=CLUSTER, call=call)
+    lagging.fetcher.set_needed(3, needed=True)
+    with pytest.raises(RestartToInstall):
+        await lagging.fetcher.run()
+    assert asked == [Method.SNAPSHOT_OFFER] * (10 + fetch.FAILURES_MAX)
+
+
 async def test_a_transfer_that_filled_the_disk_restarts_when_there_is_space(
     leader: Leader, lagging: Lagging, autojump_clock: trio.testing.MockClock
 ) -> None:

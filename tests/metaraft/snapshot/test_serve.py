@@ -18,6 +18,7 @@ from cluster.limits import KIB, Limits
 from cluster.rpc.frames import Frame, Kind
 from cluster.rpc.server import Peer, Request
 from metaraft.protocol.messages import Method, SnapshotPiece, SnapshotRequest, encode
+from metaraft.snapshot.log_retention import LogRetention
 from metaraft.snapshot.serve import COPY_FILE, PIECE_BYTES_MAX, SnapshotServer
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.storage.database import Store
@@ -53,7 +54,7 @@ class World:
         self.file = folder / COPY_FILE
         self.leads = True
         self.first_index = 1
-        self.match: dict[int, int] = {}
+        self.retention = LogRetention()
         self.snapshots = SnapshotServer(
             store,
             folder,
@@ -62,7 +63,7 @@ class World:
             slot_of=slot_of,
             leads=lambda: self.leads,
             first_index=lambda: self.first_index,
-            match=lambda slot: self.match.get(slot, 0),
+            retention=self.retention,
             keep_s=keep_s,
         )
 
@@ -148,7 +149,7 @@ async def test_no_snapshot_is_created_for_a_member_that_has_all_applied_entries(
         assert not world.file.exists()
 
 
-async def test_only_members_are_served_and_only_by_the_leader(tmp_path: Path) -> None:
+async def test_only_members_are_served_and_only_the_leader_begins_a_snapshot(tmp_path: Path) -> None:
     async with leading(tmp_path) as world:
         snapshot = await world.offer()
         for ask in (world.offer(slot=4), world.read(snapshot, 0, 1, slot=4), world.done(snapshot, slot=4)):
@@ -156,8 +157,17 @@ async def test_only_members_are_served_and_only_by_the_leader(tmp_path: Path) ->
                 await ask
         world.leads = False
         with pytest.raises(Unavailable, match="does not lead"):
-            await world.offer()
-        assert await world.read(snapshot, 0, 10)  # an existing snapshot is still sent to its end
+            await world.offer(last_index=snapshot.index)
+        assert await world.offer() == snapshot  # an existing snapshot is still sent to its end
+        assert await world.read(snapshot, 0, 10)
+
+
+async def test_a_former_leader_completes_the_snapshot_that_it_began(tmp_path: Path) -> None:
+    async with leading(tmp_path) as world:
+        with pytest.raises(Unavailable, match="being created"):
+            await world.snapshots.offer(request(encode(SnapshotRequest(1))))
+        world.leads = False
+        assert (await world.offer()).index == ENTRIES
 
 
 @pytest.mark.parametrize(("offset", "length"), [(-1, 1), (0, -1), (0, PIECE_BYTES_MAX + 1), (1 << 40, 1)])
@@ -187,35 +197,17 @@ async def test_pieces_are_sent_at_the_limited_rate_to_all_members_together(tmp_p
         assert trio.current_time() - began >= 0.5
 
 
-async def test_the_log_after_a_snapshot_is_kept_from_its_start_until_a_while_after_its_use(tmp_path, clock) -> None:
+async def test_the_log_after_a_snapshot_is_kept_from_its_start_and_beyond_its_transfer(tmp_path: Path) -> None:
     async with leading(tmp_path, Limits(snapshot_bytes_per_s=1)) as world:
-        assert world.snapshots.hold is None
+        assert world.retention.starts == {}
         with pytest.raises(Unavailable, match="being created"):
             await world.snapshots.offer(request(encode(SnapshotRequest(1))))
-        await until(lambda: world.snapshots.hold is not None)
-        assert world.snapshots.hold == ENTRIES
+        assert world.retention.starts == {2: ENTRIES}
         assert world.snapshots._snapshot is None  # it is still being created, slowly, and is stopped at the end
-    async with leading(tmp_path / "other", keep_s=60) as world:
-        snapshot = await world.offer()
-        await world.done(snapshot)
+    async with leading(tmp_path / "other") as world:
+        await world.done(await world.offer())
         await world.until_removed()
-        assert world.snapshots.hold == ENTRIES
-        clock.jump(61)
-        assert world.snapshots.hold is None
-
-
-async def test_the_log_after_a_snapshot_is_released_when_all_its_users_have_caught_up(tmp_path: Path) -> None:
-    async with leading(tmp_path) as world:
-        snapshot = await world.offer()
-        await world.offer(slot=3)
-        for slot in (2, 3):
-            await world.done(snapshot, slot)
-            assert world.snapshots.hold == ENTRIES  # it has the file, and may not have installed it
-            world.leads = False
-            assert world.snapshots.hold is None
-            world.leads = True
-            world.match[slot] = ENTRIES
-        assert world.snapshots.hold is None
+        assert world.retention.starts == {2: ENTRIES}  # the member has the file, and may not have installed it
 
 
 async def test_a_snapshot_is_removed_when_the_last_user_has_it_or_is_silent(tmp_path, clock) -> None:

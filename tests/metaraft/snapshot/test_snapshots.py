@@ -5,15 +5,20 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import msgspec
+import pytest
 import trio
 
 from cluster.limits import KIB, Limits
+from metaraft.members.operator import connected
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.steward import Touch
+from metaraft.raft.membership import LAG_MAX
+from metaraft.server.member import CUT_EVERY_S
+from metaraft.snapshot.fetch import SnapshotFetcher
 from metaraft.snapshot.install import MARKER_FILE, next_file
 from metaraft.snapshot.serve import COPY_FILE
 from tests.load import load_in_tasks
-from tests.metaraft.cluster import SMALL, Members, cluster_folder, equal_rows, members_of, soon
+from tests.metaraft.cluster import SMALL, Members, cluster_folder, equal_rows, identity, members_of, soon
 from tests.polling import until
 
 TAIL = msgspec.structs.replace(
@@ -67,3 +72,28 @@ async def test_a_member_that_lags_more_than_the_tail_catches_up_by_a_snapshot_un
             members.running[slot].store.facts().set_hash
         }
         await until(client.status, lambda _: not files(members))
+
+
+@pytest.mark.exhaustive
+async def test_one_snapshot_is_enough_although_its_transfer_outlasts_the_tail_and_the_leader(monkeypatch) -> None:
+    fetching, go_on, receive = trio.Event(), trio.Event(), SnapshotFetcher._receive
+
+    async def receive_slowly(*arguments):
+        fetching.set()
+        await go_on.wait()
+        await receive(*arguments)
+
+    monkeypatch.setattr(SnapshotFetcher, "_receive", receive_slowly)
+    async with one_left_behind() as (members, client, slot):
+        others = set(members.running)
+        await members.start(slot)
+        await until(fetching.is_set)
+        await write(client, 2 * LAG_MAX * 16_000)
+        await trio.sleep(2 * CUT_EVERY_S)
+        async with connected(members.config, identity(members.config, "operator")) as operator:
+            await operator.move(min(others - {(await operator.leader()).slot}))
+        await trio.sleep(2 * CUT_EVERY_S)
+        go_on.set()
+        await until(client.status, equal_rows)
+        assert members.installed == [slot]
+        await cut_beyond(members, client, members.running[slot].journal.last_index)  # the log is released
