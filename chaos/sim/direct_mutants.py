@@ -1,10 +1,12 @@
 """Mutants of the rules of direct reads (`metaraft.direct`), for the simulator of the metadata."""
 
+from functools import partial
 from typing import Any
 
 from chaos.sim.cluster.direct_reader import DirectReader
 from chaos.sim.cluster.process import Process
 from chaos.sim.mutants import mutant
+from chaos.sim.simulate import simulate_scenario
 from metaraft.direct import notices
 from metaraft.direct.notices import NoticeWriter
 from metaraft.direct.unapplied_keys import UnappliedKeys
@@ -70,7 +72,13 @@ def _(original: Any, found: Any, key: str, not_before: float) -> Any:
     return original(found, key, not_before) or (found[0] and notices.leader_of_majority(found, not_before))
 
 
-@mutant("takes answers without a majority", notices, "answers_hold", "direct reads without a database")
+@mutant(
+    "takes answers without a majority",
+    notices,
+    "answers_hold",
+    "direct reads without a database",
+    simulator=partial(simulate_scenario, "stale reads"),
+)
 def _(original: Any, found: Any, key: str, not_before: float) -> Any:
     """the answer of a member counts if its own notice says that it leads"""
     return original([found[0] and found[0]._replace(majority=1)], key, not_before)

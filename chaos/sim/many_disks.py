@@ -122,7 +122,7 @@ def simulated[T](disks: int, play: Callable[[Site], Awaitable[T]]) -> T:
 
 
 def run(disks: int, objects: int) -> list[Cost]:
-    """Measure with so many disks, and objects of one chunk. Raises RuntimeError if a pass leaves work undone."""
+    """Measure `disks` disks with objects of one chunk. Raises RuntimeError if a pass leaves work undone."""
     return simulated(disks, lambda site: _Measurement(site, objects).run())
 
 

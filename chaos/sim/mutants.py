@@ -9,13 +9,14 @@ tests of the product's own code.
 
 import contextlib
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
 from pysyncobj.node import Node
 
 from chaos.sim.cluster.database import _APPLIED_KEY, Database
-from chaos.sim.simulate import Outcome, simulate
+from chaos.sim.simulate import Outcome, simulate, simulate_scenario
 from cluster.disk import Disk
 from cluster.errors import TrilithError
 from metaraft.journal import journal, segments
@@ -288,7 +289,12 @@ def _reset_anywhere(original: Any, self: journal.Journal, index: int, term: int)
 
 # The journal's own check must go too: with it a member that installs such a snapshot does not start, and loses nothing.
 @mutant(
-    "installs an older snapshot", install, "require_beyond", "PySyncObj", (journal.Journal, "reset", _reset_anywhere)
+    "installs an older snapshot",
+    install,
+    "require_beyond",
+    "PySyncObj",
+    (journal.Journal, "reset", _reset_anywhere),
+    simulator=partial(simulate_scenario, "late snapshot"),
 )
 def _(*_: Any) -> None:
     """a member installs a snapshot although its own log goes beyond it"""

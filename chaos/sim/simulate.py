@@ -1,12 +1,15 @@
 """Simulates one seed, from its first event to the last check."""
 
+from collections.abc import Sequence
+
 import msgspec
 from structlog.testing import capture_logs
 
 from chaos.sim.cluster.cluster import Cluster
+from chaos.sim.cluster.environment import SCRIPTED_SIZE
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.cluster.world import START_S, World
-from chaos.sim.faults.schedule import Faults
+from chaos.sim.faults.schedule import SCENARIOS, Faults
 from chaos.sim.oracle.invariants import Violation
 
 CALM_S = 1.5
@@ -36,9 +39,14 @@ def simulate(
     return run_with_faults(Cluster(World(seed, transcript or Transcript()), size), seconds)
 
 
-def run_with_faults(cluster: Cluster, seconds: float) -> Outcome:
+def simulate_scenario(name: str, seed: int) -> Outcome:
+    """Run a seed whose only faults are those of one scenario (of `SCENARIOS`)."""
+    return run_with_faults(Cluster(World(seed, Transcript()), SCRIPTED_SIZE, scripted=True), FAULTS_S, [name])
+
+
+def run_with_faults(cluster: Cluster, seconds: float, scenarios: Sequence[str] = SCENARIOS) -> Outcome:
     """Run a new cluster: without faults, then with faults for `seconds`, then until it has recovered."""
-    world, faults = cluster.world, Faults(cluster)
+    world, faults = cluster.world, Faults(cluster, scenarios)
     broken = ""
     try:
         with capture_logs():  # the product's log lines have the real time in them

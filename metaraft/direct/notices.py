@@ -17,6 +17,7 @@ import struct
 import zlib
 from collections.abc import Sequence
 from functools import lru_cache
+from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
@@ -140,17 +141,33 @@ def decode_notice(data: bytes) -> Notice | None:
     return Notice(*_NOTICE.unpack_from(data)) if len(data) == NOTICE_BYTES and zlib.crc32(data) == _RESIDUE else None
 
 
+@lru_cache(maxsize=8)
+def offered_majority(*notices: Notice | None) -> int:
+    """The majority in the first notice whose database may be read; 0 if there is none."""
+    return next((notice.majority for notice in notices if notice and notice.applied != NOT_OFFERED), 0)
+
+
 def leader_of_majority(notices: Sequence[Notice | None], not_before: float) -> int | None:
     """The position in `notices` of a leader whose notice is `readable`, and whose term and membership a majority has.
 
     Each notice must come from a different slot. Notices older than `not_before` do not count, so that a member that
     hangs fails reads just as it fails writes.
     """
-    views = [notice[:2] for notice in notices if notice and notice.membership != NO_VOTE and notice.at >= not_before]
-    for position, notice in enumerate(notices):  # a notice begins with its view: term and membership
-        if notice and notice.readable and notice.at >= not_before and views.count(notice[:2]) >= notice.majority:
-            return position
-    return None
+    position, at = _leader_and_age(*notices)
+    return position if at >= not_before else None
+
+
+@lru_cache(maxsize=8)
+def _leader_and_age(*notices: Notice | None) -> tuple[int | None, float]:
+    """The position of such a leader, and the time of the oldest notice that it needs."""
+    found: tuple[int | None, float] = None, -inf
+    for position, leader in enumerate(notices):
+        if leader and leader.readable and leader.membership != NO_VOTE:
+            times = [one.at for one in notices if one and one[:2] == leader[:2]]  # equal term and membership
+            times.sort(reverse=True)
+            if len(times) >= leader.majority and (at := min(leader.at, times[leader.majority - 1])) > found[1]:
+                found = position, at
+    return found
 
 
 def confirmed_leader(notices: Sequence[Notice | None], key: str, not_before: float) -> int | None:

@@ -32,13 +32,13 @@ from cluster.rpc.server import Channel, TransferPool, TransferStream
 from cluster.rpc.shared_memory import map_passed_file
 from metaraft.direct.confirmation import Confirmation, LocalMember, Round
 from metaraft.direct.notices import (
-    NOT_OFFERED,
     NOTICE_BYTES,
     Answer,
     Notice,
     Offer,
     answers_hold,
     decode_notice,
+    offered_majority,
     readable_member,
 )
 from metaraft.direct.size_limit import direct_bytes_max
@@ -91,9 +91,9 @@ class DirectReader:
         """See `Direct`."""
         now = self._clock()
         members, notices = self._local_notices()
-        offered = [notice for notice in notices if notice and notice.applied != NOT_OFFERED]
-        self._needs_notices = bool(offered) and offered[0].majority > len(members)
-        if not offered or now < self._paused_until:
+        majority = offered_majority(*notices)
+        self._needs_notices = majority > len(members)
+        if not majority or now < self._paused_until:
             return None if leader is None else await self._ask(leader, query, space, known)
         if self._needs_notices and leader is not None:
             confirmed = self._prepared if prepared and self._prepared else self._confirmation.join(leader)[0]

@@ -1,6 +1,6 @@
 """Random faults: the seed draws which kinds occur, when each is injected, and when it ends."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from chaos.sim.cluster.cluster import Cluster
 from chaos.sim.cluster.environment import TAIL_BYTES_MAX
@@ -57,7 +57,8 @@ def kind(name: str, *, elections: bool = False) -> Callable[[Inject], Inject]:
 class Faults:
     """Injects some kinds of faults into one cluster, as its seed draws them."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, scenarios: Sequence[str] = SCENARIOS) -> None:
+        """`scenarios` are the kinds of faults if the cluster is scripted."""
         self.cluster = cluster
         self.world = cluster.world
         self.network = cluster.network
@@ -70,7 +71,7 @@ class Faults:
             kinds = [kind for kind in kinds if kind in ELECTION_KINDS]
         self._kinds = draw.sample(kinds, draw.randint(1, min(len(kinds), KINDS_MAX)))
         if cluster.scripted:
-            self._kinds = list(SCENARIOS)
+            self._kinds = list(scenarios)
         self._pause_s = draw.choice((0.2, 0.6, 1.5))
         self._partitions = 0
         self._scenario: Scenario | None = None

@@ -21,7 +21,7 @@ from metaraft.protocol.past.queries import GetPast, PastFound
 from metaraft.protocol.queries.objects import ListObjects
 
 SNAPSHOTS = 4
-"""A bucket has about so many snapshots at most."""
+"""The approximate limit of snapshots in one bucket."""
 
 WINDOWS_MS = (0, 0, 5000, 20_000, 60_000)
 CLONES = ("clone-1", "clone-2")
