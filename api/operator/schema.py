@@ -279,7 +279,8 @@ class NotificationFacts(msgspec.Struct):
 
 class PastFacts(msgspec.Struct):
     """The `buckets` that keep a past, and the former versions that it keeps; the bucket `largest` keeps most. In
-    `freeing` buckets some of them are no longer needed. `late_s` is how long a scheduled snapshot has been due."""
+    `freeing` buckets some of them are no longer needed. `late_s` is the longest time for which a scheduled snapshot has
+    been due, and `late_bucket` is its bucket."""
 
     buckets: int
     snapshots: int
@@ -289,6 +290,7 @@ class PastFacts(msgspec.Struct):
     largest: str
     freeing: int
     late_s: int
+    late_bucket: str = ""
 
 
 class JobFacts(msgspec.Struct):

@@ -10,7 +10,7 @@ from metaraft.protocol.past.model import Snapshot
 from metaraft.rows.lookups import decode_bucket
 from metaraft.rows.past.snapshots import is_shown, labeled, snapshots_of, span_of
 from metaraft.rows.past.timeline import Timeline, timeline_of
-from metaraft.rows.past.versions import REVISION_BYTES, decode_usage, ended_key, kept_key
+from metaraft.rows.past.versions import REVISION_BYTES, decode_usage, kept_key, listing_key
 from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, Reader, bucket_key, prefix, space_key, successor
 
 _KINDS = (Kind.PAST, Kind.FORMER, Kind.ENDED, Kind.SNAPSHOT, Kind.LABEL, Kind.KEPT, Kind.TICK, Kind.TIMELINE)
@@ -51,7 +51,7 @@ def _faults(rows: Reader, bucket: Bucket) -> Iterator[str]:
     objects: Counter[bytes] = Counter()
     indexed = 0
     for row_key, ended, version in _ended_rows(rows, bucket):
-        is_indexed = rows.get(ended_key(bucket, ended)) == row_key
+        is_indexed = rows.get(listing_key(bucket, row_key, ended)) == row_key
         indexed += is_indexed
         faults["rows without an ENDED row"] += not is_indexed
         faults["rows that nothing covers or will free"] += not (

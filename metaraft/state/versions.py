@@ -29,7 +29,7 @@ from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Parts, Vers
 from metaraft.protocol.results import Failed, ObjectDone, refused
 from metaraft.protocol.rewriting.goals import goal_of
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.past.versions import is_covered
+from metaraft.rows.past.versions import Heads, is_covered, past_key
 from metaraft.rows.past.view import view_of_alias
 from metaraft.rows.quotas import over_quota
 from metaraft.rows.schema import (
@@ -48,7 +48,7 @@ from metaraft.state.counters import OWNER_BYTES_MAX, Counters
 from metaraft.state.feed.changes import feed_full, record_added, record_removed
 from metaraft.state.key_uses import recount, unusable_key
 from metaraft.state.locks import invalid_lock, protection
-from metaraft.state.past.keeping import keep_version
+from metaraft.state.past.keeping import keep_heads, keep_version
 from metaraft.state.past.window import note_time
 from metaraft.state.replication.backlog import note_added, note_removed
 from metaraft.state.rewriting.queue import unqueue
@@ -277,6 +277,7 @@ def add_version(
     if place.bucket.history_ms:
         note_time(counters, place.bucket, version.revision)
     replaced = _null_version(counters, place, newest) if version.null else None
+    _keep_heads(counters, place, newest, replaced, version.revision)
     released = Released()
     if replaced is not None:
         assert replaced.version.lock is None, "a bucket with object lock makes no null versions"
@@ -313,6 +314,7 @@ def remove_version(counters: Counters, place: Place, newest: Found, found: Found
     rows, revision = counters.rows, counters.revise(place.bucket.space)
     if place.bucket.history_ms:
         note_time(counters, place.bucket, revision)
+    _keep_heads(counters, place, newest, found, revision)
     released = _remove(counters, place, found, revision)
     if found.row_key != newest.row_key:
         if found.version.null:
@@ -325,6 +327,23 @@ def remove_version(counters: Counters, place: Place, newest: Found, found: Found
     add_trash(counters, place.bucket.space, revision, trash)
     record_removed(counters, place.bucket, place.key, found.version)
     return revision
+
+
+def _keep_heads(counters: Counters, place: Place, newest: Found | None, ending: Found | None, revision: int) -> None:
+    """Keep the heads of a key before a change, if a reader of the past could find them only by reading many rows.
+
+    That is so for the current version if an ended version is newer. It is so for a null version that ends now, if any
+    other version is newer.
+    """
+    bucket, rows = place.bucket, counters.rows
+    if bucket.versioning == "off" or not (bucket.snapshot or bucket.history_ms):
+        return
+    ends_older_null = ending is not None and ending.version.null and ending != newest
+    stop = versions_stop(place.versions) if newest is None else newest.row_key
+    if ends_older_null or rows.first(past_key(place.versions), past_key(stop)) is not None:
+        null = _null_version(counters, place, newest)
+        heads = Heads(*(0 if one is None else one.version.revision for one in (newest, null)))
+        keep_heads(counters, bucket, place.versions, heads, revision)
 
 
 def _remove(counters: Counters, place: Place, found: Found, revision: int) -> Released:

@@ -296,6 +296,7 @@ CAUSES = {
     "TrilithLeaderChanges": {"trilith_leader_term": "3+1x{minutes}"},
     "TrilithClocksDiffer": {'trilith_member_clock_skew_seconds{member="meta-1"}': "5"},
     "TrilithLifecycleBacklog": {"trilith_lifecycle_stalled_seconds": "3600"},
+    "TrilithSnapshotsLate": {"trilith_snapshots_late_seconds": "3600"},
     "TrilithNotificationsLate": {'trilith_notification_lag_seconds{target="hook"}': "3600"},
     "TrilithRewriteStuck": {"trilith_rewrite_failed_versions": "1"},
     "TrilithFeedBacklog": {"trilith_feed_backlog_bytes": "600", "trilith_feed_cap_bytes": "1000"},

@@ -66,6 +66,13 @@ groups:
         annotations:
           summary: Lifecycle scans do not advance, or take more than a day, so data expires late. Check that a steward runs, and read its log.
           runbook_url: docs/lifecycle.md#watch-it
+      - alert: TrilithSnapshotsLate
+        expr: max without (instance) (trilith_snapshots_late_seconds) > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A scheduled snapshot is {{ $value | humanizeDuration }} late. `trilith status` names its bucket. Check that a steward runs, and read its log."
+          runbook_url: docs/snapshots.md#take-snapshots-by-a-schedule
       - alert: TrilithNotificationsLate
         expr: max without (instance) (trilith_notification_lag_seconds) > 300
         for: 5m

@@ -10,7 +10,7 @@ from cluster.text import plural
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.past.queries import BucketPast, ListPasts
 
-LATE_S = 900
+LATE_S = 60
 """A schedule that is this late is stuck (chosen: a new steward takes over in seconds)."""
 
 
@@ -31,6 +31,8 @@ async def read_past(meta: Metadata, deadline: float) -> PastFacts | None:
 def past_facts(pasts: Sequence[BucketPast], now_ms: int) -> PastFacts:
     """The sums over all buckets."""
     largest = max(pasts, key=lambda one: one.kept.bytes, default=None)
+    latest = max(pasts, key=lambda one: _late_s(one, now_ms), default=None)
+    late_s = 0 if latest is None else _late_s(latest, now_ms)
     return PastFacts(
         buckets=len(pasts),
         snapshots=sum(one.snapshots for one in pasts),
@@ -39,16 +41,13 @@ def past_facts(pasts: Sequence[BucketPast], now_ms: int) -> PastFacts:
         kept_bytes=sum(one.kept.bytes for one in pasts),
         largest="" if largest is None or not largest.kept.bytes else largest.bucket.name,
         freeing=sum(one.trimming for one in pasts),
-        late_s=max((_late_ms(one, now_ms) // 1000 for one in pasts), default=0),
+        late_s=late_s,
+        late_bucket=latest.bucket.name if latest and late_s else "",
     )
 
 
-def _late_ms(past: BucketPast, now_ms: int) -> int:
-    """How long the shortest schedule of a bucket has been due. The wait for its first snapshot does not count."""
-    if not (past.schedules and past.scheduled_ms):
-        return 0
-    every_ms = min(one.every_ms for one in past.schedules)
-    return max(0, now_ms - (past.scheduled_ms // every_ms + 1) * every_ms)
+def _late_s(past: BucketPast, now_ms: int) -> int:
+    return 0 if past.next_ms is None else max(0, now_ms - past.next_ms) // 1000
 
 
 def past_notes(facts: PastFacts) -> list[str]:
@@ -59,5 +58,6 @@ def past_notes(facts: PastFacts) -> list[str]:
     line = f"{keepers} keep {facts.kept_bytes / MIB:,.1f} MiB of replaced and deleted objects"
     if facts.largest:
         line += f": see `trilith bucket snapshots {facts.largest}`"
-    late = f"a scheduled snapshot is {facts.late_s // 60:,} minutes late: see the steward's log"
+    minutes = plural(facts.late_s // 60, "minute")
+    late = f"a scheduled snapshot of {facts.late_bucket} is {minutes} late: check that a steward runs, and read its log"
     return [line, late] if facts.late_s >= LATE_S else [line]

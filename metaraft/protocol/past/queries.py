@@ -12,7 +12,7 @@ class BucketPast(msgspec.Struct, frozen=True, array_like=True):
 
     * `kept` has the size and number of the ended versions that are still stored, without delete markers.
     * `oldest_ms` is the earliest time that the window can show, or None if the window is off.
-    * `scheduled_ms` is when a schedule last took a snapshot, or 0.
+    * `next_ms` is the date from which the next scheduled snapshot is due, or None without a schedule.
     * `trimming`: some of the kept versions may be covered by nothing. `due`: `TendPast` has work.
     """
 
@@ -21,7 +21,7 @@ class BucketPast(msgspec.Struct, frozen=True, array_like=True):
     kept: Usage
     schedules: tuple[Schedule, ...]
     oldest_ms: int | None
-    scheduled_ms: int
+    next_ms: int | None
     trimming: bool
     due: bool
 

@@ -43,7 +43,7 @@ def _summary(rows: Reader, bucket: Bucket, timeline: Timeline) -> BucketPast:
         kept=kept_usage(rows, kept_key(bucket)),
         schedules=tuple(one.schedule for one in timeline.schedules),
         oldest_ms=oldest_time(bucket, timeline, state),
-        scheduled_ms=max((one.taken_ms or 0 for one in timeline.schedules), default=0),
+        next_ms=min((one.next_ms for one in timeline.schedules), default=None),
         trimming=timeline.sweep is not None,
         due=is_due(rows, bucket, timeline, state, revision),
     )

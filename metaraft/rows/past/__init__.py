@@ -6,7 +6,9 @@ Each key starts with the kind, the space and the bucket id:
 |---|---|---|
 | PAST | as VERSION | the `Version`, with the revision at which it `ended` |
 | FORMER | as VERSION, then a revision | `Former`: the tags, ACL and lock that the version had before that revision |
+| FORMER | the same, for the version 0 | `Heads`: the current and the null version of the key before that revision |
 | ENDED | revision | the key of the PAST row or FORMER row that this revision wrote |
+| ENDED | revision, `0x00` | the key of the FORMER row with `Heads` that this revision wrote |
 | SNAPSHOT | revision | `Snapshot` |
 | LABEL | label | the revision of the snapshot |
 | KEPT | | `Usage` of all PAST rows, unless it is 0 |

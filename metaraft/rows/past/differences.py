@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import DeleteMarker, Version
 from metaraft.rows.past.view import Row, View
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, successor
@@ -43,14 +44,31 @@ def _object(view: View, row: Row | None) -> Version | None:
 
 
 def is_same_object(one: Version, other: Version) -> bool:
-    """Whether two versions have equal content, metadata and tags. A restored version equals the one that it copies."""
-    if one.tags != other.tags:
+    """Whether two versions have equal content, metadata and tags, and the same readers. A restored version equals the
+    one that it copies."""
+    if (one.tags, one.owner, one.acl) != (other.tags, other.owner, other.acl):
         return False
     if one.revision == other.revision:
         return True
     fields = ("size", "etag", "content_type", "headers", "user_metadata")
     if any(getattr(one, name) != getattr(other, name) for name in fields):
         return False
+    if _has_other_key(one.encryption, other.encryption):
+        return False
     # Different bytes can be made to have one MD5, and so one ETag.
     pairs = [(one.checksums[name], other.checksums[name]) for name in one.checksums.keys() & other.checksums.keys()]
     return all(first == second for first, second in pairs if first.type == second.type)
+
+
+def _has_other_key(one: Encryption | None, other: Encryption | None) -> bool:
+    """Whether two versions need different keys. A copy onto itself can change the key and keep the ETag.
+
+    The steward may have encrypted only one of two equal versions so far, so a plain version equals one under a named
+    key.
+    """
+    if one is None or other is None:
+        either = one or other
+        return either is not None and either.mode == "customer"
+    if "customer" in (one.mode, other.mode):
+        return one.key != other.key
+    return one.key.key_id != other.key.key_id

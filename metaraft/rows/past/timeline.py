@@ -28,16 +28,23 @@ class Era(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Scheduled(msgspec.Struct, frozen=True, array_like=True):
-    """A schedule, and the date of its latest snapshot, if it has taken one."""
+    """A schedule, the date of its latest snapshot if it has taken one, and the date at which it was added."""
 
     schedule: Schedule
     taken_ms: int | None = None
+    added_ms: int = 0
+
+    @property
+    def next_ms(self) -> int:
+        """The date from which its next snapshot is due."""
+        every_ms = self.schedule.every_ms
+        return self.added_ms if self.taken_ms is None else (self.taken_ms // every_ms + 1) * every_ms
 
     def is_due(self, date_ms: int) -> bool:
         """Whether a later period has begun, or the latest snapshot was taken by a clock that was far ahead."""
         if self.taken_ms is None or self.taken_ms > date_ms + TOLERANCE_MS:
             return True
-        return date_ms // self.schedule.every_ms > self.taken_ms // self.schedule.every_ms
+        return date_ms >= self.next_ms
 
 
 class Timeline(msgspec.Struct, frozen=True, array_like=True):

@@ -9,7 +9,7 @@ import msgspec
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Bucket, Usage, Version
-from metaraft.rows.schema import REVISION_MAX, Kind, Reader, bucket_key, prefix, successor
+from metaraft.rows.schema import REVISION_MAX, Kind, Reader, bucket_key, prefix, successor, version_key
 
 REVISION_BYTES = 8
 
@@ -22,6 +22,14 @@ class Former(msgspec.Struct, frozen=True, array_like=True):
     lock: Lock | None
 
 
+class Heads(msgspec.Struct, frozen=True, array_like=True):
+    """The revisions of a key's current version and of its null version; 0 if it has no such version."""
+
+    current: int
+    null: int
+
+
+_decode_heads = msgspec.msgpack.Decoder(Heads).decode
 _decode_fields = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _decode_revision = msgspec.msgpack.Decoder(int).decode
 _decode_former = msgspec.msgpack.Decoder(Former).decode
@@ -78,8 +86,25 @@ def as_it_was(rows: Reader, version_row: bytes, version: Version, revision: int)
     return msgspec.structs.replace(version, tags=former.tags, acl=former.acl, lock=former.lock)
 
 
+def heads_row(versions: bytes) -> bytes:
+    """The key of the version 0 of a key. No version has that revision, and its FORMER rows have `Heads`."""
+    return version_key(versions, 0)
+
+
+def heads_after(rows: Reader, versions: bytes, revision: int) -> Heads | None:
+    """The `Heads` that the first change of a key after a revision has kept."""
+    row = first_former(rows, heads_row(versions), revision)
+    return None if row is None else _decode_heads(row[1])
+
+
+def listing_key(bucket: Bucket, row_key: bytes, revision: int) -> bytes:
+    """Key of the ENDED row that lists a PAST row or a FORMER row, which this revision wrote."""
+    has_heads = row_key[0] == Kind.FORMER and revision_of(row_key[:-REVISION_BYTES]) == 0
+    return ended_key(bucket, revision) + (b"\x00" if has_heads else b"")
+
+
 def ended_key(bucket: Bucket, revision: int) -> bytes:
-    """Key of the ENDED row of a revision."""
+    """The least key of the ENDED rows of a revision."""
     return bucket_key(bucket.space, bucket.bucket_id, Kind.ENDED) + revision.to_bytes(REVISION_BYTES)
 
 

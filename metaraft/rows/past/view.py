@@ -1,8 +1,10 @@
 """A bucket as it was at a revision: merges its VERSION rows and its PAST rows. Pure reads.
 
 Both kinds have the same order, so the merge takes the lesser of two rows. One seek skips all versions of a key that are
-newer than the revision. Versions that had ended by then are read one by one, because an older version may have outlived
-them; without versioning none can, and one seek skips them too. All row keys here are those of VERSION rows.
+newer than the revision. A listing reads the versions that had ended by then one by one, unless versioning is off. A
+lookup skips them by the `Heads` that `metaraft.state.past.keeping` writes, so it costs a few seeks for any key.
+
+All row keys here are those of VERSION rows.
 """
 
 from functools import cached_property
@@ -15,7 +17,7 @@ from metaraft.protocol.past.aliases import alias_of, parse_alias
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows.lookups import decode_bucket, no_bucket
 from metaraft.rows.past.timeline import revision_at
-from metaraft.rows.past.versions import REVISION_BYTES, as_it_was, ended_of, past_key, revision_of
+from metaraft.rows.past.versions import REVISION_BYTES, as_it_was, ended_of, heads_after, past_key, revision_of
 from metaraft.rows.schema import (
     REVISION_MAX,
     Kind,
@@ -91,12 +93,24 @@ class View:
     def current(self, key: bytes) -> Row | None:
         """The row of a key's newest version, which may be a delete marker."""
         versions = self._versions_of(key)
-        position, stop = version_key(versions, self.revision), versions_stop(versions)
-        while (step := self.step(position, stop)) is not None:
+        stop = versions_stop(versions)
+        step = self.step(version_key(versions, self.revision), stop)
+        if step is not None and step.value is None:
+            revision = self._current_revision(versions)
+            step = self.step(version_key(versions, revision), stop) if 0 < revision <= self.revision else None
+        while step is not None:  # this repeats only if `trilith check` has erased a lost version
             if step.value is not None:
                 return step.row_key, step.value
-            position = step.following
+            step = self.step(step.following, stop)
         return None
+
+    def _current_revision(self, versions: bytes) -> int:
+        """The revision of the current version of a key whose newest version had ended. If the key had no version, the
+        result is 0 or later than the view."""
+        if (heads := heads_after(self.rows, versions, self.revision)) is not None:
+            return heads.current
+        live = self.rows.first(versions, versions_stop(versions))
+        return 0 if live is None else revision_of(live[0])
 
     def named(self, key: bytes, which: Which) -> Row | None:
         """The row of the version that `which` names. A null version cannot be named by its revision."""
@@ -127,22 +141,17 @@ class View:
         return None if step is None or step.value is None else (row_key, step.value)
 
     def _null(self, key: bytes) -> Row | None:
-        """A new null version ends the one before. So only the newest one up to the revision can have existed then."""
+        """The row of the null version. It is the current version, or the `Heads` name it, or it has not ended."""
+        current = self.current(key)
+        if current is None or _decode_version(current[1]).null:
+            return current
         versions = self._versions_of(key)
-        start, stop = version_key(versions, self.revision), versions_stop(versions)
-        live = self.rows.first(start, stop)
-        if live is not None and _decode_version(live[1]).null:
-            return live
-        named = self.rows.get(null_key(self.bucket.space, self.bucket.bucket_id, key))
-        if named is not None and _decode_revision(named) <= self.revision:
+        if (heads := heads_after(self.rows, versions, self.revision)) is not None:
+            return self._at(key, heads.null)
+        if (named := self.rows.get(null_key(self.bucket.space, self.bucket.bucket_id, key))) is not None:
             return self._at(key, _decode_revision(named))
-        ended = (row_key for row_key, value in self.rows.scan(past_key(start), past_key(stop)) if _is_null(value))
-        row_key = next(ended, None)
-        return None if row_key is None else self._at(key, revision_of(row_key))
-
-
-def _is_null(value: bytes) -> bool:
-    return _decode_version(value).null
+        live = self.rows.first(versions, versions_stop(versions))
+        return self._at(key, revision_of(live[0])) if live is not None and _decode_version(live[1]).null else None
 
 
 def view_of_alias(rows: Reader, space: int, name: str, present: tuple[State, int] | None = None) -> View | Failed:

@@ -5,7 +5,17 @@ from msgspec.structs import replace
 from metaraft.protocol.model import Bucket, DeleteMarker, Version
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.past.snapshots import first_snapshot
-from metaraft.rows.past.versions import Former, ended_key, first_former, former_key, kept_key, past_key
+from metaraft.rows.past.versions import (
+    Former,
+    Heads,
+    ended_key,
+    first_former,
+    former_key,
+    heads_row,
+    kept_key,
+    listing_key,
+    past_key,
+)
 from metaraft.rows.schema import Kind, bucket_key, successor
 from metaraft.state.conversion import convert_version
 from metaraft.state.counters import Counters
@@ -34,6 +44,15 @@ def keep_former(counters: Counters, bucket: Bucket, version_row: bytes, old: Ver
     row_key = former_key(version_row, changed)
     counters.rows.insert(row_key, encode_row(Former(old.tags, old.acl, old.lock)))
     counters.rows.insert(ended_key(bucket, changed), row_key)
+
+
+def keep_heads(counters: Counters, bucket: Bucket, versions: bytes, heads: Heads, changed: int) -> None:
+    """Keep the heads that a key had before the mutation `changed`, if a snapshot or the window shows them."""
+    rows, version_row = counters.rows, heads_row(versions)
+    if bucket.history_ms or first_former(rows, version_row, bucket.snapshot) is None:
+        row_key = former_key(version_row, changed)
+        rows.insert(row_key, encode_row(heads))
+        rows.insert(listing_key(bucket, row_key, changed), row_key)
 
 
 def count_kept(counters: Counters, bucket: Bucket, version: Version, span: tuple[int, int] | None, sign: int) -> None:

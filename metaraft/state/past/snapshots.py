@@ -126,8 +126,11 @@ def set_schedules(counters: Counters, bucket: Bucket, command: SetSchedules) -> 
     failed = _invalid(schedules) or (_too_many(counters, bucket, schedules, 0) if schedules else None)
     if failed is not None:
         return failed
-    taken_ms = {one.schedule.every_ms: one.taken_ms for one in timeline.schedules}
-    scheduled = tuple(Scheduled(one, taken_ms.get(one.every_ms)) for one in schedules)
+    known, added_ms = {one.schedule.every_ms: one for one in timeline.schedules}, counters.state.date_ms
+    scheduled = tuple(
+        replace(known[one.every_ms], schedule=one) if one.every_ms in known else Scheduled(one, None, added_ms)
+        for one in schedules
+    )
     put_timeline(counters, bucket, replace(timeline, schedules=scheduled))
     return Done(counters.revise(bucket.space))
 
@@ -155,7 +158,7 @@ def follow_schedules(counters: Counters, bucket: Bucket) -> Bucket:
                 _remove(counters, bucket, snapshot)
                 bucket = _reread(counters, bucket)
     if due:
-        schedules = tuple(Scheduled(one.schedule, date_ms) if one.schedule in due else one for one in schedules)
+        schedules = tuple(replace(one, taken_ms=date_ms) if one.schedule in due else one for one in schedules)
         put_timeline(counters, bucket, replace(timeline_of(rows, bucket), schedules=schedules))
     return bucket
 

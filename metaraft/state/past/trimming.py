@@ -15,11 +15,14 @@ from metaraft.rows.past.versions import (
     REVISION_BYTES,
     ended_key,
     former_key,
+    heads_row,
+    listing_key,
     past_key,
     revision_of,
 )
 from metaraft.rows.schema import (
     REVISION_MAX,
+    VERSION_HEAD_BYTES,
     Kind,
     Trash,
     bucket_key,
@@ -63,8 +66,10 @@ def _sweep(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timeline:
             rows.delete(key)
     batch = list(islice(rows.scan(ended_key(bucket, after + 1), ended_key(bucket, through + 1)), BATCH_ROWS))
     snapshots = _revisions(counters, bucket) if batch else []
+    if batch:  # the cursor is a revision, so the batch must have both rows of its last revision
+        batch += rows.scan(batch[-1][0] + b"\x00", successor(batch[-1][0]))
     for key, row_key in batch:
-        after = int.from_bytes(key[-REVISION_BYTES:])
+        after = int.from_bytes(key[VERSION_HEAD_BYTES : VERSION_HEAD_BYTES + REVISION_BYTES])
         assert after <= floor, "a sweep ends before the window"
         if not is_shown(rows, snapshots, row_key, after):
             _drop(counters, bucket, row_key, snapshots)
@@ -80,7 +85,7 @@ def _drop(counters: Counters, bucket: Bucket, row_key: bytes, snapshots: list[in
     assert value is not None, "an ENDED row names a row that exists"
     rows.delete(row_key)
     if row_key[0] == Kind.FORMER:
-        rows.delete(ended_key(bucket, int.from_bytes(row_key[-REVISION_BYTES:])))
+        rows.delete(listing_key(bucket, row_key, int.from_bytes(row_key[-REVISION_BYTES:])))
         return
     version = _decode_version(value)
     rows.delete(ended_key(bucket, version.ended))
@@ -91,7 +96,8 @@ def _drop(counters: Counters, bucket: Bucket, row_key: bytes, snapshots: list[in
 
 
 def erase_key(counters: Counters, bucket: Bucket, command: EraseKey) -> Result:
-    """Delete the oldest PAST rows of a key, after the FORMER rows of these versions.
+    """Delete the oldest PAST rows of a key, after the FORMER rows of these versions. The heads of the key go last,
+    because readers rely on them while any PAST row is left.
 
     No version of the bucket is touched, so object lock has nothing to check. The oldest go first and no older version
     remains, so no point of the past shows a version as current that was not current then.
@@ -112,16 +118,21 @@ def erase_key(counters: Counters, bucket: Bucket, command: EraseKey) -> Result:
         found = rows.scan(version_key(ended, revision), versions_stop(ended))
         return [key for key, _ in islice(found, BATCH_ROWS + 1)]
 
+    def batch_of(start: bytes, stop: bytes) -> list[bytes]:
+        return [key for key, _ in islice(rows.scan(start, stop), BATCH_ROWS)]
+
     # Rows can only be read from the newest on, so the end of the batch is found by bisection.
     last = bisect_left(range(through + 1), True, key=lambda revision: len(up_to(revision)) > BATCH_ROWS) - 1
-    start = former_key(version_key(ended, last), 0)
-    stop = versions_stop(start[: len(ended)])
-    formers = [key for key, _ in islice(rows.scan(start, stop), BATCH_ROWS)]
-    versions, snapshots = up_to(last) if len(formers) < BATCH_ROWS else [], _revisions(counters, bucket)
-    for row_key in formers + versions:
+    start, first_head = (former_key(row_key, 0) for row_key in (version_key(ended, last), heads_row(ended)))
+    formers = batch_of(start, first_head)
+    versions = up_to(last) if len(formers) < BATCH_ROWS else []
+    more = last < through or len(formers) == BATCH_ROWS
+    heads = [] if more else batch_of(first_head, versions_stop(first_head[: len(ended)]))
+    snapshots = _revisions(counters, bucket)
+    for row_key in formers + versions + heads:
         _drop(counters, bucket, row_key, snapshots)
     counters.revise(bucket.space)
-    return Erased(len(versions), more=last < through or len(formers) == BATCH_ROWS)
+    return Erased(len(versions), more=more or len(heads) == BATCH_ROWS)
 
 
 def _erase_version(counters: Counters, bucket: Bucket, ended: bytes, revision: int) -> Erased:

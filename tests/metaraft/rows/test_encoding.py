@@ -52,7 +52,7 @@ from metaraft.raft.membership import Membership, SlotAssignment
 from metaraft.rows.access import AccountCounts
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.past.timeline import Timeline
-from metaraft.rows.past.versions import Former
+from metaraft.rows.past.versions import Former, Heads
 from metaraft.rows.schema import Assembly, Conversion, LeaseRow, Name, Space, State, Trash
 from tests.metaraft.structs import drawn, structs_in
 
@@ -60,7 +60,7 @@ STORED = (
     *(Change, Edge, Feed, FeedNews, Subscription),
     *(Link, Rules, Waiting),
     *(Queued, RewriteProgress),
-    *(Former, Snapshot, Timeline),
+    *(Former, Heads, Snapshot, Timeline),
     *(State, Space, Name, Bucket, Disk, Result, LeaseRow, Membership, UnderReplicated, RepairProgress, Usage),
     *(User, AccessKey, Group, Role, ManagedPolicy, InstanceProfile, AccountCounts, str, int),
     *(Version, Upload, PartHead, tuple[ChunkRef, ...], Assembly, Conversion, Trash, Chunk, Target, Quota),
@@ -79,8 +79,8 @@ Change=17 Edge=5 EdgeReport=9 Feed=13 FeedNews=4 Gap=4 Origin=5 Progress=7 Subsc
 Transacted=4 DeletionDone=4 ObjectsDeleted=3 Clock=2 Expired=3 Restored=2 LifecycleScan=7 LifecycleTotals=5
 Link=14 Rules=3 Route=8 Waiting=8 Replicas=2 Delivery=4 VersionOrigin=3
 Stripe=3 Target=13 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
-Former=3 Snapshot=5 Schedule=2 Scheduled=2 Era=2 Timeline=7 SnapshotAdded=1 Erased=2
-BucketJob=16 JobDone=1 Scope=8 Point=3 Starter=3 Counts=7 Skip=3
+Former=3 Heads=2 Snapshot=5 Schedule=2 Scheduled=3 Era=2 Timeline=7 SnapshotAdded=1 Erased=2
+BucketJob=16 JobDone=1 Scope=8 Point=3 Starter=3 Counts=8 Skip=3
 Queued=4 Goal=2 Draft=5 RewriteProgress=8
 Encryption=7 WrappedKey=4 BucketEncryption=4
 StorageClass=3 DefinedClass=4

@@ -1,11 +1,15 @@
 """Snapshots and histories in the status and in the metrics."""
 
-import msgspec
+import time
+
+import trio
 
 from api.operator.status.past import past_facts, past_notes
+from metaraft.protocol.past.commands import TendPast
 from metaraft.protocol.past.queries import ListPasts
 from tests.api.native.past.test_snapshots import B, send, take
 from tests.api.whole_cluster import running_cluster
+from tests.polling import PATIENCE_S
 
 HOUR_MS = 3_600_000
 
@@ -25,7 +29,16 @@ async def test_the_status_and_the_metrics_have_what_the_past_keeps_and_a_late_sc
         metrics = (await cluster.call("GET", "/metrics", app=cluster.apps.operator)).body.decode().splitlines()
         assert {"trilith_snapshots 1.0", "trilith_past_kept_bytes 200000.0", "trilith_past_buckets 2.0"} <= {*metrics}
 
-        past = (await cluster.apps.meta.read(ListPasts(), deadline=float("inf"))).pasts[-1]
-    taken = [msgspec.structs.replace(past, scheduled_ms=10 * HOUR_MS + 5)]
-    assert [past_facts(taken, hours * HOUR_MS).late_s for hours in (10, 11, 12)] == [0, 0, 3600]
-    assert past_notes(past_facts(taken, 12 * HOUR_MS))[1].startswith("a scheduled snapshot is 60 minutes late")
+        async def pasts():
+            return (await cluster.apps.meta.read(ListPasts(), deadline=trio.current_time() + PATIENCE_S)).pasts
+
+        waiting, now_ms = await pasts(), int(time.time() * 1000)
+        late = past_notes(past_facts(waiting, waiting[-1].next_ms + HOUR_MS))[1]
+        assert late.startswith("a scheduled snapshot of photos is 60 minutes late"), "the first snapshot counts too"
+        assert abs(waiting[-1].next_ms - now_ms) < HOUR_MS / 2
+        await cluster.apps.meta.commit(TendPast("photos"), deadline=trio.current_time() + PATIENCE_S)
+        taken = await pasts()
+    next_ms = taken[-1].next_ms
+    assert (next_ms % HOUR_MS, next_ms > waiting[-1].next_ms) == (0, True)
+    assert [past_facts(taken, next_ms + hours * HOUR_MS).late_s for hours in (-1, 0, 1)] == [0, 0, 3600]
+    assert len(past_notes(past_facts(taken, next_ms))) == 1

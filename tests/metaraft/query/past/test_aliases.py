@@ -172,6 +172,28 @@ def test_the_versions_that_a_point_does_not_show_cost_no_more_than_the_limit_of_
     assert [key for key, _ in all_objects(rows, ListObjects(name, delimiter="/"), 20)] == ["hot"]
 
 
+@pytest.mark.parametrize("has_window", [False, True])
+@pytest.mark.parametrize("order", [list, reversed])
+def test_a_lookup_reads_a_few_rows_however_many_versions_had_ended(has_window, order):
+    metadata = with_bucket()
+    metadata.do(put("k", b"null"))
+    metadata.do(SetVersioning("b", "enabled"))
+    metadata.do(SetHistory("b", DAY_MS * has_window))
+    survivor = metadata.do(put("k", b"survivor")).revision
+    revisions = [metadata.do(put("k")).revision for _ in range(100)]
+    first = snapshot(metadata, "first")
+    for revision in order([*revisions, metadata.do(put("k")).revision]):
+        metadata.do(DeleteObject("b", "k", which=Which(revision)))
+    point = snapshot(metadata, "second")
+    name = alias(metadata, point)
+    for change in (Touch(), put("k"), *(DeleteObject("b", "k", which=Which(one)) for one in (survivor, None))):
+        metadata.do(change)
+        rows = counting(metadata)
+        assert [got(rows, name, "k", which)[0].body.data for which in (None, Which())] == [b"survivor", b"null"]
+        assert [one[1] for one in all_differences(rows, DiffBucket("b", first, point))] == ["changed"]
+        assert rows.rows_read < 50
+
+
 def test_an_alias_never_names_a_later_snapshot_or_bucket():
     metadata = with_bucket()
     names = [alias(metadata, snapshot(metadata, "s"))]

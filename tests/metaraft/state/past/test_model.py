@@ -17,6 +17,10 @@ from metaraft.protocol.past.model import Point, Schedule
 from metaraft.protocol.past.queries import GetPast
 from metaraft.protocol.quotas import SetQuota
 from metaraft.protocol.results import Failed
+from metaraft.rows.lookups import find_bucket
+from metaraft.rows.past.timeline import revision_at
+from metaraft.rows.past.versions import revision_of
+from metaraft.rows.past.view import View
 from metaraft.rows.schema import Kind, object_key_of
 from metaraft.snapshot.references import WrongCounters, compare
 from metaraft.state.objects import parts_of
@@ -103,10 +107,21 @@ class World:
         self.snapshots = {label: self.snapshots.get(label, dict(present)) for label in labels(meta)}
         self.times[meta.now_ms] = present
 
+    def look_up(self, point, copy):
+        """A view must find the current version and the null version of each key."""
+        bucket = find_bucket(self.meta.rows, "b")
+        view = View(self.meta.rows, bucket, revision_at(self.meta.rows, bucket, point))
+        for key in "xyz":
+            versions = [one for name, one in sorted(copy.items()) if name[0] == key]
+            nulls = [one for one in versions if one.null]
+            for row, expected in ((view.current(key.encode()), versions), (view.named(key.encode(), Which()), nulls)):
+                assert (row and revision_of(row[0])) == (expected[-1].revision if expected else None)
+
     def compare(self):
         meta = self.meta
         for label, copy in self.snapshots.items():
             assert {name: self.content(one) for name, one in state_at(meta, Point(label=label)).items()} == copy
+            self.look_up(Point(label=label), copy)
         oldest_ms = max(self.since_ms, meta.now_ms - self.history_ms)
         for time_ms in [*list(self.times)[-8::2], oldest_ms - 1, oldest_ms]:
             state = state_at(meta, Point(time_ms=time_ms))
@@ -117,6 +132,7 @@ class World:
             else:
                 copy = self.times[max(one for one in self.times if one <= time_ms)]
                 assert {name: self.content(one) for name, one in state.items()} == copy
+                self.look_up(Point(time_ms=time_ms), copy)
                 self.seen["time"] += 1
         present = self.times[meta.now_ms]
         shown = Counter(name for copy in self.snapshots.values() for name in copy if name not in present)
