@@ -28,7 +28,7 @@ from metaraft.protocol.model import Scheme, SpaceInfo
 from metaraft.protocol.zones import Zones
 
 SPARE_DISKS = 10
-"""A chunk is offered to twice as many disks as it has files, and to so many more (chosen)."""
+"""A chunk is offered to twice as many disks as it has files, plus this number of disks (chosen)."""
 
 _log = get_logger("writer")
 

@@ -91,7 +91,6 @@ class BodyReceiver:
         self._digesting = False
         self._digested = 0
         self._progress = trio.lowlevel.ParkingLot()
-        self._slots = trio.Semaphore(max(1, self._limits.upload_chunks_in_flight_max))
         self._refs: list[ChunkRef | None] = []
         self._storing = 0
         self._buffer: Buffer | None = None
@@ -100,7 +99,7 @@ class BodyReceiver:
         self._digest_until = 0
         self._held_since = 0.0
         self._renew_after = inf
-        self._scope = trio.CancelScope()
+        self._scope: trio.CancelScope | None = None
         self._tasks: set[trio.CancelScope] = set()
         self._failure: Exception | None = None
         self._closed = False
@@ -109,7 +108,7 @@ class BodyReceiver:
         """Take the whole body of `size` bytes (None: until it ends). Raises what `Writer.store` raises."""
         if size is not None and size <= self._inline_max:
             return await self._receive(body, size)
-        with self._scope:
+        with trio.CancelScope() as self._scope:
             if size is not None or self._inline_max < 0:
                 await self._expect_chunks()
             return await self._receive(body, size)
@@ -211,10 +210,8 @@ class BodyReceiver:
 
     async def _begin(self) -> Buffer:
         """Begin a chunk, once there is a slot for it."""
-        if self._slots.value:
-            self._slots.acquire_nowait()
-        else:
-            await self._slots.acquire()
+        while self._storing >= max(1, self._limits.upload_chunks_in_flight_max):
+            await self._progress.park()
         self._pending.drop_stragglers(self._limits.upload_stragglers_max)
         self._buffer = await self._shared.buffers.acquire(SMALL_BYTES)
         return self._buffer
@@ -304,7 +301,6 @@ class BodyReceiver:
         finally:
             buffer.release()
             self._storing -= 1
-            self._slots.release()
             self._progress.unpark_all()
 
     async def _encrypt(self, key: PartKey, plain: Buffer, length: int, digest_until: int) -> Buffer:
@@ -356,6 +352,7 @@ class BodyReceiver:
     def _fail(self, error: Exception) -> None:
         if self._failure is None:
             self._failure = error
+            assert self._scope is not None, "only a body in chunks has tasks"
             self._scope.cancel()
 
 

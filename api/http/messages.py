@@ -13,6 +13,7 @@ import re
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Protocol, runtime_checkable
 from urllib.parse import unquote_to_bytes
 
@@ -175,35 +176,34 @@ class Response:
         )
 
 
-def encode_headers(headers: Headers) -> list[tuple[bytes, bytes]]:
-    """The headers of a response as bytes."""
-    return [(name.encode(), value.encode()) for name, value in headers]
-
-
 def parse_headers(raw: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
     """Headers by lower-case name; a repeated list header is joined by commas.
 
     Raises Refused (InvalidHeader) when an interpreted value is not UTF-8, or a header of SINGLE_HEADERS is repeated.
     """
-    headers: dict[str, str] = {}
-    repeated: dict[str, list[str]] = {}
-    for raw_name, raw_value in raw:
-        name = raw_name.decode("latin-1")
-        try:
-            value = raw_value.decode()
-        except UnicodeDecodeError:
-            if _READ.fullmatch(name) is not None:
-                raise Refused("InvalidHeader", f"the value of header {name!r} is not UTF-8") from None
-            value = raw_value.decode("latin-1")  # a browser's or proxy's own: opaque (RFC 9110 5.5)
-        if name in headers:
-            if name in SINGLE_HEADERS:
-                raise Refused("InvalidHeader", f"header {name!r} is given more than once; at most once is allowed")
-            repeated.setdefault(name, [headers[name]]).append(value)
-        else:
-            headers[name] = value
-    for name, values in repeated.items():
-        headers[name] = ",".join(values)  # as S3 joins and signs them
-    return headers
+    fields = list(map(_decoded, raw))
+    headers = dict(fields)
+    return headers if len(headers) == len(fields) else _joined(fields)
+
+
+@lru_cache(maxsize=32)  # a client sends most of its headers with each request
+def _decoded(header: tuple[bytes, bytes]) -> tuple[str, str]:
+    name = header[0].decode("latin-1")
+    try:
+        return name, header[1].decode()
+    except UnicodeDecodeError:
+        if _READ.fullmatch(name) is not None:
+            raise Refused("InvalidHeader", f"the value of header {name!r} is not UTF-8") from None
+        return name, header[1].decode("latin-1")  # a browser's or proxy's own: opaque (RFC 9110 5.5)
+
+
+def _joined(fields: list[tuple[str, str]]) -> dict[str, str]:
+    values: dict[str, list[str]] = {}
+    for name, value in fields:
+        if name in values and name in SINGLE_HEADERS:
+            raise Refused("InvalidHeader", f"header {name!r} is given more than once; at most once is allowed")
+        values.setdefault(name, []).append(value)
+    return {name: ",".join(each) for name, each in values.items()}  # as S3 joins and signs them
 
 
 def parse_query(raw: bytes) -> dict[str, str]:

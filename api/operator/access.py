@@ -17,8 +17,8 @@ from typing import Any
 
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.access.authorizer import Check
 from api.access.call import Call
+from api.access.check import Check
 from api.access.identities import identity_of
 from api.access.new_policies import parse_new
 from api.access.policies.actions import ACTIONS, SNAPSHOT_ACTIONS, action_of, matching_actions

@@ -1,4 +1,4 @@
-"""Runs a Quart application behind `api.server.asgi`, which keeps the limits and the logs of both ports.
+"""Runs a Quart application behind `api.server.port`, which keeps the limits and the logs of both ports.
 
 Quart's own ASGI adapter is not used. It reads the whole request body into memory before authentication, and its
 timeouts cut long transfers. Here a body is read only when a view asks for it, with that view's limit.

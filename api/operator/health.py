@@ -13,7 +13,7 @@ limit on requests in progress, so a busy process still passes them.
 The certificate of the cluster's authority for clients is served in the same way (`cluster.local.public`).
 """
 
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -28,7 +28,8 @@ from api.data.nodes import Nodes
 from api.http import messages
 from api.native.errors import error_response
 from api.operator.process import Process
-from api.server.asgi import ObjectPort
+from api.server.exchanges import Exchange, asgi_send
+from api.server.port import ObjectPort
 from api.server.request_log import RequestLog
 from cluster.errors import TrilithError
 from cluster.local.public import AUTHORITY, AUTHORITY_PATH, has_authority
@@ -45,7 +46,7 @@ _METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
 
 class PortApp(QuartTrio):
-    """The ASGI application of one port. It serves the health checks, and passes all other requests to `port`.
+    """The application of one port. It serves the health checks, and passes all other requests to `port`.
 
     `is_s3` says whether a request belongs to S3, where the path of a health check names an object.
     """
@@ -56,11 +57,18 @@ class PortApp(QuartTrio):
         self.port = port
         self._is_s3 = is_s3
 
+    def serve(self, exchange: Exchange) -> Awaitable[None]:
+        """Serve one request."""
+        if exchange.path in PATHS and self._is_check(scope := exchange.scope):
+            return self._check(scope, asgi_send(exchange))
+        return self.port.serve(exchange)
+
     def __call__(self, scope: Any, receive: Any, send: Any) -> Coroutine[Any, Any, None]:
-        """Handle one request."""
-        if scope["raw_path"] in PATHS and scope["method"] in _METHODS and not self._is_s3(scope):
-            return self._check(scope, send)
-        return self.port(scope, receive, send)
+        """Serve one request of an ASGI server."""
+        return self._check(scope, send) if self._is_check(scope) else self.port(scope, receive, send)
+
+    def _is_check(self, scope: HTTPScope) -> bool:
+        return scope["raw_path"] in PATHS and scope["method"] in _METHODS and not self._is_s3(scope)
 
     async def _check(self, scope: Any, send: Any) -> None:
         with suppress(ClientDisconnectedError):  # a probe that gives up is no error of this process

@@ -1,4 +1,4 @@
-"""Serves one HTTP/1.1 connection to an ASGI application, in one task and without queues.
+"""Serves one HTTP/1.1 connection to an application, in one task and without queues.
 
 The application runs in the connection's task, pulls the body from the socket and pushes the response into it, so no
 buffer in between can grow. `100 Continue` is sent when the application first reads the body, and so after
@@ -10,32 +10,27 @@ connection.
 import math
 import os
 import time
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
-from functools import lru_cache
-from typing import Any
 
 import trio
-from hypercorn.typing import ASGIFramework
+from hypercorn.typing import ConnectionState, HTTPScope
 
 from api.http.conditions import http_date
-from api.http.messages import Buffer
+from api.http.messages import Buffer, Headers
 from api.server.connection_limits import (
     FIRST_S,
     HANDSHAKE_S,
-    HAS_BODY_BYTES,
     HEAD_S,
-    LATE_HEADERS,
     LINGER_S,
     READ_BYTES,
-    TAKE_BACK,
-    TLS_VERSION,
     ClientGone,
     Connections,
     Stream,
     lingering_close,
     reject_connection,
 )
+from api.server.exchanges import Exchange
 from api.server.http1 import (
     LAST_CHUNK,
     Chunked,
@@ -43,6 +38,7 @@ from api.server.http1 import (
     chunk_line,
     drop_empty_lines,
     find_head,
+    header_lines,
     parse_head,
     response_head,
 )
@@ -70,13 +66,18 @@ class Connection:
     """One client's connection. `stopping` is set when the server shuts down."""
 
     def __init__(
-        self, stream: Stream, app: ASGIFramework, connections: Connections, ids: Iterator[str], stopping: trio.Event
+        self,
+        stream: Stream,
+        app: Callable[[Exchange], Awaitable[None]],
+        connections: Connections,
+        ids: Iterator[str],
+        stopping: trio.Event,
     ) -> None:
         self._stream = stream
         self._app = app
         self._connections = connections
         self.limits = connections.limits
-        self._sender = Sender(stream, connections.stalls)
+        self.sender = Sender(stream, connections.stalls)
         self._ids = ids
         self.stopping = stopping
         self._buffer = bytearray()
@@ -87,19 +88,19 @@ class Connection:
         self._had_request = False
         self._reads_left = 0
         self.overdue_at = math.inf
-        self._client: tuple[str, int] | None = None
-        self._server: tuple[str, int] | None = None
+        self.client = self.server = ("", 0)
+        self.scheme = "https" if isinstance(stream, trio.SSLStream) else "http"
+        self.tls_version = ""
 
     async def run(self) -> None:
         """Serve the connection until it closes. Never raises errors caused by the client."""
         stream = self._stream
-        tls = isinstance(stream, trio.SSLStream)
         try:
-            self._client, self._server = self._transport.getpeername()[:2], self._transport.getsockname()[:2]
+            self.client, self.server = self._transport.getpeername()[:2], self._transport.getsockname()[:2]
         except OSError:  # closed before it was served
             await trio.aclose_forcefully(stream)
             return
-        address = self._sender.address = self._client[0]
+        address = self.sender.address = self.client[0]
         full = self._connections.refusal(address)
         if full is not None:
             await reject_connection(stream, self._connections.refuse(full, next(self._ids), address))
@@ -111,9 +112,11 @@ class Connection:
                 if isinstance(stream, trio.SSLStream):
                     with trio.fail_after(HANDSHAKE_S):
                         await stream.do_handshake()
-                while await self._one_request("https" if tls else "http"):
+                    self.tls_version = stream.version().removeprefix("TLSv")
+                while await self._one_request():
                     pass
-                if tls:  # close_notify proves a complete response; after errors the client must notice the truncation
+                # close_notify proves a complete response; after errors the client must notice the truncation
+                if self.tls_version:
                     with trio.move_on_after(LINGER_S):
                         await stream.aclose()
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
@@ -133,54 +136,27 @@ class Connection:
         """Close the connection after a timeout, because it is idle or its request head is too slow."""
         self._scope.cancel()
 
-    async def _one_request(self, scheme: str) -> bool:
+    async def _one_request(self) -> bool:
         """Serve one request. Returns whether the connection stays open."""
         try:
             head = await self._head()
         except Refused as error:
-            client = self._client[0] if self._client else ""
-            await self.send(self._connections.refuse(error, next(self._ids), client, bytes(self._buffer)))
+            response = self._connections.refuse(error, next(self._ids), self.client[0], bytes(self._buffer))
+            await self.sender.send(response)
             await lingering_close(self._stream)
             return False
         if head is None:
             return False
-        exchange = Exchange(self, head)
-        path, _, query = head.target.partition(b"?")
-        scope = {
-            "type": "http",
-            "asgi": {"version": "3.0", "spec_version": "2.4"},
-            "http_version": "1.1" if head.minor else "1.0",
-            "method": head.method,
-            "scheme": scheme,
-            "path": path.decode("latin-1"),  # lossy by ASGI's definition; handlers use raw_path
-            "raw_path": path,
-            "query_string": query,
-            "root_path": "",
-            "headers": head.headers,
-            "client": self._client,
-            "server": self._server,
-            "state": {},
-            "extensions": self._extensions(head),
-        }
-        await self._app(scope, exchange.receive, exchange.send)  # type: ignore[arg-type]
+        exchange = _Exchange(self, head)
+        await self._app(exchange)
         if not exchange.ended:
             return False  # the application failed: closing shows the client that the response is incomplete
         if not exchange.close:
             return not self.stopping.is_set()
         # Closing with unread bytes would reset the connection, and the response could be lost (RFC 9112 9.6).
-        if scheme == "http" or not exchange.body_read:
+        if self.scheme == "http" or not exchange.body_read:
             await lingering_close(self._stream)
         return False
-
-    def _extensions(self, head: Head) -> dict[str, object]:
-        found: dict[str, object] = {}
-        if head.length is not None:  # in a chunked body, buffered bytes may be only part of a size line
-            found[HAS_BODY_BYTES] = self.has_bytes
-        if head.minor:  # in HTTP/1.0 a truncated head would look like a response without a body
-            found[LATE_HEADERS] = {}
-        if isinstance(self._stream, trio.SSLStream):
-            found[TLS_VERSION] = self._stream.version().removeprefix("TLSv")
-        return found
 
     async def _head(self) -> Head | None:
         """The head of the next request; None if the connection ends or times out. Raises Refused."""
@@ -217,10 +193,6 @@ class Connection:
                 return None
             buffer += data
 
-    def send(self, own: Buffer, lent: Buffer = b"", take_back: TakeBack | None = None) -> Awaitable[int]:
-        """Send bytes; see Sender. Raises ClientGone."""
-        return self._sender.send(own, lent, take_back)
-
     async def read_on(self) -> bytes:
         """The next bytes from the client, buffered ones first; b"" at the end."""
         if self._buffer:
@@ -231,9 +203,7 @@ class Connection:
             self._reads_left -= 1
             with suppress(BlockingIOError):
                 return os.read(self._transport.fileno(), READ_BYTES)
-        data = await self.read_more()
-        self._reads_left = _READS_IN_A_ROW - 1 if len(data) == READ_BYTES and self._socket is not None else 0
-        return data
+        return await self.read_more()
 
     async def read_more(self, most: int = READ_BYTES) -> bytes:
         """The next bytes from the socket; b"" at the end."""
@@ -243,9 +213,11 @@ class Connection:
         while True:
             await trio.lowlevel.wait_readable(self._socket)
             try:
-                return os.read(self._socket.fileno(), most)
+                data = os.read(self._socket.fileno(), most)
             except BlockingIOError:
                 continue
+            self._reads_left = _READS_IN_A_ROW - 1 if len(data) == most else 0
+            return data
 
     def has_bytes(self) -> bool:
         """Whether `read_on` will not wait. A fast client's body is read several times before other tasks run."""
@@ -261,46 +233,63 @@ class Connection:
         self._buffer[:0] = data
 
 
-class Exchange:
-    """One request and its response, as ASGI's receive and send."""
+class _Exchange:
+    """One request and its response on a connection; see `Exchange`."""
+
+    _response_head: bytes | None = None
+    _response_left: int | None = None
+    _bodiless = False
+    _in_chunks = False
+    ended = False
 
     def __init__(self, connection: Connection, head: Head) -> None:
         self._connection = connection
-        self._head_only = head.method == "HEAD"
-        self._minor = head.minor
-        self._left = head.length or 0
-        self._chunked = None if head.length is not None else Chunked(connection.limits)
-        self._expects_continue = head.expects_continue
-        self._before_response = _CONTINUE if head.expects_continue and head.length == 0 else b""
-        self._response_head: bytes | None = None
-        self._response_left: int | None = None
-        self._bodiless = False
-        self._in_chunks = False
-        self._end_delivered = False
-        self.body_read = head.length == 0
-        self.close = not head.keep_alive
-        self.ended = False
+        self.method, target, minor, headers, length, keep_alive, self._expects_continue = head
+        self.path, _, self.query = target.partition(b"?")
+        self.headers: Iterable[tuple[bytes, bytes]] = headers
+        self.peer, self.scheme, self.tls_version = connection.client[0], connection.scheme, connection.tls_version
+        self._minor = minor
+        self.has_late_headers = minor > 0  # in HTTP/1.0 a truncated head would look like a response without a body
+        self._left = length or 0
+        self._chunked = None if length is not None else Chunked(connection.limits)
+        self.body_read = length == 0
+        self._before_response = _CONTINUE if self._expects_continue and length == 0 else b""
+        self.close = not keep_alive
 
-    async def receive(self) -> dict[str, Any]:
-        """The next piece of the body; after the last one, waits until the client disconnects."""
-        if self.body_read:
-            if self._end_delivered:
-                await self._wait_disconnected()
-                return {"type": "http.disconnect"}
-            self._end_delivered = True
-            return {"type": "http.request", "body": b"", "more_body": False}
+    @property
+    def scope(self) -> HTTPScope:
+        return {
+            "type": "http",
+            "asgi": {"version": "3.0", "spec_version": "2.4"},
+            "http_version": "1.1" if self._minor else "1.0",
+            "method": self.method,
+            "scheme": self.scheme,
+            "path": self.path.decode("latin-1"),  # lossy by ASGI's definition; handlers use raw_path
+            "raw_path": self.path,
+            "query_string": self.query,
+            "root_path": "",
+            "headers": self.headers,
+            "client": self._connection.client,
+            "server": self._connection.server,
+            "state": ConnectionState({}),
+            "extensions": {},
+        }
+
+    def has_bytes(self) -> bool:
+        # In a chunked body, buffered bytes may be only part of a size line.
+        return self._chunked is None and self._connection.has_bytes()
+
+    async def receive(self) -> bytes | None:
         if self._expects_continue and not self._connection.buffer:
             self._expects_continue = False
-            await self._connection.send(_CONTINUE)
+            await self._connection.sender.send(_CONTINUE)
         try:
             data = await (self._piece() if self._chunked is None else self._chunk(self._chunked))
         except (OSError, trio.BrokenResourceError):
             data = None
         if data is None:
             self.close = True
-            return {"type": "http.disconnect"}
-        self._end_delivered = self.body_read
-        return {"type": "http.request", "body": data, "more_body": not self.body_read}
+        return data
 
     async def _piece(self) -> bytes | None:
         data = await self._connection.read_on()
@@ -325,90 +314,50 @@ class Exchange:
                 return None
             buffer += more
 
-    async def _wait_disconnected(self) -> None:
-        """Wait until the client disconnects; what it sends meanwhile belongs to its next request."""
-        try:
-            while len(self._connection.buffer) < READ_BYTES:
-                data = await self._connection.read_more()
-                if not data:
-                    return
-                self._connection.buffer.extend(data)
-            await trio.sleep_forever()
-        except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
-            return
+    def start(self, status: int, headers: Headers, length: int | None) -> None:
+        assert self._response_head is None, "a response has one head"
+        self._bodiless = self.method == "HEAD" or status in _BODILESS
+        left = self._response_left = 0 if self._bodiless else length
+        self._in_chunks = left is None and self._minor > 0  # in HTTP/1.0 closing the connection ends the body
+        self.close = self.close or not self.body_read or self._connection.stopping.is_set()
+        if length is not None:
+            headers += (("content-length", str(length)),)
+        elif self._in_chunks:
+            headers += (("transfer-encoding", "chunked"),)
+        head = response_head(status, headers, http_date(time.time_ns() // 1_000_000), close=self.close)
+        self._response_head = self._before_response + head
 
-    async def send(self, message: Any) -> None:
-        """Handle a message of the application. Raises ClientGone."""
-        if message["type"] == "http.response.start":
-            self._start(message["status"], list(message["headers"]))
-            if message.get(LATE_HEADERS):
-                head, self._response_head = self._response_head or b"", b"\r\n"
-                await self._connection.send(head.removesuffix(b"\r\n"))
-            return
-        if message["type"] == LATE_HEADERS:
-            await self._connection.send(_lines(message["headers"]))
-            return
-        assert message["type"] == "http.response.body", message["type"]
+    async def send_late(self, headers: Headers) -> None:
+        head, self._response_head = self._response_head, b"\r\n"
+        assert head is not None, "a response begins with its head"
+        await self._connection.sender.send(head.removesuffix(b"\r\n") + header_lines(headers))
+
+    async def send(self, data: Buffer, *, more: bool, take_back: TakeBack | None = None) -> int:
+        head, self._response_head = self._response_head, b""
+        assert head is not None, "a response begins with its head"
         assert not self.ended, "a response ends once"
-        data = b"" if self._bodiless else message.get("body", b"")
-        more = message.get("more_body", False)
-        await self._body(data, message.get(TAKE_BACK))
+        sender, suffix, unsent = self._connection.sender, b"", 0
+        if self._bodiless:
+            data = b""
+        elif self._response_left is not None:
+            self._response_left -= len(data)
+            assert self._response_left >= 0, "a response has more bytes than its Content-Length"
+        elif self._in_chunks and data:
+            head, suffix = head + chunk_line(len(data)), b"\r\n"
+        if len(head) + len(data) > _JOIN_BYTES_MAX:
+            # After the size of a chunk all of its data must follow.
+            unsent = await sender.send(head, data, None if suffix else take_back)
+            if self._response_left is not None:
+                self._response_left += unsent
+            if suffix:
+                await sender.send(suffix)
+        elif head or data:
+            await sender.send(b"".join((head, data, suffix)), b"", take_back)
         if not more:
             if self._in_chunks:
-                await self._connection.send(LAST_CHUNK)
+                await sender.send(LAST_CHUNK)
             self.ended = True
             if self._response_left:
                 self.close = True
                 raise ClientGone(f"the response ended {self._response_left} bytes before its Content-Length")
-
-    def _start(self, status: int, headers: list[tuple[bytes, bytes]]) -> None:
-        assert self._response_head is None, "a response has one head"
-        self._bodiless = self._head_only or status in _BODILESS
-        if self._bodiless:
-            self._response_left = 0
-        else:
-            for name, value in reversed(headers):
-                if name.lower() == b"content-length":
-                    self._response_left = int(value)
-                    break
-        self.close = self.close or not self.body_read or self._connection.stopping.is_set()
-        if self._response_left is None:
-            if self._minor:
-                self._in_chunks = True
-                headers.append((b"transfer-encoding", b"chunked"))
-            else:  # closing the connection marks the end of the body
-                self.close = True
-        head = response_head(status, headers, _date(int(time.time())), close=self.close)
-        self._response_head = self._before_response + head
-
-    async def _body(self, data: Buffer, take_back: TakeBack | None) -> None:
-        head, self._response_head = self._response_head, b""
-        assert head is not None, "a response begins with its head"
-        if self._response_left is not None:
-            self._response_left -= len(data)
-            assert self._response_left >= 0, "a response has more bytes than its Content-Length"
-        suffix = b""
-        if self._in_chunks and data:
-            head, suffix = head + chunk_line(len(data)), b"\r\n"
-        if len(head) + len(data) <= _JOIN_BYTES_MAX:
-            if head or data:
-                await self._connection.send(b"".join((head, data, suffix)), b"", take_back)
-            return
-        if self._in_chunks:  # the chunk's size was sent: all of its data must follow
-            take_back = None
-        unsent = await self._connection.send(head, data, take_back)
-        if self._response_left is not None:
-            self._response_left += unsent
-        if suffix:
-            await self._connection.send(suffix)
-
-
-def _lines(headers: list[tuple[bytes, bytes]]) -> bytes:
-    lines = b"".join(b"%b: %b\r\n" % header for header in headers)
-    assert lines.count(b"\n") == lines.count(b"\r") == len(headers), "a header of a response has a line end"
-    return lines
-
-
-@lru_cache(maxsize=2)
-def _date(second: int) -> bytes:
-    return http_date(second * 1000).encode()
+        return unsent

@@ -3,7 +3,7 @@
 A client stalls when it reads nothing for STALL_S, as a proxy with full buffers, a paused download or a paused player
 does. A stall may last for hours, so a stalled connection must not hold resources that others need. Its buffers are
 released, and it does not count as a request in progress. When a limit is exceeded or a new client needs room, the
-connection that has stalled longest is closed first. `api.server.asgi` enforces the limit on concurrent requests.
+connection that has stalled longest is closed first. `api.server.port` enforces the limit on concurrent requests.
 """
 
 import ssl
@@ -45,23 +45,6 @@ memory).
 
 _WATCH_S = 0.5
 """Interval of the check for overdue and stalled connections."""
-
-HAS_BODY_BYTES = "trilith.has_body_bytes"
-"""ASGI extension: a function that returns whether the next piece of a body can be read without waiting."""
-
-TLS_VERSION = "trilith.tls_version"
-"""ASGI extension: the version of the connection's TLS, such as `1.3`."""
-
-LATE_HEADERS = "trilith.late_headers"
-"""ASGI extension: an `http.response.start` message in which this key is true leaves the head open. Messages of this
-type add their `headers`; the first message of the body ends the head."""
-
-TAKE_BACK = "trilith.take_back"
-"""ASGI extension: in a body message, a function that the server calls with the number of unsent bytes when the client
-stalls. The function returns roughly how much memory stays in use. The application sends the unsent bytes again with its
-next message. The server does not use those bytes after the call, and the server's `send` returns when the client reads
-again.
-"""
 
 TLS_PIECE_BYTES = 64 * KIB
 """Size of the pieces that are encrypted for TLS.
@@ -197,7 +180,7 @@ class Connections:
         scope = outline(head)
         response = self._error_response(error, request_id, scope)
         _log.info("refused", request_id=request_id, status=response.status, reason=error.message, client=client)
-        date = http_date(int(time.time() * 1000)).encode()
+        date = http_date(int(time.time() * 1000))
         return final_response(response, request_id, date, head_only=scope["method"] == "HEAD")
 
     def add(self, connection: Closable, address: str) -> None:

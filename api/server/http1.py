@@ -21,7 +21,7 @@ from typing import NamedTuple, cast
 
 from hypercorn.typing import HTTPScope
 
-from api.http.messages import Response, encode_headers
+from api.http.messages import Headers, Response
 from cluster.errors import Refused
 from cluster.limits import Limits
 
@@ -33,7 +33,7 @@ _TEXT = bytes({0x09, 0x0A, 0x0D, *range(0x20, 0x7F), *range(0x80, 0x100)})
 
 _BARE_LF = re.compile(rb"(?<!\r)\n")
 _TOKEN = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
-_VERSION = re.compile(rb"HTTP/1\.([0-9])")
+_REQUEST_LINE = re.compile(rb"(%b) ([^ \t]*) (?:HTTP/1\.([0-9])|[^ \t]*)" % _TOKEN.pattern)
 _HOST = re.compile(rb"(?:\[[0-9A-Za-z:.%_~-]+\]|[0-9A-Za-z._~%!$&'()*+,;=-]*)(?::[0-9]*)?")
 _ABSOLUTE = re.compile(rb"https?://([^/?#]+)([^#]*)", re.IGNORECASE)
 _INVISIBLE = re.compile(rb"[^\x21-\x7e]")
@@ -139,40 +139,37 @@ def parse_head(block: bytes, limits: Limits) -> Head:
         )
     method, target, authority, minor = _request_line(lines[0])
     headers = list(map(_cached_header if len(block) <= _CACHED_HEAD_BYTES_MAX else _header, lines[1:]))
-    framing: dict[bytes, list[bytes]] = {}
-    for name, value in headers:
-        if name in _FRAMING:
-            framing.setdefault(name, []).append(value)
-    host = _single(framing, b"host")
-    if host is not None:
-        _check_host(host)
-    elif minor:
-        raise _bad("the Host header is missing")
+    length, keep_alive, expects_continue = _framing(minor, *[header for header in headers if header[0] in _FRAMING])
     if authority is not None:  # overrides the Host header (RFC 9112 3.2.2)
         headers = [header for header in headers if header[0] != b"host"]
         headers.append((b"host", authority))
+    return Head(method, target, minor, headers, length, keep_alive, expects_continue)
+
+
+@lru_cache(maxsize=16)
+def _framing(minor: int, *headers: tuple[bytes, bytes]) -> tuple[int | None, bool, bool]:
+    """The length of the body, whether the connection stays open, and whether the client expects `100 Continue`."""
+    framing: dict[bytes, list[bytes]] = {}
+    for name, value in headers:
+        framing.setdefault(name, []).append(value)
+    host = _single(framing, b"host")
+    if host is None and minor:
+        raise _bad("the Host header is missing")
+    if host is not None and _HOST.fullmatch(host) is None:
+        raise _bad("the Host header is not HOST or HOST:PORT")
     expectations = _members(framing, b"expect") if minor else []
     if any(expectation != b"100-continue" for expectation in expectations):
         raise Refused("ExpectationFailed", "the only supported expectation is 100-continue")
-    return Head(
-        method,
-        target,
-        minor,
-        headers,
-        _length(framing, minor),
-        minor == 1 and b"close" not in _members(framing, b"connection"),
-        bool(expectations),
-    )
+    return _length(framing, minor), minor == 1 and b"close" not in _members(framing, b"connection"), bool(expectations)
 
 
 def _request_line(line: bytes) -> tuple[str, bytes, bytes | None, int]:
     """Method, target, the authority of a target that is a URL, and the minor version of the response."""
-    parts = line.split(b" ")
-    if len(parts) != 3 or _TOKEN.fullmatch(parts[0]) is None or b"\t" in line:
-        raise _bad("not valid HTTP/1.1: illegal request line")
-    method, target, version = parts
-    found = _VERSION.fullmatch(version)
+    found = _REQUEST_LINE.fullmatch(line)
     if found is None:
+        raise _bad("not valid HTTP/1.1: illegal request line")
+    method, target, minor = found.groups()
+    if minor is None:
         raise _bad("only HTTP/1.1 and 1.0 are supported")
     if method == b"CONNECT":
         raise Refused("NotImplemented", "CONNECT is not supported: this is not a proxy")
@@ -181,7 +178,7 @@ def _request_line(line: bytes) -> tuple[str, bytes, bytes | None, int]:
         target, authority = _other_target(method, target)
     if not target.isascii():
         target = _HIGH.sub(lambda match: b"%%%02X" % match[0][0], target)
-    return method.decode(), target, authority, int(found[1] != b"0")
+    return method.decode(), target, authority, 0 if minor == b"0" else 1
 
 
 def _other_target(method: bytes, target: bytes) -> tuple[bytes, bytes | None]:
@@ -208,12 +205,6 @@ def _header(line: bytes) -> tuple[bytes, bytes]:
 
 
 _cached_header = lru_cache(maxsize=256)(_header)
-
-
-@lru_cache(maxsize=8)
-def _check_host(host: bytes) -> None:
-    if _HOST.fullmatch(host) is None:
-        raise _bad("the Host header is not HOST or HOST:PORT")
 
 
 def _single(framing: dict[bytes, list[bytes]], name: bytes) -> bytes | None:
@@ -331,15 +322,19 @@ def outline(raw: bytes) -> HTTPScope:
 _REASONS = {status.value: status.phrase.encode() for status in http.HTTPStatus}
 
 
-def response_head(status: int, headers: list[tuple[bytes, bytes]], date: bytes, *, close: bool) -> bytes:
-    """The head of a response as bytes. Asserts that no header has a line end, which would be our own bug."""
-    lines = [b"HTTP/1.1 %d %b" % (status, _REASONS.get(status, b"")), *map(b": ".join, headers), b"date: " + date]
-    if close:
-        lines.append(b"connection: close")
-    head = b"\r\n".join(lines)
-    if head.count(b"\n") != len(lines) - 1 or head.count(b"\r") != len(lines) - 1 or b"\0" in head:
+def response_head(status: int, headers: Headers, date: str, *, close: bool) -> bytes:
+    """The head of a response as bytes. Asserts as `header_lines`."""
+    lines = header_lines((*headers, ("date", date)))
+    end = b"connection: close\r\n" if close else b""
+    return b"HTTP/1.1 %d %b\r\n%b%b\r\n" % (status, _REASONS.get(status, b""), lines, end)
+
+
+def header_lines(headers: Headers) -> bytes:
+    """The lines of these headers. Asserts that no header has a line end, which would be our own bug."""
+    lines = "\r\n".join((*map(": ".join, headers), "")).encode()
+    if not lines.count(b"\n") == lines.count(b"\r") == len(headers) or b"\0" in lines:
         raise AssertionError("a header of a response has a line end or NUL")
-    return head + b"\r\n\r\n"
+    return lines
 
 
 LAST_CHUNK = b"0\r\n\r\n"
@@ -351,10 +346,9 @@ def chunk_line(size: int) -> bytes:
     return b"%x\r\n" % size
 
 
-def final_response(response: Response, request_id: str, date: bytes, *, head_only: bool) -> bytes:
+def final_response(response: Response, request_id: str, date: str, *, head_only: bool) -> bytes:
     """A whole response, after which the connection closes."""
-    headers = encode_headers(response.headers)
-    headers += [(b"x-request-id", request_id.encode()), (b"content-length", b"%d" % len(response.body))]
+    headers = (*response.headers, ("x-request-id", request_id), ("content-length", str(len(response.body))))
     return response_head(response.status, headers, date, close=True) + (b"" if head_only else response.body)
 
 

@@ -1,4 +1,4 @@
-"""Serves an ASGI application on listening sockets, and completes open requests on shutdown.
+"""Serves an application on listening sockets, and completes open requests on shutdown.
 
 Closing a listening socket resets the connections in its queue, even if another process listens on the same port. So the
 queue is emptied first, and the connections in it are served.
@@ -10,14 +10,14 @@ starts and stops all services.
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
-from typing import Literal
+from typing import Any, Literal, Protocol
 
 import trio
 from hypercorn.trio.worker_context import WorkerContext
-from hypercorn.typing import ASGIFramework
 
 from api.server.connection import Connection
 from api.server.connection_limits import Connections, Listener, Stream
+from api.server.exchanges import Exchange
 from api.server.hypercorn_server import hypercorn_handler
 from api.server.sockets import BatchListener, has_arrivals
 
@@ -27,9 +27,19 @@ DRAIN_S = 1.0
 type Server = Literal["own", "hypercorn"]
 
 
+class Application(Protocol):
+    """What both servers can serve."""
+
+    def serve(self, exchange: Exchange) -> Awaitable[None]:
+        """Serve one request of `api.server.connection`."""
+
+    def __call__(self, scope: Any, receive: Any, send: Any) -> Awaitable[None]:
+        """Serve one request of Hypercorn, by ASGI."""
+
+
 async def serve(
     server: Server,
-    app: ASGIFramework,
+    app: Application,
     listeners: Sequence[Listener],
     connections: Connections,
     ids: Iterator[str],
@@ -47,7 +57,7 @@ async def serve(
     context = WorkerContext(None)
 
     async def by_own(stream: Stream) -> None:
-        await Connection(stream, app, connections, ids, stopping).run()
+        await Connection(stream, app.serve, connections, ids, stopping).run()
 
     handle = by_own if server == "own" else hypercorn_handler(app, connections, ids, context)
 

@@ -377,7 +377,7 @@ class TransferPool:
             self._idle.pop().close()
 
     def close_unused(self) -> None:
-        """Close the connections that were idle for `UNUSED_S`. A peer accepts only so many from all processes."""
+        """Close the connections that were idle for `UNUSED_S`. A peer limits the connections of all processes."""
         while self._idle and self._idle[0].used_at <= trio.current_time() - UNUSED_S:
             self._idle.pop(0).close()
 

@@ -29,9 +29,9 @@ from api.http.messages import Handler, Request, Response
 from api.native import errors as native
 from api.operator.health import CHECKS, PATHS
 from api.s3.protocol import errors as s3
-from api.server.asgi import ObjectPort
 from api.server.connection_limits import Connections, Listener
 from api.server.forwarded import TrustedProxies
+from api.server.port import ObjectPort
 from api.server.request_log import request_ids
 from api.server.server import serve
 from api.server.sockets import BatchListener, address_of

@@ -7,6 +7,7 @@ presigned URL can have any holder, so its signature covers Content-MD5 too. A re
 refused, never treated as anonymous. A session token is where the signature is, and covered by it.
 """
 
+import re
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import lru_cache
@@ -47,6 +48,7 @@ from cluster.errors import Refused
 _CODE = "AuthorizationHeaderMalformed"
 _MALFORMED = "The authorization header is malformed; "
 _PARTS = ("Credential", "SignedHeaders", "Signature")
+_NEEDS_SIGNATURE = re.compile("host|x-amz-.*|content-md5", re.DOTALL)
 
 _keys = SigningKeys()
 
@@ -77,29 +79,29 @@ def parse(request: Request, *, v2: bool = False, services: tuple[str, ...] = S3_
     InvalidRequest, InvalidToken.
     """
     authorization = request.headers.get("authorization", "").strip()
-    parameters = parse_query(request.query)
-    places = (authorization != "", is_presigned(parameters), signature_v2.is_presigned(parameters))
-    if sum(places) > 1:
+    parameters = parse_query(request.query) if request.query else {}
+    in_v4 = parameters and is_presigned(parameters)
+    in_v2 = parameters and signature_v2.is_presigned(parameters)
+    if (in_v4 and in_v2) or (authorization and (in_v4 or in_v2)):
         raise Refused(
             "InvalidArgument",
             "Only one auth mechanism allowed; only the X-Amz-Algorithm query parameter, Signature query string "
             "parameter or the Authorization header should be specified",
             detail={"ArgumentName": "Authorization"},
         )
-    match places:
-        case True, _, _:
-            claim = _parse_header(request, authorization, v2=v2, services=services)
-            token = session_token(request.headers, parameters)
-        case _, True, _:
-            claim = parse_presigned(request, parameters, services)
-            token = session_token(parameters, request.headers)
-        case _, _, True:
-            if not v2:
-                raise unsupported_mechanism()
-            claim = signature_v2.parse_presigned(request, parameters)
-            token = session_token(parameters, request.headers)
-        case _:
-            return None
+    if authorization:
+        claim = _parse_header(request, authorization, v2=v2, services=services)
+        token = session_token(request.headers, parameters)
+    elif in_v4:
+        claim = parse_presigned(request, parameters, services)
+        token = session_token(parameters, request.headers)
+    elif in_v2:
+        if not v2:
+            raise unsupported_mechanism()
+        claim = signature_v2.parse_presigned(request, parameters)
+        token = session_token(parameters, request.headers)
+    else:
+        return None
     return replace(claim, token=token) if token else claim
 
 
@@ -144,15 +146,21 @@ def _parse_v4(request: Request, text: str, services: tuple[str, ...]) -> ClaimV4
     return ClaimV4(access_key, scope, names, provided, timestamp, signed_at, payload_hash, parse_payload(payload_hash))
 
 
-def _components(text: str) -> list[str]:
+def _components(text: str) -> tuple[str, str, str]:
     """The values of `_PARTS`, in any order and with any spaces around them."""
-    items = [item.strip().partition("=") for item in text.split(",")]
-    parts = {name: value for name, _, value in items}
-    if len(items) != len(_PARTS) or not all(map(parts.get, _PARTS)):
+    first, _, last = text.rpartition(",")
+    name, _, value = last.strip().partition("=")
+    parts = {**_named(first), name: value}
+    if text.count(",") != len(_PARTS) - 1 or not all(map(parts.get, _PARTS)):
         raise Refused(
             _CODE, "The authorization header requires three components: Credential, SignedHeaders, and Signature."
         )
-    return [parts[name] for name in _PARTS]
+    return parts["Credential"], parts["SignedHeaders"], parts["Signature"]
+
+
+@lru_cache(maxsize=32)  # a client's requests differ only in their last component, the signature
+def _named(text: str) -> Mapping[str, str]:
+    return {name: value for name, _, value in (item.strip().partition("=") for item in text.split(",", 1))}
 
 
 @lru_cache(maxsize=32)
@@ -196,8 +204,8 @@ def _check_coverage(claim: ClaimV4, request: Request) -> None:
     headers = request.headers
     unsigned = [
         name
-        for name in {"host", *headers}.difference(claim.signed_headers)
-        if (name == "host" or name.startswith("x-amz-") or (name == "content-md5" and claim.expires_s is not None))
+        for name in filter(_NEEDS_SIGNATURE.fullmatch, {"host", *headers}.difference(claim.signed_headers))
+        if (name != "content-md5" or claim.expires_s is not None)
         and not (name == PAYLOAD_HEADER and headers[name] == claim.payload_hash)
     ]
     if unsigned:

@@ -9,14 +9,12 @@ import hashlib
 import hmac
 import re
 from collections import OrderedDict
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import NamedTuple
 
-from api.encryption.headers import (
-    without_keys,
-)
+from api.encryption.headers import without_keys
 from api.http.conditions import parse_date_ms
 from api.http.records import record
 from cluster.errors import Refused
@@ -49,7 +47,7 @@ class Scope(NamedTuple):
     service: str = "s3"
 
     def __str__(self) -> str:
-        return f"{self.date}/{self.region}/{self.service}/aws4_request"
+        return "/".join(self) + "/aws4_request"
 
 
 @record
@@ -115,8 +113,9 @@ def _keyed(key: bytes) -> hmac.HMAC:
 
 def string_to_sign(timestamp: str, scope: Scope, canonical_request: str) -> str:
     """The text whose signature authenticates a canonical request."""
-    digest = hashlib.sha256(canonical_request.encode()).hexdigest()
-    return f"{ALGORITHM}\n{timestamp}\n{scope}\n{digest}"
+    digest = new_sha256()
+    digest.update(canonical_request.encode())
+    return f"{ALGORITHM}\n{timestamp}\n{scope}\n{digest.hexdigest()}"
 
 
 def same(provided: str, computed: str) -> bool:
@@ -179,13 +178,15 @@ def parse_signed_headers(text: str, code: str, prefix: str) -> tuple[str, ...]:
     return tuple(text.split(";"))
 
 
-def session_token(signed: Mapping[str, str], others: Iterable[str] = ()) -> str:
+def session_token(signed: Mapping[str, str], others: Collection[str] = ()) -> str:
     """The session token among headers, parameters or fields that the signature covers, '' if there is none.
 
     An empty token is none: clients send it if AWS_SESSION_TOKEN is set and empty.
 
     Raises Refused (InvalidToken) if it is given twice, or if one of the `others` has that name.
     """
+    if TOKEN not in map(str.lower, (*signed, *others)):
+        return ""
     tokens = [value for name, value in signed.items() if name.lower() == TOKEN]
     if len(tokens) > 1 or any(name.lower() == TOKEN for name in others):
         raise Refused("InvalidToken", "The provided token is malformed or otherwise invalid.")

@@ -10,11 +10,9 @@ from api.access.locks import visible_lock
 from api.access.sharing import WITH_304, note_for_edges, with_cache_headers
 from api.data.segments import part_span, parts_count
 from api.encryption.decryption import opened_head
-from api.encryption.headers import (
-    encryption_headers,
-    parse_customer_key,
-)
+from api.encryption.headers import encryption_headers, parse_customer_key
 from api.http.conditions import (
+    NO_CONDITION,
     decide_read,
     decided_by,
     http_date,
@@ -53,35 +51,35 @@ class DownloadHandlers:
 
     async def get(self, request: S3Request) -> Response:
         """GetObject, and HeadObject without a body."""
-        head = request.request.method == "HEAD"
-        range_header, part = request.headers.get("range"), _part_of(request)
-        found = await find_version(
-            self.objects, request, with_holders=not head, offset=begins_at(range_header), part=part
-        )
-        unlocked = await self._unlock(found, request, head=head)
-        version, headers = found.version, _validators(found)
-        condition = parse_conditions(request.headers)
-        verdict = decide_read(condition, version.etag, version.created_ms)
-        if verdict == "failed":
-            raise precondition_failed(request.key, decided_by(condition, verdict))
-        if verdict == "not_modified":
-            kept = [header for header in _content_headers(unlocked, request, part, None) if header[0] in WITH_304]
-            return Response(304, (*headers, *kept))
-        if not range_applies(request.headers.get("if-range"), version.etag, version.created_ms):
-            range_header = None
-        span = _part_span(found, part) if part is not None else _span(range_header, version.size)
-        headers += _content_headers(unlocked, request, part, span)
-        return await self._response(unlocked, request, headers, span, head=head)
-
-    async def _unlock(self, found: ObjectFound, request: S3Request, *, head: bool) -> Unlocked:
+        given, head = request.headers, request.request.method == "HEAD"
+        range_header, part = given.get("range"), _part_of(request) if request.query else None
+        offset = 0 if range_header is None else begins_at(range_header)
+        found = await find_version(self.objects, request, with_holders=not head, offset=offset, part=part)
+        checksums = given.get("x-amz-checksum-mode", "").upper() == "ENABLED"
+        need: Need = ("checksums" if checksums else "headers") if head else ("content" if checksums else "bytes")
         if not head:
             refuse_archived(found, request.key)
-        need: Need = "headers" if head else "bytes"
-        if _shows_checksums(request):
-            need = "checksums" if head else "content"
-        if "partNumber" not in request.query:
+        if part is None:
             note_for_edges(found, request.key, request.call)
-        return await self.objects.unlock(found, request.key, parse_customer_key(request.request), request.call, need)
+        customer_key = parse_customer_key(request.request)
+        unlocked = await self.objects.unlock(found, request.key, customer_key, request.call, need)
+        version, headers = found.version, _validators(found)
+        if (condition := parse_conditions(given)) is not NO_CONDITION:
+            verdict = decide_read(condition, version.etag, version.created_ms)
+            if verdict == "failed":
+                raise precondition_failed(request.key, decided_by(condition, verdict))
+            if verdict == "not_modified":
+                kept = [header for header in _content_headers(found, request, part) if header[0] in WITH_304]
+                return Response(304, (*headers, *kept))
+        span = None if part is None else _part_span(found, part)
+        if range_applies(given.get("if-range"), version.etag, version.created_ms) and range_header is not None:
+            span = _span(range_header, version.size)
+        headers += _content_headers(found, request, part)
+        if checksums:
+            headers += _checksum_headers(unlocked, part, span)
+        if unlocked.encryption is not None:
+            headers += encryption_headers(unlocked.encryption)
+        return await self._response(unlocked, request, headers, span, head=head)
 
     async def _response(
         self, unlocked: Unlocked, request: S3Request, headers: list[tuple[str, str]], span: Span | None, *, head: bool
@@ -115,10 +113,7 @@ def _validators(found: ObjectFound) -> list[tuple[str, str]]:
     return headers + version_headers(shown_version(found.bucket, version))
 
 
-def _content_headers(
-    unlocked: Unlocked, request: S3Request, part: int | None, span: Span | None
-) -> list[tuple[str, str]]:
-    found = unlocked.found
+def _content_headers(found: ObjectFound, request: S3Request, part: int | None) -> list[tuple[str, str]]:
     stored = object_headers(found.version) + class_headers(found.version)
     if request.query:
         stored = override_headers(stored, request.query, request.call.principal)
@@ -126,13 +121,7 @@ def _content_headers(
     headers = [("accept-ranges", "bytes"), ("x-content-type-options", "nosniff"), *stored]
     if part is not None and (count := parts_count(found.version)) is not None:
         headers.append(("x-amz-mp-parts-count", str(count)))
-    if _shows_checksums(request):
-        headers += _checksum_headers(unlocked, part, span)
-    return headers + encryption_headers(unlocked.encryption)
-
-
-def _shows_checksums(request: S3Request) -> bool:
-    return request.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED"
+    return headers
 
 
 def _part_of(request: S3Request) -> int | None:
@@ -152,11 +141,11 @@ def part_number(text: str) -> int:
     return int(text)
 
 
-def _span(header: str | None, size: int) -> Span | None:
+def _span(header: str, size: int) -> Span | None:
     try:
         return parse_range(header, size)
     except Refused as error:
-        detail = {**(error.detail or {}), "RangeRequested": str(header)[:80], "ActualObjectSize": str(size)}
+        detail = {**(error.detail or {}), "RangeRequested": header[:80], "ActualObjectSize": str(size)}
         raise Refused("InvalidRange", "The requested range is not satisfiable", detail=detail) from None
 
 

@@ -1,5 +1,6 @@
 """Refuses headers that request an unsupported feature, because ignoring them would break what the client expects."""
 
+import re
 from collections.abc import Mapping
 
 from api.http.messages import Request
@@ -20,6 +21,10 @@ _FEATURES: Mapping[str, str] = {
 _ENCRYPTION = ("x-amz-server-side-encryption", "x-amz-copy-source-server-side-encryption")
 
 _PREFIXES = (*_FEATURES, *_ENCRYPTION)
+
+_CONDITION = "x-amz-if-"
+_MFA = "x-amz-mfa"
+_MAY_BE_REFUSED = re.compile("|".join((*_PREFIXES, _CONDITION, _MFA, STORAGE_CLASS)))
 
 _NO_EFFECT: Mapping[str, str] = {
     "x-amz-bucket-namespace": "global",
@@ -42,16 +47,15 @@ def refuse_unsupported(operation: Operation, request: Request) -> None:
         raise not_implemented(operation.name)
     if operation.method == "PUT" and "content-range" in request.headers:  # RFC 9110 14.5
         raise Refused("InvalidRequest", "Content-Range is not allowed with PUT: an object can only be written whole")
-    for name, value in request.headers.items():
-        if name.startswith("x-amz-"):
-            refuse_header(name, value, operation)
-            if name.startswith("x-amz-if-") and not operation.acts_on(name) and operation.method not in ("GET", "HEAD"):
-                raise not_implemented(f"the condition {name[:80]!r} of {operation.name}")
+    for name in filter(_MAY_BE_REFUSED.match, request.headers):
+        refuse_header(name, request.headers[name], operation)
+        if name.startswith(_CONDITION) and not operation.acts_on(name) and operation.method not in ("GET", "HEAD"):
+            raise not_implemented(f"the condition {name[:80]!r} of {operation.name}")
 
 
 def refuse_header(name: str, value: str, operation: Operation) -> None:
     """Raises Refused for one header of an operation, or for the form field of that name."""
-    if name == "x-amz-mfa":
+    if name == _MFA:
         raise Refused("InvalidRequest", "MFA delete is not supported; remove the header x-amz-mfa")
     if name == STORAGE_CLASS and value != STANDARD and not (value in CLASS_NAMES and operation.acts_on(name)):
         raise Refused("InvalidStorageClass", f"The storage class {value[:40]!r} is not supported; use {STANDARD}")

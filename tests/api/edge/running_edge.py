@@ -10,6 +10,7 @@ import trio
 from api.edge.cache.store import Store
 from api.edge.server.process import Settings, run_edge
 from api.edge.token import Token, digest_of, new_secret
+from api.server.exchanges import asgi_send
 from api.server.server import serve
 from api.server.sockets import BatchListener, address_of, bind
 from cluster.limits import MIB
@@ -19,12 +20,27 @@ from tests.http_response import HttpResponse
 from tests.polling import PATIENCE_S
 
 
+class ByAsgi:
+    """Lets the server of the object port serve an ASGI application."""
+
+    def __init__(self, app):
+        self._app = app
+
+    async def serve(self, exchange):
+        async def receive():
+            if (data := await exchange.receive()) is None:
+                return {"type": "http.disconnect"}
+            return {"type": "http.request", "body": data, "more_body": not exchange.body_read}
+
+        await self._app(exchange.scope, receive, asgi_send(exchange))
+
+
 class OriginHost:
-    """A socket at which the cluster's object port is served. `app` may replace that port's application."""
+    """A socket at which the cluster's object port is served. The ASGI `app` may replace its application."""
 
     def __init__(self, cluster, nursery, tls=None, app=None):
         self._apps, self._nursery, self._tls = cluster.apps, nursery, tls
-        self._app = app or cluster.apps.object
+        self._app = cluster.apps.object if app is None else ByAsgi(app)
         self.address = "127.0.0.1:0"
 
     @property

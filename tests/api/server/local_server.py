@@ -12,8 +12,8 @@ from hypercorn.typing import HTTPScope
 
 from api.http.messages import Request, Response
 from api.native.errors import error_response
-from api.server.asgi import ObjectPort
 from api.server.connection_limits import Connections, ErrorResponse, Listener
+from api.server.port import ObjectPort
 from api.server.request_log import request_ids
 from api.server.server import Server, serve
 from api.server.sockets import bind

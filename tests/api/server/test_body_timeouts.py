@@ -7,12 +7,19 @@ import trio
 import trio.testing
 
 from api.http.counters import RequestCounters
-from api.server.asgi import AsgiBody
+from api.server.exchanges import AsgiExchange
+from api.server.http1 import outline
+from api.server.port import TimedBody
 from cluster.errors import Refused
 from cluster.limits import Limits
 
 
-def body(pieces: list[tuple[float, bytes]], **limits: Any) -> AsgiBody:
+def timed(receive: Any, limits: Limits) -> TimedBody:
+    scope = outline(b"PUT / HTTP/1.1") | {"client": None, "scheme": "http", "extensions": {}}
+    return TimedBody(AsgiExchange(scope, receive, None), limits, RequestCounters())
+
+
+def body(pieces: list[tuple[float, bytes]], **limits: Any) -> TimedBody:
     """A body whose pieces arrive after the given delays; then nothing arrives."""
     left = list(pieces)
 
@@ -23,10 +30,10 @@ def body(pieces: list[tuple[float, bytes]], **limits: Any) -> AsgiBody:
         await trio.sleep(pause)
         return {"type": "http.request", "body": data, "more_body": bool(left) or data != b""}
 
-    return AsgiBody(receive, Limits(**limits), counters=RequestCounters())
+    return timed(receive, Limits(**limits))
 
 
-async def read(found: AsgiBody, *, pause: float = 0) -> bytes:
+async def read(found: TimedBody, *, pause: float = 0) -> bytes:
     data = b""
     async for piece in found:
         data += piece
@@ -63,5 +70,5 @@ async def test_a_disconnect_is_not_the_end_of_the_body(autojump_clock: trio.test
         return {"type": "http.disconnect"}
 
     with pytest.raises(Refused) as refused:
-        await read(AsgiBody(receive, Limits(), counters=RequestCounters()))
+        await read(timed(receive, Limits()))
     assert refused.value.code == "IncompleteBody"

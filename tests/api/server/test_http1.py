@@ -180,8 +180,8 @@ def test_of_a_head_that_was_refused_all_is_known_that_tells_its_dialect() -> Non
 
 
 def test_an_answers_head_has_what_it_must_and_no_line_end_of_a_value_comes_through() -> None:
-    raw = response_head(404, [(b"a", b"b")], b"now", close=True)
+    raw = response_head(404, (("a", "b"),), "now", close=True)
     assert raw == b"HTTP/1.1 404 Not Found\r\na: b\r\ndate: now\r\nconnection: close\r\n\r\n"
-    for value in (b"b\r\nSet-Cookie: x", b"b\nc", b"b\rc", b"\0"):
+    for value in ("b\r\nSet-Cookie: x", "b\nc", "b\rc", "\0"):
         with pytest.raises(AssertionError):
-            response_head(200, [(b"a", value)], b"now", close=False)
+            response_head(200, (("a", value),), "now", close=False)

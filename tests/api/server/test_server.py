@@ -12,9 +12,9 @@ import trio
 import trio.testing
 
 from api.http.messages import Request, Response
-from api.server.asgi import ObjectPort
 from api.server.connection import Connection
 from api.server.connection_limits import Connections
+from api.server.port import ObjectPort
 from api.server.request_log import request_ids
 from api.server.server import Server
 from cluster.errors import Corrupt, Refused
@@ -338,7 +338,7 @@ async def test_slow_heads_and_idle_connections_are_ended(autojump_clock: trio.te
         began = trio.current_time()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(connections.watch)
-            await Connection(stream, app, connections, request_ids(), stopping).run()  # type: ignore[arg-type]
+            await Connection(stream, app.serve, connections, request_ids(), stopping).run()
             nursery.cancel_scope.cancel()
         assert least <= trio.current_time() - began <= most
         with client:

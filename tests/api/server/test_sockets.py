@@ -11,8 +11,8 @@ import trio
 import trio.testing
 
 from api.access.principal import common_facts
-from api.server.asgi import ObjectPort
 from api.server.connection_limits import Connections, tls_context
+from api.server.port import ObjectPort
 from api.server.request_log import request_ids
 from api.server.server import serve
 from api.server.sockets import BatchListener, address_of, bind

@@ -21,7 +21,7 @@ from api.s3.protocol.request import S3Request
 from api.s3.protocol.xml import DECLARATION, document
 from api.server.server import Server
 from cluster.errors import OutcomeUnknown, Refused
-from tests.api.s3.local_dialect import Pieces
+from tests.api.s3.messages import Pieces
 from tests.api.server.local_server import edge
 from tests.polling import PATIENCE_S
 
