@@ -17,7 +17,8 @@ class _Later(ModuleType):
     def __getattr__(self, name: str) -> Any:
         if sys.modules.get(self.__name__) is self:  # `import_with` has not ended
             del sys.modules[self.__name__]
-        return getattr(importlib.import_module(self.__name__), name)
+        value = vars(self)[name] = getattr(importlib.import_module(self.__name__), name)
+        return value
 
 
 def import_lazily(name: str) -> ModuleType:
@@ -36,3 +37,6 @@ def import_with(others: Mapping[str, ModuleType | None], name: str) -> None:
         for other, module in replaced.items():
             if sys.modules.get(other) is module:
                 sys.modules.pop(other, None)
+
+
+sys.modules.setdefault("idna", import_lazily("idna"))  # trio imports it, and needs it only for unusual host names

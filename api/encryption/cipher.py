@@ -10,16 +10,19 @@ import hmac
 import os
 import struct
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
-
-from cryptography.hazmat.primitives.ciphers import Cipher, CipherContext
-from cryptography.hazmat.primitives.ciphers.algorithms import AES
-from cryptography.hazmat.primitives.ciphers.modes import CTR
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.hmac import HMAC
+from typing import TYPE_CHECKING, NamedTuple
 
 from api.encryption.sealing import KEY_BYTES, bad_seal, derive, pairs, parse_pairs, seal, unseal
+from cluster import import_lazily
 from metaraft.protocol.model import Assembled, Body, Checksum, ChecksumAlgorithm, ChunkRef, Inline, Parts, Version
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives import ciphers, hashes
+    from cryptography.hazmat.primitives import hmac as macs
+else:  # many clusters encrypt nothing
+    ciphers = import_lazily("cryptography.hazmat.primitives.ciphers")
+    hashes = import_lazily("cryptography.hazmat.primitives.hashes")
+    macs = import_lazily("cryptography.hazmat.primitives.hmac")
 
 type Checksums = dict[ChecksumAlgorithm, Checksum]
 
@@ -34,8 +37,6 @@ _MD5_BYTES = 16
 _NUMBER = struct.Struct(">I")
 _PART = struct.Struct(">IQ")
 _REFERENCE = struct.Struct(">QQQ")
-_SHA256 = SHA256()
-_FROM_START = CTR(bytes(_AES_BLOCK_BYTES))
 
 
 class PartKey:
@@ -54,11 +55,11 @@ class PartKey:
         """As `apply`, into memory of the same length, which may be `data` itself."""
         self.stream_at(offset).update_into(data, into)
 
-    def stream_at(self, offset: int) -> CipherContext:
+    def stream_at(self, offset: int) -> "ciphers.CipherContext":
         """The cipher for the bytes from `offset` on, in order."""
         block, skipped = divmod(offset, _AES_BLOCK_BYTES)
-        counter = CTR(block.to_bytes(_AES_BLOCK_BYTES)) if block else _FROM_START
-        stream = Cipher(AES(self.secret), counter).encryptor()
+        counter = ciphers.modes.CTR(block.to_bytes(_AES_BLOCK_BYTES))
+        stream = ciphers.Cipher(ciphers.algorithms.AES(self.secret), counter).encryptor()
         if skipped:
             stream.update(bytes(skipped))
         return stream
@@ -208,7 +209,7 @@ def with_values(checksums: Checksums, values: Mapping[str, bytes]) -> Checksums:
 
 def mac(key: bytes, data: bytes) -> bytes:
     """HMAC-SHA256."""
-    running = HMAC(key, _SHA256)
+    running = macs.HMAC(key, hashes.SHA256())
     running.update(data)
     return running.finalize()
 

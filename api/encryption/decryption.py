@@ -3,15 +3,17 @@ returns ciphertext as content."""
 
 from bisect import bisect_right
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from cryptography.hazmat.primitives.ciphers import CipherContext
 from msgspec.structs import replace
 
 from api.encryption.cipher import ObjectKey, PartKey, has_sealed, parts_of, with_values
 from api.encryption.sealing import bad_seal
 from metaraft.protocol.model import ChunkRef, Inline, PartHead, UploadedPart, Version
 from metaraft.protocol.queries.uploads import PartsListed
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.ciphers import CipherContext
 
 
 class _OpenPart(NamedTuple):

@@ -7,20 +7,27 @@ however much one key seals. A seal also commits to its key, which tells a wrong 
 import hmac
 import os
 from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-
+from cluster import import_lazily
 from cluster.errors import Corrupt
 from metaraft.protocol.encryption import MODE_NAMES, EncryptionMode
+
+if TYPE_CHECKING:
+    from cryptography import exceptions
+    from cryptography.hazmat.primitives import hashes
+    from cryptography.hazmat.primitives.ciphers import aead
+    from cryptography.hazmat.primitives.kdf import hkdf
+else:  # many clusters encrypt nothing
+    exceptions = import_lazily("cryptography.exceptions")
+    hashes = import_lazily("cryptography.hazmat.primitives.hashes")
+    aead = import_lazily("cryptography.hazmat.primitives.ciphers.aead")
+    hkdf = import_lazily("cryptography.hazmat.primitives.kdf.hkdf")
 
 KEY_BYTES = 32
 
 _FORMAT = b"\x01"
 _NONCE = bytes(12)
-_SHA256 = SHA256()
 _SEAL_BYTES_MIN = 81
 
 
@@ -28,7 +35,7 @@ def seal(key: bytes, purpose: str, plain: bytes, associated: bytes) -> bytes:
     """Encrypt `plain`, and authenticate it together with `associated`. The result differs at each call."""
     salt = os.urandom(KEY_BYTES)
     derived = _kdf(key, salt, purpose, 2 * KEY_BYTES)
-    return _FORMAT + salt + derived[KEY_BYTES:] + AESGCM(derived[:KEY_BYTES]).encrypt(_NONCE, plain, associated)
+    return _FORMAT + salt + derived[KEY_BYTES:] + aead.AESGCM(derived[:KEY_BYTES]).encrypt(_NONCE, plain, associated)
 
 
 def unseal(key: bytes, purpose: str, sealed: bytes, associated: bytes) -> bytes:
@@ -39,8 +46,8 @@ def unseal(key: bytes, purpose: str, sealed: bytes, associated: bytes) -> bytes:
     if not hmac.compare_digest(derived[KEY_BYTES:], sealed[33:65]):
         raise Corrupt("WrongKey", f"the {purpose} of an encrypted object was sealed with another key")
     try:
-        return AESGCM(derived[:KEY_BYTES]).decrypt(_NONCE, sealed[65:], associated)
-    except InvalidTag:
+        return aead.AESGCM(derived[:KEY_BYTES]).decrypt(_NONCE, sealed[65:], associated)
+    except exceptions.InvalidTag:
         raise bad_seal(f"the seal of the {purpose} does not match") from None
 
 
@@ -84,4 +91,4 @@ _MODE_FIELDS = {mode: _field(name.encode()) for mode, name in MODE_NAMES.items()
 
 
 def _kdf(key: bytes, salt: bytes, purpose: str, size: int) -> bytes:
-    return HKDF(_SHA256, size, salt, b"trilith 1 " + purpose.encode()).derive(key)
+    return hkdf.HKDF(hashes.SHA256(), size, salt, b"trilith 1 " + purpose.encode()).derive(key)

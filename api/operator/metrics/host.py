@@ -9,8 +9,6 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from cryptography import x509
-
 from cluster.config import Config
 from cluster.local.public import CERTIFICATE
 from cluster.process import read_pid
@@ -83,6 +81,8 @@ def certificates(config: Config) -> Iterator[tuple[str, float]]:
 
 
 def _expiry(name: str, file: Path) -> Iterator[tuple[str, float]]:
+    from cryptography import x509  # imported late: it takes megabytes, and only a scrape needs it
+
     try:
         found = x509.load_pem_x509_certificate(file.read_bytes())
     except (OSError, ValueError):

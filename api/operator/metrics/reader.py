@@ -7,8 +7,8 @@ from api.data.nodes import Nodes
 from api.http.counters import RequestCounters
 from api.operator.history import History
 from api.operator.metrics.process import Buffers, Port, ProcessMetrics, Requests
-from api.server.asgi import ObjectPort
 from api.server.connection_limits import Connections
+from api.server.port import ObjectPort
 from trilith import __version__
 
 

@@ -16,7 +16,7 @@ from tests.api.whole_cluster import running_cluster
 
 async def derivations(store, key, mode):
     """How many keys a GET derives."""
-    with patch.object(sealing, "HKDF", wraps=sealing.HKDF) as derive:
+    with patch.object(sealing.hkdf, "HKDF", wraps=sealing.hkdf.HKDF) as derive:
         assert (await store.get(key, mode)).body == DATA
     return derive.call_count
 
