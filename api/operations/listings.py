@@ -1,23 +1,28 @@
 """Listings of a bucket's objects, versions and multipart uploads: page by page, keys in byte order.
 
-One query to the metadata looks at a bounded number of rows. So a page may take several queries. They continue until the
-page is full or its time is over (`listing_until`).
+A page shows the bucket at one moment. One query to the metadata looks at a bounded number of rows, so a page may take
+several queries. They continue until the page is full, its time is over (`listing_until`), or the metadata changes.
+A page that ends early may be empty, as in Amazon S3.
 """
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any
 
 import msgspec
 
 from api.access.call import Call
 from api.operations.commits import read
-from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import Bucket, Which
+from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.diff import DiffBucket, DiffFound
 from metaraft.protocol.queries.objects import ListedObject, ListObjects, ListVersions, ObjectsFound, VersionsFound
 from metaraft.protocol.queries.uploads import ListUploads, UploadsFound
+
+type _Found = ObjectsFound | VersionsFound | UploadsFound | DiffFound
 
 LISTING_S = 5.0
 """A page that is not full after this time is returned short, with its marker (sparse listings read many rows)."""
@@ -104,7 +109,7 @@ class Listing:
         )
         return DiffFound(last.bucket, found, last.next_after)
 
-    async def _fill[F: ObjectsFound | VersionsFound | UploadsFound | DiffFound, E](
+    async def _fill[F: _Found, E](
         self,
         query: Query[F],
         limit: int,
@@ -117,15 +122,35 @@ class Listing:
         `limit` (1 or more) counts entries and prefixes together. `following` returns the fields of the query that
         continues at a response's `next_after`.
         """
-        until = listing_until(self._clock(), call)
-        entries: list[E] = []
-        prefixes: list[str] = []
-        while True:
-            query = msgspec.structs.replace(query, limit=limit - len(entries) - len(prefixes))
-            found = await read(self._meta, query, call)
-            entries += entries_of(found)
-            prefixes += () if isinstance(found, DiffFound) else found.prefixes
-            full = len(entries) + len(prefixes) >= limit
-            if found.next_after is None or full or self._clock() >= until:
-                return tuple(entries), tuple(prefixes), found
-            query = msgspec.structs.replace(query, **following(found.next_after))
+        until, query = listing_until(self._clock(), call), msgspec.structs.replace(query, limit=limit)
+
+        def room(responses: Sequence[F]) -> int:
+            if responses[-1].next_after is None or self._clock() >= until:
+                return 0
+            return limit - sum(len(entries_of(found)) + len(_prefixes(found)) for found in responses)
+
+        first = await read(self._meta, query, call)
+        joined: list[F] = []
+        if room([first]) > 0:
+            # Responses can only be joined if they were read between two equal revisions, so the first is read again.
+            revision = await self._revision(query, first, call)
+            while True:
+                found = await read(self._meta, query, call)
+                if await self._revision(query, first, call) != revision:
+                    break
+                joined.append(found)
+                if (left := room(joined)) <= 0:
+                    break
+                query = msgspec.structs.replace(query, limit=left, **following(found.next_after))
+        joined = joined or [first]
+        return tuple(chain(*map(entries_of, joined))), tuple(chain(*map(_prefixes, joined))), joined[-1]
+
+    async def _revision(self, query: Query[Any], found: _Found, call: Call) -> int:
+        """A number that changes whenever the result of a listing may change. It is constant for an alias."""
+        if isinstance(query, ListObjects | ListVersions) and found.bucket and found.bucket.name != query.bucket:
+            return 0
+        return (await read(self._meta, GetSpace(), call)).space.revision
+
+
+def _prefixes(found: _Found) -> tuple[str, ...]:
+    return () if isinstance(found, DiffFound) else found.prefixes

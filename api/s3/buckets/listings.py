@@ -5,7 +5,8 @@ second case the page always has a next marker, even where S3 omits one, because 
 last key to continue from.
 """
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+from functools import partial
 
 from api.access.call import Call
 from api.http.messages import Response
@@ -64,13 +65,16 @@ class ListingHandlers:
     async def _page(self, bucket: str, parameters: ListParameters, after: str, call: Call) -> Page:
         if parameters.limit == 0:
             return Page((), (), None, (await self.buckets.find(bucket, call)).bucket)
-        page = await self.listing.page(bucket, parameters.prefix, parameters.delimiter, after, parameters.limit, call)
+        listed = partial(self.listing.page, bucket, parameters.prefix, parameters.delimiter, call=call)
+        page = await listed(after, parameters.limit)
         if page.next_after is None or not _is_full(parameters, page) or page.next_after == _last(page):
             return page
         # After its last entry the page scanned only rows that are not entries. Check whether any entry follows at all.
-        ahead = await self.listing.page(bucket, parameters.prefix, parameters.delimiter, page.next_after, 1, call)
-        follows = ahead.objects or ahead.prefixes or ahead.next_after is not None
-        return page if follows else replace(page, next_after=None)
+        if _size(ahead := await listed(page.next_after, 1)) or ahead.next_after is not None:
+            return page
+        # A key may have moved into the page between these two reads. So only one page can show that the listing ends.
+        whole = await listed(after, parameters.limit + 1)
+        return whole if whole.next_after is None and _size(whole) <= parameters.limit else page
 
     async def versions(self, request: S3Request) -> Response:
         """ListObjectVersions: versions and delete markers after one version of a key, or after all versions of it."""
@@ -106,8 +110,12 @@ class ListingHandlers:
         return xml_response(listing_xml.uploads(request, parameters, key_marker, id_marker, found))
 
 
+def _size(page: Page) -> int:
+    return len(page.objects) + len(page.prefixes)
+
+
 def _is_full(parameters: ListParameters, page: Page) -> bool:
-    return len(page.objects) + len(page.prefixes) >= parameters.limit
+    return _size(page) >= parameters.limit
 
 
 def _last(page: Page) -> str:

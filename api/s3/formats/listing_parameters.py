@@ -17,6 +17,11 @@ _INTEGER_MAX = (1 << 31) - 1
 _REVISION = re.compile(r"[0-9]{0,20}")
 _SAFE = re.compile(r"[A-Za-z0-9_.~/-]*")
 
+_PADDED = re.compile(r"(.*)~([0-9]{0,20})\.+", re.DOTALL)
+_PADDED_BYTES = KEY_BYTES_MAX + 32
+"""XML parsers refuse a NUL. So without an encoding, a marker has `~` in its place, and dots up to this length, which no
+key has."""
+
 
 @dataclass(frozen=True, slots=True)
 class ListParameters:
@@ -31,6 +36,12 @@ class ListParameters:
     def element(self, name: str, text: str | None) -> str:
         """An XML element with encoded text, '' for None."""
         return "" if text is None else f"<{name}>{self.text(text)}</{name}>"
+
+    def marker(self, name: str, text: str | None) -> str:
+        """As `element`, for a marker that `parse_marker` reads. It may have a NUL."""
+        if text is not None and "\0" in text and self.encoding is None:
+            text = text.replace("\0", "~") + "." * (_PADDED_BYTES - len(text.encode()))
+        return self.element(name, text)
 
     def readable(self) -> "ListParameters":
         """The parameters for a listing of uploads or parts, which SDKs request without an encoding (`xml.readable`)."""
@@ -80,6 +91,8 @@ def parse_marker(query: Mapping[str, str], name: str) -> str:
     Raises Refused (InvalidArgument).
     """
     text = query.get(name, "")
+    if len(text.encode()) == _PADDED_BYTES and (padded := _PADDED.fullmatch(text)):
+        text = "\0".join(padded.groups())
     key, _, revision = text.partition("\0")
     if len(key.encode()) > KEY_BYTES_MAX + (key == text):
         raise _too_long(name, text)

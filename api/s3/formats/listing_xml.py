@@ -36,8 +36,8 @@ def objects_v1(
     inner = [
         xml.element("Name", request.bucket),
         parameters.element("Prefix", parameters.prefix),
-        parameters.element("Marker", marker),
-        parameters.element("NextMarker", next_marker),
+        parameters.marker("Marker", marker),
+        parameters.marker("NextMarker", next_marker),
         _bounds(parameters, "MaxKeys", truncated=page.next_after is not None),
         _objects(parameters, page.objects, owner, _restores(request)),
         _common_prefixes(parameters, page.prefixes),
@@ -72,14 +72,14 @@ def versions(
     next_markers = ""
     if found.next_after is not None:
         key, revision = found.next_after
-        next_markers = parameters.element("NextKeyMarker", key)
+        next_markers = parameters.marker("NextKeyMarker", key)
         if revision is not None:  # the page ends at a version, which an alias may not show
             null = any(last.null and last.revision == revision for last in found.versions[-1:])
             next_markers += xml.element("NextVersionIdMarker", version_id(revision, null))
     inner = [
         xml.element("Name", request.bucket),
         parameters.element("Prefix", parameters.prefix),
-        parameters.element("KeyMarker", key_marker),
+        parameters.marker("KeyMarker", key_marker),
         xml.element("VersionIdMarker", version_marker),
         next_markers,
         _bounds(parameters, "MaxKeys", truncated=found.next_after is not None),

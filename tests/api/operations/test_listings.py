@@ -1,5 +1,10 @@
-"""Listings that read many rows for few entries: a short page with its marker, never an error."""
+"""Listings that read many rows for few entries: a page of one moment, which may be short, and never an error."""
 
+import re
+from itertools import count
+from xml.etree import ElementTree
+
+import pytest
 import trio
 from trio.testing import MockClock
 
@@ -8,8 +13,14 @@ from api.access.principal import Principal
 from api.operations.listings import Listing
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.commands.transactions import RenameObject
 from metaraft.protocol.model import Replicated
+from metaraft.protocol.queries.buckets import ListBuckets
+from metaraft.protocol.queries.objects import ListObjects, ListVersions
 from tests.api.local_metadata import FakeMetadata
+from tests.api.s3.dialect_client import ROOT, MemoryDialect
+from tests.api.s3.filled_buckets import delete, filled, keys, prefixes, query, truncated
+from tests.metaraft.metadata import put
 
 QUERY_S = 0.5
 
@@ -34,3 +45,75 @@ async def test_a_page_that_cannot_be_filled_in_time_is_short_and_the_next_contin
         assert page.next_after > marker
         assert call.deadline - trio.current_time() > QUERY_S
         marker = page.next_after
+
+
+def sparse(*keys: str) -> MemoryDialect:
+    """A bucket whose delete markers between `a` and `z` take several queries."""
+    s3 = MemoryDialect(meta=FakeMetadata(rows_max=3))
+    s3.bucket()
+    s3.do(SetVersioning("bucket", "enabled"))
+    for key in keys:
+        s3.do(put(key, bucket="bucket", owner=ROOT.name))
+    delete(s3, (f"m/{number}" for number in range(8)))
+    return s3
+
+
+LISTINGS = ("list-type=2", "list-type=2&max-keys=1", "list-type=2&delimiter=/", "max-keys=1", "versions")
+
+
+@pytest.mark.parametrize("listing", LISTINGS)
+@pytest.mark.parametrize(("old", "new"), [("a", "z"), ("z", "a")])
+async def test_a_page_of_several_queries_has_all_of_a_rename_or_nothing(listing: str, old: str, new: str) -> None:
+    for moment in count():
+        s3, queries = sparse(old), count()
+
+        async def rename(call: object, s3=s3, queries=queries, moment=moment) -> None:
+            if isinstance(call, ListObjects | ListVersions) and next(queries) == moment:
+                s3.do(RenameObject("bucket", old, new))
+
+        s3.meta.before = rename
+        page = await s3.call("GET", f"/bucket?{listing}")
+        current = [one.value("Key") for one in page.tree.all("Version") if one.value("IsLatest") == "true"]
+        assert len(keys(page) + current) in ((0, 1) if truncated(page) else (1,))
+        if next(queries) <= moment:
+            assert (keys(page) + current, truncated(page), moment > 3) == ([old], False, True)
+            return
+
+
+async def test_a_full_page_does_not_end_the_listing_if_a_key_has_just_moved_into_it() -> None:
+    s3 = sparse("b", "z")
+
+    async def rename(call: object) -> None:
+        if isinstance(call, ListObjects) and call.after:
+            s3.meta.before = None
+            s3.do(RenameObject("bucket", "z", "a"))
+
+    s3.meta.before = rename
+    page = await s3.call("GET", "/bucket?list-type=2&max-keys=1")
+    assert (keys(page), truncated(page)) == (["b"], True)
+
+
+async def test_a_list_of_buckets_never_has_a_later_bucket_without_an_earlier_one() -> None:
+    s3 = MemoryDialect(meta=FakeMetadata(rows_max=2))
+    for name in ("bbb", "ccc", "ddd"):
+        s3.bucket(name)
+
+    async def create(call: object) -> None:
+        if isinstance(call, ListBuckets) and call.after:
+            s3.meta.before = None
+            s3.bucket("aaa")
+            s3.bucket("zzz")
+
+    s3.meta.before = create
+    assert re.findall(rb"<Name>(.)", (await s3.call("GET", "/")).body) == [b"a", b"b", b"c", b"d", b"z"]
+
+
+async def test_the_marker_of_a_page_that_ends_within_a_folder_is_valid_xml() -> None:
+    s3 = filled("m/z", "z", versioned=True, hurried=True)
+    delete(s3, (f"m/{number}~1." for number in range(8)))
+    found, marker = [], ""
+    while marker is not None:
+        page = await s3.call("GET", f"/bucket?{query(delimiter='/', marker=marker)}")
+        found += prefixes(page) + keys(page)
+        marker = ElementTree.fromstring(page.body).findtext("{*}NextMarker")
+    assert found == ["m/", "z"]
