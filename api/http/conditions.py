@@ -125,10 +125,15 @@ def precondition_failed(key: str, header: str, *, missing: bool = False, of_sour
 
 
 def with_header(error: Refused) -> Refused:
-    """A command's refusal with the header of the condition that failed, which the log names only in its message."""
+    """A command's refusal with the header of the condition that failed, which the log names only in its message.
+
+    The new message has neither the ETag nor the size of the object, because the caller may lack the right to read it.
+    """
     for beginning, header, missing in _REASONS:
         if error.message.startswith(beginning):
-            return Refused(error.code, error.message, detail=_detail(header, missing=missing))
+            key = error.message.partition(": ")[2]
+            message = error.message if missing else f"{header} does not hold for {key} as it is now"
+            return Refused(error.code, message, detail={**(error.detail or {}), **_detail(header, missing=missing)})
     return error
 
 

@@ -11,6 +11,7 @@ from api.access.authorizer import Authorizer
 from api.access.bearer import Authenticator
 from api.access.call import Call
 from api.access.encryption import ENCRYPTION_KEYS
+from api.access.preconditions import needs_read
 from api.access.principal import Context, Facts, Principal, common_facts, denied
 from api.http.messages import Request, Response, parse_query
 from api.http.storage_classes import STORAGE_CLASS
@@ -53,6 +54,7 @@ from api.operations.quotas import require_operator
 from api.operations.values import Source, maybe_upload_id
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
+from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Which
 
 type Signed = Callable[[Request], Awaitable[tuple[Principal, Request, Context]]]
@@ -226,8 +228,8 @@ class NativeDialect:
             if error.code == "NoSuchBucket" and call.principal.kind == "anonymous":  # wget waits for a challenge
                 raise denied(call.principal, "") from None
             raise
-        if "if-match" in headers and action == "s3:PutObject":
-            await self._authorizer.require_if_match(bucket, key, call, context)
+        if needs_read(action, headers):
+            await self._authorizer.require_read(ObjectName(bucket, key, version), call, context)
         if COPY_SOURCE not in headers or action != "s3:PutObject":
             return None
         source = copied(headers)

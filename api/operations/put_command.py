@@ -1,11 +1,31 @@
-"""The command that commits a stored body as an object, for a PUT and for a copy of bytes."""
+"""Stores the body of a new object, and makes the command that commits it: for a PUT, a copy of bytes, a transaction."""
+
+from collections.abc import AsyncIterable
+from contextlib import AbstractAsyncContextManager
 
 from api.access.call import Call
-from api.data.writer import Stored
+from api.data.receiver import Packet
+from api.data.writer import Stored, Writer
+from api.http.digests import ExpectedDigests
 from api.kms.object_keys import NewKey
 from api.operations.values import NewObject
 from metaraft.protocol.commands.objects import Condition, PutObject
 from metaraft.protocol.model import Bucket
+
+
+async def storing(
+    writer: Writer,
+    body: AsyncIterable[Packet],
+    size: int | None,
+    expected: ExpectedDigests,
+    row: Bucket,
+    new: NewObject,
+    new_key: NewKey | None,
+    call: Call,
+) -> AbstractAsyncContextManager[Stored]:
+    """`Writer.store` with the key and the storage class of a new object. Raises Refused (InvalidStorageClass)."""
+    key, scheme = None if new_key is None else new_key.key, await writer.class_scheme(new.storage_class)
+    return writer.store(body, bucket=row, size=size, expected=expected, trace_id=call.trace_id, key=key, scheme=scheme)
 
 
 def put_command(

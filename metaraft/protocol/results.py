@@ -126,7 +126,8 @@ class Failed(msgspec.Struct, frozen=True, tag="failed"):
     """A deterministic refusal by the state machine, with a code and a message as in `cluster.errors`.
 
     The kind is `unavailable` for PutAgain, for the codes that end in Changed (such as SourceChanged), and for
-    TooManyUploads, PastNotFreed, PrefixBusy and TimeNotReached, and `refused` otherwise.
+    TooManyUploads, PastNotFreed, PrefixBusy, TimeNotReached and the NotDurable of a transaction. It is `refused`
+    otherwise.
 
     Besides the codes listed at each command, any command may get TooLate, BadCommand, NoSuchSpace or UnknownLevel. A
     `refused` result is stored under its idempotency key like any other result, unless the envelope itself was invalid.

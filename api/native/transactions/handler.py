@@ -15,7 +15,7 @@ from api.native.transactions.parsing import step_of
 from api.native.transactions.schema import AnyOperation, OperationResult, Transaction, TransactionDone
 from api.openapi.operations import described
 from api.operations.transactions.rights import Rights
-from api.operations.transactions.steps import Check, Delete, Step, Tag, numbered, operation_of
+from api.operations.transactions.steps import Check, Delete, Rename, Step, Tag, numbered, operation_of
 from api.operations.transactions.transactions import Transactions
 from api.operations.values import done_version
 from cluster.errors import Refused, TrilithError
@@ -34,7 +34,7 @@ _OF_OPERATIONS = (
     "x-amz-storage-class",
     "x-amz-tagging",
 )
-"""Headers that a client may expect to apply to the operations."""
+"""Headers that are refused, because a client may wrongly expect them to apply to the operations."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class TransactionHandler:
         operations = await self._operations(request)
         steps: list[Step] = []
         notes = [Notes() for _ in operations]
-        code = "OutcomeUnknown"
+        code = "OutcomeUnknown"  # for the audit log, if the request is cancelled
         try:
             for number, operation in enumerate(operations):
                 with numbered(number):
@@ -65,7 +65,9 @@ class TransactionHandler:
                 error.message = f"operation {failed} ({_shown(operations[failed])}): {error.message}"
             raise
         finally:
-            request.call.notes.objects = [_noted(*one, code) for one in zip(steps, notes, strict=False)]
+            request.call.notes.objects = [
+                note for one in zip(steps, notes, strict=False) for note in _noted(*one, code)
+            ]
         results = [_result(*one) for one in zip(operations, steps, done.results, strict=True)]
         return json_response(200, TransactionDone(iso_time(done.time_ms), results))
 
@@ -110,7 +112,11 @@ def _result(operation: AnyOperation, step: Step, done: ObjectDone) -> OperationR
     return result
 
 
-def _noted(step: Step, notes: Notes, code: str) -> ObjectNote:
-    name = step.name
+def _noted(step: Step, notes: Notes, code: str) -> list[ObjectNote]:
+    """The entries of a step in the audit log. A rename has two: its decision is about the deletion of the source."""
     decision = "" if notes.decision is None else f"{notes.action}: {notes.decision}"
-    return ObjectNote(f"{name.bucket}/{name.key}", "" if name.which is None else which_id(name.which), code, decision)
+    named = [(step.source, decision), (step.name, "")] if isinstance(step, Rename) else [(step.name, decision)]
+    return [
+        ObjectNote(f"{name.bucket}/{name.key}", "" if name.which is None else which_id(name.which), code, decided_by)
+        for name, decided_by in named
+    ]

@@ -9,14 +9,15 @@ import trio
 
 from api.access.call import Call
 from api.data.writer import Stored, Writer
-from api.encryption.choice import chosen
+from api.encryption.choice import Choice, chosen
 from api.http.digests import ExpectedDigests
 from api.http.ranges import Span
 from api.kms.object_keys import NewKey, ObjectKeys
 from api.operations.buckets import Buckets
+from api.operations.commits import Commits
 from api.operations.copies import may_share
 from api.operations.object_reads import Reads, opened, refuse_archived
-from api.operations.put_command import put_command
+from api.operations.put_command import put_command, storing
 from api.operations.transactions.rights import Rights
 from api.operations.transactions.sources import Predicted, Sources
 from api.operations.transactions.steps import Check, Complete, Copy, Delete, Put, Rename, Step, Tag, numbered
@@ -27,14 +28,15 @@ from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetTags
 from metaraft.protocol.commands.transactions import CheckObject, Operation, RenameObject, Transact
 
 CONCURRENT_STORES = 8
-"""Contents of one transaction that are stored at once (chosen: too few to delay other requests)."""
+"""Contents of one transaction that are stored at once (chosen: few, so that other requests do not wait)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Services:
-    """What a plan needs."""
+    """The operations and the data path that a transaction uses."""
 
     buckets: Buckets
+    commits: Commits
     reads: Reads
     uploads: Uploads
     writer: Writer
@@ -84,15 +86,15 @@ class Plan:
             raise errors[0]
 
     def command(self, request: str) -> Transact:
-        """The command, with the acknowledgements that are known by now."""
+        """The command of the whole transaction. It has the acknowledgements of chunks that have arrived so far."""
         return Transact(tuple(self._builders[number]() for number in sorted(self._builders)), self._copies, request)
 
     async def _command(self, number: int, step: Step, call: Call) -> Operation | None:
-        """The command of a step; None if it follows from a content that is yet to be stored."""
+        """The command of a step. None if the step has a content to store: `_store` then provides its command."""
         name, condition = step.name, step.condition
         match step:
             case Put(new=new, content=content):
-                choice = chosen(new.encryption, await self.services.buckets.for_writing(name.bucket, call))
+                choice = await self._choice(name.bucket, new.encryption, call)
                 await self._write(number, step, replace(new, encryption=choice), content, call)
                 return None
             case Complete(upload_id=upload_id, parts=parts):
@@ -114,6 +116,9 @@ class Plan:
                 self.sources.require_unambiguous(name)
                 return CheckObject(name.bucket, name.key, condition, name.which)
 
+    async def _choice(self, bucket: str, asked: Choice | None, call: Call) -> Choice | None:
+        return chosen(asked, await self.services.buckets.for_writing(bucket, call, asked))
+
     async def _source(self, step: Copy | Rename, call: Call) -> Predicted:
         try:
             source = await self.sources.find(step.source, call)
@@ -132,10 +137,11 @@ class Plan:
         return RenameObject(bucket, old, new, step.source_condition, step.condition, source.revision, owner)
 
     async def _copy(self, number: int, step: Copy, source: Predicted, call: Call) -> CopyObject | None:
+        """A command that shares the chunks of the source; None if the copy has to store its bytes anew."""
         name, old, changes = step.name, step.source, step.new.description
         kept = source.properties.description
         described = replace(changes.metadata or kept, tags=kept.tags if changes.tags is None else changes.tags)
-        choice = chosen(step.new.encryption, await self.services.buckets.for_writing(name.bucket, call))
+        choice = await self._choice(name.bucket, step.new.encryption, call)
         new = NewObject(described, encryption=choice, storage_class=step.new.storage_class)
         content = await self._unlock(source, call)
         shares, encryption = choice is None and source.properties.encryption is None, None
@@ -187,6 +193,7 @@ class Plan:
         self, number: int, step: Step, new: NewObject, key: NewKey | None, content: Unlocked | bytes, call: Call
     ) -> None:
         services, expected = self.services, ExpectedDigests()
+        call = services.commits.renewed(call)  # the contents before this one may have taken long
         row = await services.buckets.for_writing(step.name.bucket, call)
         if isinstance(content, bytes):
             size, body = len(content), opened(content)
@@ -195,14 +202,6 @@ class Plan:
             size, expected = version.size, ExpectedDigests(algorithms=(*version.checksums,) or ("CRC64NVME",))
             body = opened(services.reads.content(content.found, Span(0, size), call, content.key))
         async with body as pieces:
-            storing = services.writer.store(
-                pieces,
-                bucket=row,
-                size=size,
-                expected=expected,
-                trace_id=call.trace_id,
-                key=None if key is None else key.key,
-                scheme=await services.writer.class_scheme(new.storage_class),
-            )
-            stored = self.stored[number] = await self.stack.enter_async_context(storing)
+            context = await storing(services.writer, pieces, size, expected, row, new, key, call)
+            stored = self.stored[number] = await self.stack.enter_async_context(context)
         self._builders[number] = partial(put_command, row, step.name.key, new, stored, key, step.condition, call)

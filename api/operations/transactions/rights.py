@@ -5,7 +5,7 @@ All decisions belong to one call, so the commit has no effect if the rules behin
 
 from dataclasses import dataclass, replace
 
-from api.access.authorizer import MISSING, Authorizer
+from api.access.authorizer import Authorizer
 from api.access.call import Call
 from api.access.encryption import choice_facts
 from api.access.locks import may_bypass
@@ -13,6 +13,7 @@ from api.access.policies.acl import acl_facts
 from api.access.policies.actions import action_of
 from api.access.policies.decision import Bucket as Rules
 from api.access.policies.public_access import blocks_acl
+from api.access.preconditions import condition_needs_read
 from api.access.principal import Context, Facts, denied, tag_facts
 from api.http.conditions import NO_CONDITION
 from api.http.storage_classes import STORAGE_CLASS
@@ -23,9 +24,10 @@ from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.model import Acl
 
 _OF_HEADERS = ("s3:x-amz-", "s3:if-", "s3:requestobjecttag", "s3:object-lock-")
-"""Condition keys that a request could supply by headers which have no effect on its steps."""
+"""Condition keys that come from headers. Steps do not inherit them, because those headers have no effect on a step."""
 
 _OF_SIGNATURE = "s3:x-amz-content-sha256"
+"""The exception: this header describes the signature of the whole request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +59,8 @@ class Rights:
                 await self._require("GetObject", source, call)
             case Delete():
                 await self._require("DeleteObject", step.name, call, _match_facts(step.condition.if_match))
+                if condition_needs_read("s3:DeleteObject", step.condition):
+                    await self._read(step.name, call)
             case Tag(tags=tags):
                 await self._require(
                     "PutObjectTagging" if tags else "DeleteObjectTagging", step.name, call, tag_facts(tags)
@@ -67,7 +71,7 @@ class Rights:
                 await self._read(step.name, call)
 
     async def require_source(self, step: Copy | Rename, source: NewObject, call: Call) -> None:
-        """Authorize what a step takes over from its source."""
+        """Authorize the tags that a step takes from its source, and for a rename the write with all its properties."""
         if isinstance(step, Rename):
             of_acl = await self._require_acl(step, source.acl or (), call)
             await self._write(step, {**_new_facts(source), **of_acl}, call)
@@ -88,7 +92,7 @@ class Rights:
         if condition.if_none_match == ("*",):
             facts["s3:if-none-match"] = "*"
         await self.authorizer.require("s3:PutObject", name.bucket, name.key, call, self._with(facts), upload=upload_id)
-        if condition.if_match is not None:
+        if condition_needs_read("s3:PutObject", condition):
             await self._read(name, call)
 
     async def _require_tagging(self, step: Put | Copy, description: Description | Changes, call: Call) -> None:
@@ -96,7 +100,7 @@ class Rights:
             await self._require("PutObjectTagging", step.name, call, tag_facts(description.tags))
 
     async def _require_acl(self, step: Rename, acl: Acl, call: Call) -> Facts:
-        """A rename must not bring grants to a key where the caller could not set them. Returns their condition keys."""
+        """Require the right to set the grants that a rename brings to its new key. Returns their condition keys."""
 
         def accept(rules: Rules) -> None:
             if rules.ownership != "BucketOwnerEnforced" and blocks_acl(rules.block, acl):
@@ -109,17 +113,15 @@ class Rights:
         return facts
 
     async def _read(self, name: ObjectName, call: Call) -> None:
-        """Require the right to read an object that may be missing."""
-        try:
-            await self._require("GetObject", name, call)
-        except Refused as error:
-            raise denied(call.principal, "do GetObject") if error.code in MISSING else error from None
+        await self.authorizer.require_read(name, call, self._with({}))
 
     async def _require(self, operation: str, name: ObjectName, call: Call, facts: Facts | None = None) -> None:
         action = action_of(operation, version=name.which is not None)
         await self.authorizer.require(action, name.bucket, name.key, call, self._with(facts or {}), name.which)
 
     def _with(self, facts: Facts) -> Context:
+        """The context of one decision: the request without the keys from its headers, and these facts."""
+
         def of_request() -> Facts:
             given = self.context.facts().items()
             return {key: value for key, value in given if key == _OF_SIGNATURE or not key.startswith(_OF_HEADERS)}

@@ -1,7 +1,7 @@
 """Predicts what the source of a copy or a rename is when the transaction reaches that step.
 
-A source is an object as it is stored, or what an earlier step has made. The commit fails with SourceChanged if a stored
-object has been replaced meanwhile, so a prediction that was committed was right.
+A source is a stored object, or an object that an earlier step writes. The commit fails with SourceChanged if a stored
+source has been replaced meanwhile. So a transaction commits only if its predictions were right.
 """
 
 from dataclasses import dataclass, field, replace
@@ -16,8 +16,12 @@ from metaraft.protocol.queries.objects import ObjectFound
 
 @dataclass(frozen=True, slots=True)
 class Predicted:
-    """A source. Its `content` is that of a stored version, which may have another key, or came with the request.
-    `revision` is None if an earlier step writes the source. Its ACL has only the grants to others than the owners."""
+    """The source of a step.
+
+    `content` is a stored version, which may have another key, or the bytes that came with the request. `revision` is
+    None if an earlier step writes the source. The ACL in `properties` omits the grants to the owners of the object and
+    of its bucket.
+    """
 
     properties: NewObject
     content: ObjectFound | bytes
@@ -26,7 +30,7 @@ class Predicted:
 
 @dataclass(slots=True)
 class Sources:
-    """What the steps so far do to their objects."""
+    """Finds sources, and remembers what the steps that are already planned do to their objects."""
 
     reads: Reads
     _written: dict[ObjectName, Predicted | Refused] = field(default_factory=dict)
@@ -75,7 +79,7 @@ class Sources:
         except Refused as error:
             if error.code == "MethodNotAllowed":
                 raise Refused("InvalidRequest", "the source is a delete marker; it has no bytes") from error
-            raise Refused(error.code, error.message) from error  # its details would become headers
+            raise Refused(error.code, error.message) from error  # without details, which would become headers
         version = found.version
         properties = NewObject(
             Description(version.content_type, version.headers, version.user_metadata, version.tags),

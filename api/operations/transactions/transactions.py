@@ -1,6 +1,7 @@
 """Runs a transaction: authorizes its steps, plans them, stores their contents and commits once.
 
-Only the commit decides conditions. If what the plan rests on has changed by then, the steps are planned again.
+Only the commit decides conditions. If a source, an upload or a bucket's encryption has changed by then, the steps are
+planned again.
 """
 
 from collections.abc import Iterator, Sequence
@@ -11,8 +12,9 @@ import msgspec
 from blake3 import blake3
 
 from api.access.call import Call
+from api.http.conditions import with_header
 from api.http.messages import Notes
-from api.operations.commits import Commits, commit
+from api.operations.commits import commit
 from api.operations.transactions.plan import Plan, Services
 from api.operations.transactions.rights import Rights
 from api.operations.transactions.sources import Sources
@@ -23,7 +25,7 @@ from metaraft.protocol.commands.transactions import Transact
 from metaraft.protocol.results import Transacted
 
 _OUTDATED = frozenset({"SourceChanged", "UploadChanged", "EncryptionChanged", "NamedKeyChanged"})
-"""Codes of Unavailable that another plan may avoid."""
+"""Codes of Unavailable after which the steps are planned again, because the plan has used outdated metadata."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,16 +33,15 @@ class Transactions:
     """The operation that runs a transaction."""
 
     meta: Metadata
-    commits: Commits
     services: Services
 
     async def run(
         self, steps: Sequence[Step], rights: Rights, call: Call, notes: Sequence[Notes], *, is_token: bool = False
     ) -> Transacted:
-        """Apply all steps or none. `notes` get the decision about each step.
+        """Apply all steps or none. `notes` has one item for each step, which gets the decision about that step.
 
-        A retry with the call's idempotency key gets the first result. Other steps under that key are another
-        transaction, unless the key `is_token`: then they are refused (IdempotencyParameterMismatch).
+        A retry with the call's idempotency key gets the first result. Other steps under the same key count as a new
+        transaction. With `is_token` they are refused instead (IdempotencyParameterMismatch), as S3's client token asks.
 
         Raises the errors of the single operations, which name their step (`operation_of`). After Refused and
         Unavailable nothing has changed. May also raise OutcomeUnknown.
@@ -49,11 +50,15 @@ class Transactions:
         if call.idempotency is not None:
             asked = msgspec.msgpack.encode([(type(step).__name__, step) for step in steps], order="sorted")
             request = self.services.keys.hidden(blake3(asked).digest()).hex()
-        key = call.commit_key("Transact", "", "", None if is_token else request)
+        # Even a retry that is denied gets the first result. So the key names the user or role, not only the account.
+        caller = call.principal.caller
+        key = call.commit_key("Transact", "", "", (caller.parent_arn or caller.arn, None if is_token else request))
         try:
             done = await _Run(self, steps, rights, notes, key, request).result(call)
         except Refused as error:
             _require_same(request, (error.detail or {}).get("request", request))
+            if error.code == "PreconditionFailed":
+                raise with_header(error) from None
             raise
         _require_same(request, done.request)
         return done
@@ -61,7 +66,7 @@ class Transactions:
 
 @dataclass(slots=True)
 class _Run:
-    """One request on its way to a result."""
+    """The attempts of one request. `key` is their idempotency key, and `request` a digest of the steps."""
 
     transactions: Transactions
     steps: Sequence[Step]
@@ -75,10 +80,11 @@ class _Run:
             await self._authorize(call)
             return await self._plan_and_commit(call)
         except Refused as error:
-            if "request" not in (error.detail or {}) and (earlier := await self._earlier_result(call)) is not None:
+            is_of_commit = "request" in (error.detail or {})
+            if not is_of_commit and (earlier := await self._earlier_result(call)) is not None:
                 return earlier
             if operation_of(error) is None and error.code in ("AccessDenied", "NoSuchBucket"):
-                await self._authorize(call)  # a rule has changed before the commit, and this names the step
+                await self._authorize(call)  # a rule has changed before the commit; this error names the step
             raise
 
     async def _authorize(self, call: Call) -> None:
@@ -97,13 +103,13 @@ class _Run:
             call.notes = own
 
     async def _plan_and_commit(self, call: Call) -> Transacted:
-        services, commits, unshared = self.transactions.services, self.transactions.commits, set[int]()
+        services, commits, unshared = self.transactions.services, self.transactions.services.commits, set[int]()
         while True:
             admitted = dict(call.admitted)
             try:
                 async with AsyncExitStack() as stack:
                     plan = Plan(services, self.rights, Sources(services.reads), stack, unshared)
-                    await self._fill(plan, call)
+                    await self._fill(plan, commits.renewed(call))
                     return await self._commit(plan, call)
             except TrilithError as error:
                 number = operation_of(error)
@@ -124,7 +130,7 @@ class _Run:
         await plan.store()
 
     async def _commit(self, plan: Plan, call: Call) -> Transacted:
-        meta, commits = self.transactions.meta, self.transactions.commits
+        meta, commits = self.transactions.meta, self.transactions.services.commits
         call = commits.renewed(call)
         while True:
             try:
@@ -140,11 +146,13 @@ class _Run:
                 return done
 
     async def _earlier_result(self, call: Call) -> Transacted | None:
-        """The result of an earlier attempt. Its effects may be why this one was refused before its commit: a renamed
-        source is gone. Raises the refusal of that attempt."""
+        """The result of an earlier request with the same idempotency key, if there was one. Raises its refusal.
+
+        The effects of that request may be why this one was refused before its commit: a renamed source is gone.
+        """
         if self.key is None:
             return None
-        deadline = self.transactions.commits.renewed(call).deadline
+        deadline = self.transactions.services.commits.renewed(call).deadline
         try:
             return await self.transactions.meta.commit(
                 Transact(()), deadline=deadline, key=self.key, trace_id=call.trace_id

@@ -21,6 +21,7 @@ from api.access.authority import Authority
 from api.access.authorizer import Authorizer
 from api.access.call import STEPS_S_MAX, Call
 from api.access.locks import may_bypass
+from api.access.preconditions import condition_needs_read
 from api.access.principal import denied
 from api.http.conditions import parse_tags
 from api.http.messages import Notes, ObjectNote, Response
@@ -168,8 +169,10 @@ class _Deletions:
         action = "s3:DeleteObject" if deletion.which is None else "s3:DeleteObjectVersion"
         context = request.context.with_facts({"s3:if-match": entry.etag or ()})  # the header has no effect here
         await self._authorizer.require(action, request.bucket, deletion.key, call, context, deletion.which)
+        name = ObjectName(request.bucket, deletion.key, deletion.which)
+        if condition_needs_read(action, deletion.condition):
+            await self._authorizer.require_read(name, call, context)
         if self._asks_bypass and deletion.which is not None:
-            name = ObjectName(request.bucket, deletion.key, deletion.which)
             deletion = msgspec.structs.replace(deletion, bypass=await may_bypass(self._authorizer, name, call, context))
         return deletion, call
 

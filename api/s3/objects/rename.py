@@ -9,7 +9,7 @@ from urllib.parse import unquote_to_bytes
 
 from api.access.authorizer import Authorizer
 from api.http.conditions import parse_conditions
-from api.http.messages import Response
+from api.http.messages import ObjectNote, Response
 from api.operations.names import decode_key
 from api.operations.transactions.rights import Rights
 from api.operations.transactions.steps import Rename
@@ -19,7 +19,7 @@ from api.s3.formats.headers import new_version_headers, refuse_version_id
 from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.lookup import s3_refusal
 from api.s3.protocol.request import S3Request
-from cluster.errors import Refused
+from cluster.errors import Refused, TrilithError
 from metaraft.protocol.envelope import ObjectName
 
 _SOURCE = "x-amz-rename-source"
@@ -44,10 +44,15 @@ class RenameHandler:
         name = ObjectName(request.bucket, request.key)
         step = Rename(name, parse_conditions(headers), source, parse_conditions(headers, f"{_SOURCE}-"))
         rights = Rights(self.authorizer, request.context)
+        code = "OutcomeUnknown"  # for the audit log, if the request is cancelled
         try:
             done = await self.transactions.run([step], rights, call, [call.notes], is_token=token is not None)
-        except Refused as error:
-            raise s3_refusal(error, source.key) from None
+            code = ""
+        except TrilithError as error:
+            code = error.code
+            raise (s3_refusal(error, source.key) if isinstance(error, Refused) else error) from None
+        finally:
+            call.notes.objects = [ObjectNote(name.key, "", code, "")]  # the line's resource is the old key
         call.authority.confirmed = True  # also for the result of an earlier attempt, which was authorized then
         written = Written.of((name.bucket, name.key), done.results[0])
         return Response(200, (("etag", f'"{written.etag}"'), *new_version_headers(written)), length=0)

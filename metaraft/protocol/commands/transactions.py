@@ -69,12 +69,14 @@ class Transact(Command[Transacted], frozen=True, tag="transact"):
     Each operation takes its own revisions, and all have one time. If one fails, none has an effect, and the result is
     its error with its number as the detail `operation`. An upload that is already completed gives NoSuchUpload.
 
-    A PutObject may stand for a copy that stores its bytes anew. `copies` then has the check of its source, by its
-    number, and feeds record a copy.
+    A PutObject may stand for a copy that stores its bytes anew. `copies` then has a check of the copy's source, under
+    the number of the operation, and feeds record a copy.
 
-    `request` identifies what the client asked for. The result repeats it, a refusal as the detail `request`, so that
-    the reuse of an idempotency key shows. Without operations the command only asks for the result under its idempotency
-    key, and is otherwise unavailable (NotApplied). Refused: TransactionTooLarge.
+    `request` is a digest of what the client asked for. The result repeats it, and a refusal has it as the detail
+    `request`. So the caller can tell that an idempotency key was first used for another request.
+
+    A command without operations only asks for the result under its idempotency key. If there is none, it is unavailable
+    (NotApplied). NotDurable is unavailable too. Refused: TransactionTooLarge.
     """
 
     operations: tuple[Operation, ...]

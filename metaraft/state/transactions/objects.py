@@ -1,4 +1,4 @@
-"""The commands that check a condition on an object, and that rename an object. Each checks all before it writes."""
+"""The commands that check a condition on an object, and that rename an object. A refused command writes nothing."""
 
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.transactions import CheckObject, RenameObject
@@ -69,6 +69,7 @@ def rename_object(counters: Counters, bucket: Bucket, command: RenameObject) -> 
     failed = failed or unmet(command.condition, present(newest), command.key)
     if failed is not None or command.source_key == command.key:
         return failed or object_done(source, bucket.versioning, existed=True)
+    # A rename needs room under a quota only if the source's version stays, in the bucket or in a snapshot.
     source_stays = not (makes_null(bucket) and source.null) or is_covered(bucket, source.revision)
     failed = no_room(counters, place, newest, source.size) if source_stays else feed_full(counters, bucket)
     if failed := failed or unusable_key(counters, source.encryption):

@@ -40,7 +40,9 @@ def transact(apply: Apply, counters: Counters, space: int, command: Transact) ->
                 result = refused("TransactionTooLarge", message)
             if isinstance(result, Failed):
                 log.undo()
-                return replace(result, detail={"operation": str(number), "request": command.request})
+                # A refusal would be kept under the idempotency key, and so answer the attempt that copies the bytes.
+                kind = "unavailable" if result.code == "NotDurable" else result.kind
+                return replace(result, kind=kind, detail={"operation": str(number), "request": command.request})
             assert isinstance(result, ObjectDone), "each operation is about one object"
             results.append(result)
     for name in dict.fromkeys(operation.bucket for operation in command.operations):
@@ -50,8 +52,10 @@ def transact(apply: Apply, counters: Counters, space: int, command: Transact) ->
 
 
 def _ended_upload(counters: Counters, space: int, operation: Operation) -> Failed | None:
-    """The refusal NoSuchUpload for an upload that has ended. CompleteUpload alone would repeat its first result, and
-    the other operations would be applied a second time."""
+    """The refusal NoSuchUpload for an upload that is already completed or aborted.
+
+    CompleteUpload alone would repeat its first result. The other operations would then be applied a second time.
+    """
     if not isinstance(operation, CompleteUpload):
         return None
     bucket = counters.bucket_of(space, operation.bucket)

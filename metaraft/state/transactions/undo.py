@@ -57,7 +57,7 @@ class UndoLog:
 @contextmanager
 def revocable(counters: Counters) -> Iterator[UndoLog]:
     """Log the writes inside. If they end with `undo`, the rows and the counters are as before."""
-    counters.flush()  # then the rows alone have the state to return to
+    counters.flush()  # so that an undo can load the counters from the restored rows
     rows = counters.rows
     counters.rows = log = UndoLog(rows)
     try:

@@ -1,10 +1,13 @@
 """Who may run a transaction: signatures, and the rights for each operation."""
 
+import base64
 import hashlib
 import json
 
 from tests.api.native.transactions.calls import PATH, before_commit, body, contents, failure, op, transact
+from tests.api.operator.administrators import root_of, statement
 from tests.api.s3.signed_client import ANN_DATA, HOST, Client, session, two_users
+from tests.api.whole_cluster import running_cluster
 
 PUT = op("put", "anns/new", text="x")
 
@@ -45,6 +48,11 @@ async def test_a_signature_covers_the_operations_also_with_temporary_credentials
 NEEDS = [
     (PUT, ["PutObject new"]),
     (PUT | {"tags": {"a": "b"}, "if_match": "*"}, ["PutObject new", "PutObjectTagging new", "GetObject new"]),
+    (PUT | {"tags": {"a": "b"}, "if_none_match": "guess"}, ["PutObject new", "PutObjectTagging new", "GetObject new"]),
+    (op("copy", "anns/copy", "k", if_none_match="guess"), ["PutObject copy", "GetObject copy", "GetObject k"]),
+    (op("delete", "anns/copy", if_none_match="guess"), ["DeleteObject copy", "GetObject copy"]),
+    (op("copy", "anns/copy", "k", if_none_match="*"), ["PutObject copy", "GetObject k"]),
+    (op("delete", "anns/copy", if_match="*"), ["DeleteObject copy"]),
     (op("copy", "anns/copy", "k"), ["PutObject copy", "GetObject k"]),
     (
         op("copy", "anns/copy", "new"),
@@ -70,6 +78,55 @@ async def test_each_operation_needs_exactly_the_rights_that_it_needs_alone():
                 assert answer.status == 200 if lacking is None else failure(answer) == (403, "AccessDenied", 1), lacking
         await allow(on, ("GetObject PutObject", "*"))
         assert failure(await on.bob("POST", PATH, body(op("copy", "anns/a", "missing")))) == (403, "AccessDenied", 0)
+
+
+async def test_a_caller_who_may_not_read_an_object_learns_nothing_about_its_etag():
+    async with two_users() as on:
+        await allow(on, ("PutObject DeleteObject DeleteObjectVersion", "*"), ("GetObject", "own"))
+        await on.bob("PUT", "/anns/own", b"own")
+        etag, bearer = hashlib.md5(ANN_DATA).hexdigest(), {"authorization": f"Bearer {on.bob.access}:{on.bob.secret}"}
+        put, delete = op("put", "anns/k", text=""), op("delete", "anns/k")
+        operations = (
+            put,
+            delete,
+            delete | {"version_id": "null"},
+            op("copy", "anns/k", "own"),
+            op("rename", "anns/k", "own"),
+        )
+
+        async def answers(header, value):
+            """The responses to all writes and deletes of `k` with one condition."""
+            given, rest = {header: value}, "/buckets/anns/objects/k"
+            return [
+                *[await on.bob("POST", PATH, body(one | {header.replace("-", "_"): value})) for one in operations],
+                await on.bob("PUT", "/anns/k?renameObject", b"", given | {"x-amz-rename-source": "own"}),
+                await on.bob("PUT", "/anns/k", b"", given),
+                await on.bob("DELETE", "/anns/k", b"", given),
+                await on.bob("DELETE", "/anns/k?versionId=null", b"", given),
+                await on.cluster.call("PUT", rest, b"", given | {"idempotency-key": "one"}, key=bearer),
+                await on.cluster.call("DELETE", rest, None, given, key=bearer),
+            ]
+
+        for header in ("if-match", "if-none-match"):
+            for guess in (etag, "wrong"):
+                assert {answer.status for answer in await answers(header, guess)} == {403}
+        for answer in await answers("if-none-match", "*"):
+            assert (answer.status, etag.encode() in answer.body) == (412, False)
+        many = f"<Delete><Object><Key>k</Key><ETag>{etag}</ETag></Object></Delete>".encode()
+        digest = {"content-md5": base64.b64encode(hashlib.md5(many).digest()).decode()}
+        assert (await on.bob("POST", "/anns?delete", many, digest)).texts("Error", "Code") == ["AccessDenied"]
+
+
+async def test_a_user_does_not_get_the_result_of_another_users_idempotency_key():
+    async with running_cluster(chunkds=1) as cluster:
+        root = await root_of(cluster)
+        ann = await root.add_user("ann", statement("Allow", "s3:*"))
+        bob = await root.add_user("bob", statement("Allow", "s3:ListBucket"))
+        await cluster.put("/objects/k", b"secret")
+        for user, status in ((ann, 200), (bob, 403)):
+            assert (
+                await transact(cluster, op("check", "default/k"), key=user.key, idempotency_key="1")
+            ).status == status
 
 
 async def test_condition_keys_come_from_each_operation():

@@ -1,0 +1,39 @@
+"""The question that `api.access.authorizer` decides."""
+
+from api.access.policies.actions import ACTIONS
+from api.access.principal import Context
+from api.http.records import record
+from metaraft.protocol.model import Which
+
+
+@record
+class Check:
+    """A decision to be made: an action on a bucket, an object (`version`: the one that the request names), or (both
+    empty) the account."""
+
+    action: str
+    bucket: str
+    key: str
+    context: Context
+    version: Which | None = None
+    new: bool = False
+    """The request creates the object, or (without a key) the bucket."""
+    upload: bytes | None = None
+    """The id of the multipart upload that the request names."""
+    listed: str = ""
+    """For an action that lists: any listing that shows this key will do, whatever the request itself asks for."""
+    alias: str = ""
+    """The alias of `bucket` that the request names, if any."""
+    is_folder: bool = False
+    """The action must be allowed on all keys that begin with `key`."""
+
+    @property
+    def on_bucket(self) -> bool:
+        """Whether the rules of a bucket matter."""
+        return bool(self.bucket) and self.action != "s3:CreateBucket" and bool(self.key or not self.new)
+
+    @property
+    def arn(self) -> str:
+        """The resource."""
+        name = self.bucket or "*"
+        return f"arn:aws:s3:::{name}/{self.key}" if ACTIONS[self.action] == "object" else f"arn:aws:s3:::{name}"
