@@ -128,11 +128,11 @@ class BucketHandlers:
 
     @described(body=NewScheme, returns=schema.BucketCopies)
     async def put_copies(self, request: NativeRequest) -> Response:
-        """Change the number of replicas, or the coding."""
+        """Change the number of replicas, or the coding. A bucket with a past also needs `trilith:ManageSnapshots`."""
         scheme = await self._scheme(request, "a number of copies or a coding")
         if scheme is None:
             raise Refused("MalformedJSON", 'the body is empty; it must be like {"copies": 2} or {"coded": "4+2"}')
-        await self._buckets.set_scheme(request.bucket, scheme, request.call)
+        await self._rewrites.set_scheme(request.bucket, scheme, request.call)
         return await self.get_copies(request)
 
     @described("plan_rewrite", returns=schema.RewritePlan)

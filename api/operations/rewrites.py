@@ -1,15 +1,22 @@
-"""Operations that have the steward store a bucket's existing objects anew, or say what that would take."""
+"""Operations that have the steward store a bucket's existing objects anew, or say what that would take.
+
+The past of a bucket is stored like its present. So while a bucket has a snapshot or a history, each change of how its
+existing objects are stored also needs the right to remove that past.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from api.access.authorizer import Authorizer
 from api.access.call import Call
+from api.access.policies.actions import MANAGE_SNAPSHOTS
 from api.encryption.choice import chosen
 from api.kms.object_keys import ObjectKeys
 from api.operations.buckets import Buckets
 from api.operations.commits import commit, read
+from cluster.errors import Refused
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.model import Bucket, Coded, Scheme
@@ -41,27 +48,61 @@ class Plan:
 class Rewrites:
     """Operations on the existing objects of a bucket."""
 
-    def __init__(self, meta: Metadata, buckets: Buckets, keys: ObjectKeys, clock: Callable[[], float]) -> None:
+    def __init__(
+        self, meta: Metadata, buckets: Buckets, keys: ObjectKeys, authorizer: Authorizer, clock: Callable[[], float]
+    ) -> None:
         self._meta = meta
         self._buckets = buckets
         self._keys = keys
+        self._authorizer = authorizer
         self._clock = clock
+
+    async def set_scheme(self, name: str, scheme: Scheme, call: Call) -> None:
+        """As `Buckets.set_scheme`. Also raises Refused (AccessDenied)."""
+        bucket = (await self._buckets.find(name, call)).bucket
+        if bucket.scheme != scheme:
+            await self._guard_past(bucket, call)
+        await self._buckets.set_scheme(name, scheme, call)
+
+    async def require_new_key(self, name: str, call: Call) -> None:
+        """Raises Refused (NoSuchBucket, AccessDenied) unless the past of a bucket lets the caller give an existing
+        version another key."""
+        await self._guard_past((await self._buckets.find(name, call)).bucket, call)
 
     async def encrypt_existing(self, name: str, call: Call) -> None:
         """Have the plain versions of a bucket encrypted. The caller must be able to use the bucket's key.
 
-        Raises Refused (NoSuchBucket, InvalidBucketState, LevelTooLow), and the errors of `KeyService`.
+        Raises Refused (NoSuchBucket, InvalidBucketState, LevelTooLow, AccessDenied), and the errors of `KeyService`.
         """
-        await self._require_key((await self._buckets.find(name, call)).bucket, call)
+        bucket = (await self._buckets.find(name, call)).bucket
+        if not bucket.encrypts_existing:
+            await self._guard_past(bucket, call)
+        await self._require_key(bucket, call)
         await commit(self._meta, EncryptExisting(name), call, call.commit_key("EncryptExisting", name, "", None))
 
     async def set_encryption(self, name: str, encryption: BucketEncryption | None, call: Call) -> None:
         """As `Buckets.set_encryption`. If the steward encrypts the bucket's plain versions, it goes on with the new
-        key, so the caller must be able to use that. Raises also the errors of `KeyService`."""
+        key, so the caller must be able to use that. Also raises Refused (AccessDenied), and the errors of
+        `KeyService`."""
         bucket = (await self._buckets.find(name, call)).bucket
         if bucket.encrypts_existing and bucket.encryption != encryption:
+            if encryption is not None and encryption.mode is not None:
+                await self._guard_past(bucket, call)
             await self._require_key(replace(bucket, encryption=encryption), call)
         await self._buckets.set_encryption(name, encryption, call)
+
+    async def _guard_past(self, bucket: Bucket, call: Call) -> None:
+        """A snapshot that is taken between this check and the commit needs no guard, because it is stored as if the
+        change had come just before it."""
+        if not (bucket.snapshot or bucket.history_ms):
+            return
+        try:
+            await self._authorizer.require(MANAGE_SNAPSHOTS, bucket.name, "", call, call.context)
+        except Refused as error:
+            if error.code != "AccessDenied":
+                raise
+            reason = f"this would also change how the snapshots and the history of {bucket.name!r} are stored"
+            raise Refused(error.code, f"{reason}, so it needs {MANAGE_SNAPSHOTS}", detail=error.detail) from None
 
     async def _require_key(self, bucket: Bucket, call: Call) -> None:
         if (choice := chosen(None, bucket)) is not None:

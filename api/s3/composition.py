@@ -155,7 +155,7 @@ def object_handlers(
         "GetObjectTagging": tagging.get,
         "PutObjectTagging": tagging.put,
         "DeleteObjectTagging": tagging.delete,
-        "UpdateObjectEncryption": ObjectKeyHandler(operations.objects).put,
+        "UpdateObjectEncryption": ObjectKeyHandler(operations.objects, operations.rewrites).put,
         "RestoreObject": RestoreHandler(lifecycles).post,
         "GetObjectAcl": object_acls.get,
         "PutObjectAcl": object_acls.put,

@@ -1,9 +1,11 @@
 """Takes the batches of restores, clones and renames, each with the rights of the job's starter.
 
-A batch and its cursor are one command, so another steward continues where this one stopped.
+A batch and its cursor are one command, so another steward continues where this one stopped. Jobs are not throttled,
+because a person waits for them. Other writes wait for one batch at most.
 """
 
 import time
+from contextlib import suppress
 
 import trio
 
@@ -13,22 +15,19 @@ from api.kms.names import key_name
 from api.kms.object_keys import ObjectKeys
 from api.kms.service import KeyService
 from api.operations.commits import maybe_commit
-from api.operations.jobs.actors import act_as, decode_actor
-from api.operations.jobs.batches import Batches
+from api.operations.jobs.actors import Acting, act_as, decode_actor
+from api.operations.jobs.batches import Batch, Batches
 from api.operations.names import may_exist
 from api.s3.formats.regions import Regions
-from api.steward.repair.throttle import throttled
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 from cluster.identity import Credentials, random_credentials, read_credentials
 from cluster.log import get_logger
 from cluster.sealing import Sealer
+from cluster.tasks import open_tasks
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.jobs.commands import AdvanceJob, SetJobState
 from metaraft.protocol.jobs.model import BucketJob
-
-SLEEP_PER_BATCH = 0.25
-"""Less than for other work, because a person waits for the job. Other writes wait for one batch at most."""
 
 _FINAL = frozenset(
     {"AccessDenied", "InvalidCredentials", "ExpiredToken", "NoSuchBucket", "NoSuchSnapshot", "OutsideHistory"}
@@ -46,13 +45,13 @@ class JobTurns:
         self._meta = meta
         self._sealer = sealer
         self._deciders: dict[str, tuple[Keyring, Batches]] = {}
+        self._ahead: dict[tuple[int, str], tuple[Acting, Batch]] = {}  # by job and cursor
 
     async def turn(self, job: BucketJob, epoch: int) -> bool:
         """Take one batch, and move the cursor of `job`. Returns whether the next batch can follow at once. A fault of
         one job must not stop the others."""
         try:
-            async with throttled(SLEEP_PER_BATCH):
-                return await self._advance(job, epoch)
+            return await self._advance(job, epoch)
         except TrilithError as error:
             if error.code == "StaleSteward":
                 raise
@@ -64,10 +63,8 @@ class JobTurns:
             return False
 
     async def _advance(self, job: BucketJob, epoch: int) -> bool:
-        actor = decode_actor(job.starter.actor)
-        keyring, batches = self._decider(actor.root)
-        acting = await act_as(actor, keyring, time.time(), self._deadline(), f"{job.job_id:016x}")
-        batch = await batches.decide(job.scope, job.base, job.cursor, acting)
+        decided = self._ahead.pop((job.job_id, job.cursor), None)
+        acting, batch = decided or await self._decide(job, job.cursor)
         command = AdvanceJob(
             job.job_id,
             job.is_checking,
@@ -80,7 +77,10 @@ class JobTurns:
             kept=len(batch.kept),
             epoch=epoch,
         )
-        done = await maybe_commit(self._meta, command, acting.call, None)
+        async with open_tasks() as nursery:
+            if batch.until is not None:
+                nursery.start_soon(self._decide_ahead, job, batch.until)
+            done = await maybe_commit(self._meta, command, acting.call, None)
         if done is None:  # the access rules have changed, so the batch is decided again
             return True
         job.cursor, job.is_checking, job.error = done.job.cursor, done.job.is_checking, ""
@@ -88,6 +88,19 @@ class JobTurns:
             counts = done.job.counts
             _log.info("job_ended", job=job.job_id, state=done.job.state, changed=counts.changed, skipped=counts.skipped)
         return done.job.state == "running"
+
+    async def _decide(self, job: BucketJob, after: str) -> tuple[Acting, Batch]:
+        actor = decode_actor(job.starter.actor)
+        keyring, batches = self._decider(actor.root)
+        acting = await act_as(actor, keyring, time.time(), self._deadline(), f"{job.job_id:016x}")
+        if job.scope.kind == "rename":
+            await batches.require_folders(job.scope, acting)
+        return acting, await batches.decide(job.scope, job.base, after, acting)
+
+    async def _decide_ahead(self, job: BucketJob, after: str) -> None:
+        """Decide the next batch while the members apply one. Its commit checks that rights and keys are unchanged."""
+        with suppress(TrilithError):  # the next turn meets the error itself
+            self._ahead[job.job_id, after] = await self._decide(job, after)
 
     def _decider(self, root: str) -> tuple[Keyring, Batches]:
         """The access control of an API process, for the root account with this id."""

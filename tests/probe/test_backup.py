@@ -8,6 +8,7 @@ import hashlib
 import json
 import os
 import shutil
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -16,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from api.http.timestamps import iso_time
 from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
 from tests.http_response import HttpResponse
@@ -54,6 +56,7 @@ class Content:
     objects: dict[str, str] = field(default_factory=dict)
     chunk_of: dict[str, str] = field(default_factory=dict)
     locked: str = ""
+    former: str = ""
     user: tuple[str, str] = ("", "")
 
     def put(self, site: Site, path: str, data: bytes) -> HttpResponse:
@@ -103,6 +106,7 @@ def fill(site: Site) -> Content:
     site.trilith("mb", "coded", "--dir", site.folder)
     site.trilith("bucket", "set", "coded", "--coded", "2+1", "--dir", site.folder)
     content.put(site, "/buckets/coded/objects/k", random_bytes(3 * MIB))
+    fill_past(site, content)
     site.trilith("mb", "versions", "--dir", site.folder)
     site.trilith("versioning", "versions", "enable", "--dir", site.folder)
     for number in range(3):
@@ -117,6 +121,20 @@ def fill(site: Site) -> Content:
     made = json.loads(site.trilith("user", "add", "ann", "--json", "--dir", site.folder))
     content.user = made["access_key"], made["secret_key"]
     return content
+
+
+def fill_past(site: Site, content: Content) -> None:
+    """Make a bucket whose only large object is in a snapshot and in the history."""
+    http, data, path = site.http, random_bytes(100_000), "/buckets/past"
+    for method, rest, body in (
+        ("PUT", "", b""),
+        ("PUT", "/history", b'{"window_s": 86400}'),
+        ("PUT", "/objects/k", data),
+    ):
+        assert http(method, path + rest, body).status in (201, 204)
+    alias = http("POST", f"{path}/snapshots", b'{"label": "good"}').json["alias"]
+    content.objects[f"/buckets/{alias}/objects/k"] = content.former = digest(data)
+    content.put(site, f"{path}/objects/k", b"overwritten")
 
 
 @contextmanager
@@ -136,12 +154,14 @@ def writing(site: Site) -> Iterator[dict[str, str]]:
 
 @dataclass
 class Restored:
-    """A restored cluster, the content that it must have, the objects written after the snapshot, and its revision."""
+    """A restored cluster, the content that it must have, the objects written after the snapshot, the revision of
+    the snapshot, and a time after it."""
 
     site: Site
     content: Content
     later: set[str]
     revision: int
+    saved_at: str
 
 
 @pytest.fixture(scope="module")
@@ -162,6 +182,8 @@ def restored(short_folder: Path) -> Iterator[Restored]:
             at_end = len(acknowledged)
             block_until(lambda: len(acknowledged) > at_end + 30, logs=old.logs)
         content.objects |= before
+        saved_at = iso_time(int(time.time() * 1000))
+        assert old.http("DELETE", "/buckets/past/objects/k").status == 204
         later = set(acknowledged) - set(before)
         assert old.http("DELETE", "/objects/deleted-later").status == 204
         deleted = content.chunk_of["deleted-later"]
@@ -177,7 +199,7 @@ def restored(short_folder: Path) -> Iterator[Restored]:
         new.trilith("snapshot", "adopt", old.folder / node.directory, "--dir", new.folder)
     be_patient(new.folder, horizon_s=2, trash_s=0)
     with new:
-        yield Restored(new, content, later, saved["revision"])
+        yield Restored(new, content, later, saved["revision"], saved_at)
 
 
 @pytest.mark.guarantee
@@ -225,6 +247,19 @@ def test_only_orphans_are_deleted_from_the_disks_after_a_restore(restored: Resto
 
     block_until(orphans_deleted, logs=site.logs)
     restored.content.check(site)
+
+
+def test_a_restored_bucket_goes_back_to_its_snapshot_and_to_a_time(restored: Restored) -> None:
+    site, path = restored.site, "/buckets/past/objects/k"
+
+    def restore(point: str) -> bytes:
+        site.trilith("bucket", "restore", "past", "--to", point, "--yes", "--dir", site.folder)
+        return site.http("GET", path).body
+
+    assert digest(restore("good")) == restored.content.former
+    assert restore(restored.saved_at) == b"overwritten"
+    site.trilith("bucket", "snapshot", "past", "good", "--remove", "--dir", site.folder)
+    assert json.loads(site.trilith("check", "--dir", site.folder, "--json"))["counters"]["past"] == []
 
 
 def test_check_names_the_objects_that_lost_all_replicas(restored: Restored) -> None:

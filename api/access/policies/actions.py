@@ -150,8 +150,9 @@ neither `*` nor `NotAction` grants them. A Deny covers them like all others."""
 
 READ_SNAPSHOTS = "trilith:ReadSnapshots"
 CREATE_SNAPSHOTS = "trilith:CreateSnapshots"
+MANAGE_SNAPSHOTS = "trilith:ManageSnapshots"
 
-SNAPSHOT_ACTIONS = frozenset({READ_SNAPSHOTS, CREATE_SNAPSHOTS, "trilith:ManageSnapshots"})
+SNAPSHOT_ACTIONS = frozenset({READ_SNAPSHOTS, CREATE_SNAPSHOTS, MANAGE_SNAPSHOTS})
 """The actions on a bucket's past. They are none of S3, so that policies which were written for the present do not grant
 them: neither `s3:*` nor `NotAction` does. `*` does in an identity policy. A bucket policy grants only `READ_SNAPSHOTS`,
 and only by name, because `s3:*` allows replacing that policy."""
@@ -298,5 +299,6 @@ def action_of(operation: str, *, version: bool = False) -> str:
     """The action that an operation of S3's API needs; `version`: on a version named by the request. The operation may
     need more: reading the source of a copy, or setting tags and ACLs."""
     action = _OTHER_NAMES.get(operation, f"s3:{operation}")
-    of_version = action.replace("Object", "ObjectVersion", 1)
-    return of_version if version and of_version in ACTIONS else action
+    if version and (of_version := action.replace("Object", "ObjectVersion", 1)) in ACTIONS:
+        return of_version
+    return action

@@ -154,11 +154,12 @@ class Glob:
 class PatternSet:
     """Patterns of which one must match. Plain text and prefixes, which most policies have, need no search."""
 
-    __slots__ = ("_exact", "_globs", "_prefixes", "_variable", "variables")
+    __slots__ = ("_exact", "_globs", "_patterns", "_prefixes", "_variable", "variables")
 
     def __init__(self, patterns: Iterable[tuple[Token, ...]]) -> None:
         exact, prefixes, globs, variable = set(), [], [], []
-        for pattern in patterns:
+        self._patterns = tuple(patterns)
+        for pattern in self._patterns:
             match pattern:
                 case ():
                     exact.add("")
@@ -183,6 +184,23 @@ class PatternSet:
         if self._globs and any(glob.matches(text) for glob in self._globs):
             return True
         return bool(self._variable) and any(_matches(pattern, text, context) for pattern in self._variable)
+
+    def may_match_below(self, start: str, context: Context) -> bool:
+        """False only if no pattern matches any text that begins with `start`."""
+        return any(_may_match_below(pattern, start, context) for pattern in self._patterns)
+
+
+def _may_match_below(pattern: tuple[Token, ...], start: str, context: Context) -> bool:
+    """Compares the text before the first wildcard."""
+    head = ""
+    for token in pattern:
+        if isinstance(token, Wildcard):
+            return head.startswith(start) or start.startswith(head)
+        text = context.get(token.key, token.default) if isinstance(token, Variable) else token
+        if not isinstance(text, str):
+            return False
+        head += text
+    return head.startswith(start)
 
 
 def _matches(pattern: tuple[Token, ...], text: str, context: Context) -> bool:
@@ -217,6 +235,10 @@ class ArnPatterns:
             all(pattern.matches(part, context) for pattern, part in zip(arn, parts, strict=True))
             for arn in self._patterns
         )
+
+    def may_match_below(self, start: str, context: Context) -> bool:
+        """As `PatternSet.may_match_below`. `start` ends within the last component."""
+        return any(arn[5].may_match_below(start.split(":", 5)[5], context) for arn in self._patterns)
 
 
 def split_arn(text: str) -> list[str]:

@@ -12,6 +12,7 @@ from api.cli.jobs.following import (
     plan_pages,
     print_plan,
     start,
+    warn_of_plain,
 )
 from api.cli.options import BUCKET, TEXT, client_of, plan_option, reaches_cluster, yes_option
 from api.cli.output import command, confirm, print_json, say
@@ -88,6 +89,7 @@ def _confirmed(client: Client, bucket: str, order: RestoreOrder, *, as_json: boo
     say(f"Restore {shown(f'{bucket}/{order.prefix} to {order.to}')}: {describe_counts(counts)}.")
     if counts.deleted:
         say(f"This deletes {plural(counts.deleted, 'key')} that did not exist then; --keep-new prevents that.")
+    warn_of_plain(bucket, counts)
     confirm()
     return True
 

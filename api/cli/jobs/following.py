@@ -56,6 +56,14 @@ def print_plan(client: Client, bucket: str, order: JobOrder, *, as_json: bool) -
         print_json({"counts": counts, "steps": steps})
     else:
         click.echo(f"nothing was changed; the plan is: {describe_counts(counts)}")
+        warn_of_plain(bucket, counts)
+
+
+def warn_of_plain(bucket: str, counts: Counts) -> None:
+    """Say on standard error if a restore leaves objects plain in a bucket that encrypts."""
+    if counts.plain:
+        remedy = f"`trilith bucket set {shown(bucket)} --encrypt --existing`, with its --key if any, encrypts them"
+        say(f"warning: {plural(counts.plain, 'object comes', 'objects come')} back unencrypted; {remedy}")
 
 
 def describe_step(step: PlannedStep) -> str:
@@ -64,9 +72,10 @@ def describe_step(step: PlannedStep) -> str:
 
 
 def describe_counts(counts: Counts) -> str:
-    """The numbers that are not 0, such as `3 created, 1 replaced (12 B), 90 unchanged`."""
+    """The counts that are not 0, such as `3 created, 1 replaced (12 B), 90 unchanged`."""
     numbers = msgspec.structs.asdict(counts)
     size = numbers.pop("bytes")
+    del numbers["plain"]
     last = "replaced" if counts.replaced else "created"
     parts = [
         f"{count:,} {word}" + (f" ({human_bytes(size)})" if word == last else "")
@@ -129,6 +138,7 @@ def print_job(job: JobEntry, *, as_json: bool) -> None:
         print_json(job)
         return
     click.echo(describe_job(job))
+    warn_of_plain(job.bucket, job.counts)
     if job.error is not None:
         say(f"trilith: {shown(job.error)}")
     if job.reasons:
@@ -141,7 +151,8 @@ def print_job(job: JobEntry, *, as_json: bool) -> None:
 
 
 def finish(client: Client, job: JobEntry, *, waits: bool, as_json: bool) -> None:
-    """Follow a job if the command `waits`, and print it. Ends the command with INCOMPLETE unless all was done."""
+    """Follow a job if the command `waits`, and print it. Exits with INCOMPLETE if the job has failed, was cancelled or
+    has skipped a key."""
     job = follow(client, job) if waits else job
     print_job(job, as_json=as_json)
     if job.state == "running":

@@ -1,17 +1,20 @@
 """`trilith job`: lists, follows and cancels the jobs that restore, clone and rename."""
 
+from collections.abc import Iterator
+
 import click
 
 from api.cli.grammar import Verbs
 from api.cli.jobs.following import describe_job, finish, job_path, print_job
 from api.cli.options import BUCKET, client_of, reaches_cluster
-from api.cli.output import command, print_json
+from api.cli.output import command, print_json, say
 from api.cli.shell.names import complete_bucket
 from api.client import listings
-from api.client.http import decode
+from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.native.jobs.schema import JobEntry, JobList
+from cluster.errors import Refused
 
 _bucket_argument = click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 _id_argument = click.argument("job_id", metavar="ID", type=click.IntRange(min=1))
@@ -31,15 +34,30 @@ def job() -> None:
 def list_jobs(bucket: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List the running and the recently ended jobs of a bucket, or of all your buckets."""
     with client_of(directory, endpoint) as client:
-        names = [bucket] if bucket else [entry.name for entry in listings.buckets(client)]
-        pages = (decode(client.call("GET", f"{bucket_path(name)}/jobs"), JobList) for name in names)
-        by_id = {one.id: one for page in pages for one in page.jobs}  # a job can belong to two buckets
+        found = _jobs_of(client, bucket) if bucket else _all_jobs(client)
+        by_id = {one.id: one for one in found}  # a job can belong to two buckets
     jobs = [by_id[job_id] for job_id in sorted(by_id)]
     if as_json:
         print_json(JobList(jobs))
         return
     for one in jobs:
         click.echo(f"{shown(one.bucket)} {one.id}  {one.started[:19]}Z  {shown(one.started_by)}  {describe_job(one)}")
+    if not jobs:
+        say("no jobs")
+
+
+def _jobs_of(client: Client, bucket: str) -> list[JobEntry]:
+    return decode(client.call("GET", f"{bucket_path(bucket)}/jobs"), JobList).jobs
+
+
+def _all_jobs(client: Client) -> Iterator[JobEntry]:
+    """The jobs of all buckets, except for buckets that the key may not read or that were just deleted."""
+    for entry in list(listings.buckets(client)):
+        try:
+            yield from _jobs_of(client, entry.name)
+        except Refused as error:
+            if error.code not in ("AccessDenied", "NoSuchBucket"):
+                raise
 
 
 @job.command()

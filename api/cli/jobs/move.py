@@ -78,6 +78,8 @@ def _move_object(client: Client, old: names.Name, new: names.Name, *, overwrite:
     try:
         client.send_json("POST", "/_trilith/transactions", msgspec.json.encode({"operations": operations})).body()
     except Refused as error:
+        if error.code == "NoSuchKey":
+            raise Refused(error.code, f"{error.message}; a folder needs --recursive", detail=error.detail) from None
         if error.code != "PreconditionFailed":
             raise
         raise Refused("KeyExists", f"{str(new)!r} exists", detail=error.detail) from None

@@ -58,7 +58,7 @@ class JobHandlers:
         listing = ("plan", scope.kind, scope.bucket, scope.prefix)
         after = "" if cursor is None else self._cursors.open(listing, cursor)
         batch = await self._jobs.plan(scope, after, _acting(request))
-        counts = Counts(kept=len(batch.kept), unchanged=batch.unchanged, skipped=len(batch.skipped))
+        counts = Counts(kept=len(batch.kept), unchanged=batch.unchanged, skipped=len(batch.skipped), plain=batch.plain)
         steps = [PlannedStep(skip.key, "skip", 0, skip.code, skip.message) for skip in batch.skipped]
         steps += [PlannedStep(pair.key, "keep", pair.size) for pair in batch.kept]
         for pair in batch.allowed:

@@ -28,7 +28,9 @@ class DiffHandler:
 
     @described("list_differences", returns=schema.DifferencePage)
     async def get(self, request: NativeRequest) -> Response:
-        """The keys whose objects differ in content, metadata or tags. Also needs `trilith:ReadSnapshots`."""
+        """The keys whose objects differ in content, metadata, tags, ACL or encryption key.
+
+        Also needs `trilith:ReadSnapshots`."""
         bucket, query, call = request.bucket, request.query, request.call
         await self._authorizer.require(READ_SNAPSHOTS, bucket, "", call, request.context)
         check_key_part("prefix", prefix := query.get("prefix", ""))

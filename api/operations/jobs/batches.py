@@ -35,10 +35,11 @@ _OF_ONE_KEY = frozenset(
 @dataclass(slots=True)
 class Batch:
     """The keys of a range that ends with `until`, or with the last key: the `allowed` changes, the new keys that are
-    `kept`, the `skipped` keys, and the number of `unchanged` ones."""
+    `kept`, the `skipped` keys, and the number of `unchanged` ones. `plain` is as in `Counts`."""
 
     until: str | None
     unchanged: int
+    plain: int = 0
     allowed: list[Pair] = field(default_factory=list)
     kept: list[Pair] = field(default_factory=list)
     skipped: list[Skip] = field(default_factory=list)
@@ -60,6 +61,21 @@ class Batches:
         """Raises Refused unless the caller may list the keys below a prefix, whose names a job shows."""
         context = acting.context.with_facts({"s3:prefix": prefix})
         await self._authorizer.require("s3:ListBucket", bucket, "", acting.call, context)
+
+    async def require_folders(self, scope: Scope, acting: Acting) -> None:
+        """Raises Refused unless the caller may change every key on which a rename refuses the writes of others."""
+        await self._require_folder(("s3:DeleteObject",), scope.bucket, scope.prefix, acting)
+        await self._require_folder(("s3:DeleteObject", "s3:PutObject"), scope.to_bucket, scope.to_prefix, acting)
+
+    async def _require_folder(self, actions: tuple[str, ...], bucket: str, prefix: str, acting: Acting) -> None:
+        for action in actions:
+            try:
+                return await self._authorizer.require(action, bucket, prefix, *acting, is_folder=True)
+            except Refused as error:
+                if error.code != "AccessDenied":
+                    raise
+        folder = f"{bucket}/{prefix}"[:200]
+        raise denied(acting.call.principal, f"change every key below {folder!r}, which a rename of this size locks")
 
     async def decide(
         self, scope: Scope, base: Point | None, after: str, acting: Acting, *, has_target: bool = True
@@ -85,6 +101,7 @@ class Batches:
                 batch.skipped.append(Skip(pair.key, error.code, error.message))
             else:
                 batch.allowed.append(pair)
+                batch.plain += scope.leaves_plain(pair.source, found.target)
         call.authority.forget_objects()
         return batch
 

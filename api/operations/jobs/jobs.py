@@ -1,6 +1,5 @@
 """Plans, starts, finds and cancels jobs for a caller. `api.steward.bucket_jobs` runs them."""
 
-from contextlib import suppress
 from dataclasses import replace
 
 from api.access.call import Call
@@ -17,10 +16,9 @@ from api.operations.permissions.bucket_access import BucketAccess
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.buckets import CreateBucket
-from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.jobs.commands import RenamePrefix, SetJobState, StartJob
 from metaraft.protocol.jobs.model import BucketJob, Scope, invalid_scope
-from metaraft.protocol.jobs.queries import ListJobs
+from metaraft.protocol.jobs.queries import ListJobs, ListPairs
 from metaraft.protocol.past.aliases import parse_alias
 
 _ATOMIC_ATTEMPTS = 3
@@ -49,13 +47,16 @@ class Jobs:
             await self._authorizer.require(READ_SNAPSHOTS, bucket, "", *acting)
 
     async def plan(self, scope: Scope, after: str, acting: Acting) -> Batch:
-        """What a job that started now would do with the keys behind `after`. Raises Refused (InvalidArgument)."""
+        """What a job that started now would do with the keys behind `after`. Raises Refused (InvalidArgument;
+        NoSuchKey for a prefix without keys)."""
         await self._require_scope(scope, acting)
+        if not after:
+            await self._require_keys(scope, acting.call)
         return await self._batches.decide(scope, None, after, acting, has_target=scope.kind != "clone")
 
     async def start(self, scope: Scope, acting: Acting) -> BucketJob:
         """Start a job, or do a small rename at once. Raises as `StartJob`, and for a rename as its first key that
-        cannot move, if that is in the first batch; Refused (NoSuchKey) if it has no keys."""
+        cannot move, if that is in the first batch; Refused (NoSuchKey) for a prefix without keys."""
         call, starter = acting.call, starter_of(self._keyring, acting)
         await self._require_scope(scope, acting)
         key = call.commit_key("StartJob", scope.bucket, "", scope)
@@ -72,17 +73,22 @@ class Jobs:
                 if error.code != "SourceChanged":
                     raise
         await self._require_start(scope, acting)
+        if scope.kind != "rename":
+            await self._require_keys(scope, call)
         new_bucket = await self._new_bucket(scope, call) if scope.kind == "clone" else None
         return (await commit(self._meta, StartJob(scope, starter, new_bucket), call, key)).job
 
     async def _earlier_or_refusal(self, scope: Scope, batch: Batch, acting: Acting, key: bytes | None) -> BucketJob:
         """The result of an earlier attempt of this request, which may be why its keys cannot move now."""
         if key is not None:
-            with suppress(Unavailable):  # SourceChanged: no rename has no steps
-                command = RenamePrefix(scope, starter_of(self._keyring, acting), ())
+            command = RenamePrefix(scope, starter_of(self._keyring, acting), ())
+            try:
                 return (await commit(self._meta, command, acting.call, key)).job
+            except Unavailable as error:
+                if error.code != "SourceChanged":  # which a command without steps gets if the key has no result
+                    raise
         if not batch.skipped:
-            raise Refused("NoSuchKey", f"no key of the bucket {scope.bucket!r} begins with {scope.prefix[:200]!r}")
+            raise _no_keys(scope)
         first = batch.skipped[0]
         raise Refused(first.code, f"nothing was moved, because {first.key[:200]!r} cannot be: {first.message}")
 
@@ -95,15 +101,19 @@ class Jobs:
         elif scope.kind == "rename":
             await self._batches.require_listing(scope.to_bucket, scope.to_prefix, acting)
 
+    async def _require_keys(self, scope: Scope, call: Call) -> None:
+        """Raises Refused (NoSuchKey) if the job would meet no key below its prefix: such a prefix is mistyped."""
+        if scope.prefix:
+            found = await read(self._meta, ListPairs(scope, None, ""), call)
+            if not found.pairs and not found.unchanged and found.until is None:
+                raise _no_keys(scope)
+
     async def _require_start(self, scope: Scope, acting: Acting) -> None:
         """Authorize what a job does before its first step: it takes a snapshot, or refuses the writes of others."""
         if scope.takes_snapshot:
             await self._authorizer.require("trilith:CreateSnapshots", scope.bucket, "", *acting)
         if scope.kind == "rename":
-            await self._authorizer.require("s3:DeleteObject", scope.bucket, f"{scope.prefix}*", *acting)
-            anything = ObjectName(scope.to_bucket, f"{scope.to_prefix}*")
-            if not await self._authorizer.allows("s3:DeleteObject", anything, *acting):
-                await self._authorizer.require("s3:PutObject", anything.bucket, anything.key, *acting)
+            await self._batches.require_folders(scope, acting)
 
     async def _new_bucket(self, scope: Scope, call: Call) -> CreateBucket:
         """A clone stores and encrypts as its source does, so that no content moves. It gets none of the source's access
@@ -150,6 +160,11 @@ class Jobs:
                 raise
             return False
         return True
+
+
+def _no_keys(scope: Scope) -> Refused:
+    when = ", neither now nor at that point" if scope.kind == "restore" else " at that point" if scope.point else ""
+    return Refused("NoSuchKey", f"no key of the bucket {scope.bucket!r} begins with {scope.prefix[:200]!r}{when}")
 
 
 def _is_own(job: BucketJob, acting: Acting) -> bool:

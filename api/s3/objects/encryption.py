@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from api.http.messages import Response
 from api.operations.objects import Objects
+from api.operations.rewrites import Rewrites
 from api.s3.formats.headers import version_headers
 from api.s3.protocol import xml
 from api.s3.protocol.documents import read_document
@@ -19,10 +20,12 @@ class ObjectKeyHandler:
     """The handler of UpdateObjectEncryption."""
 
     objects: Objects
+    rewrites: Rewrites
 
     async def put(self, request: S3Request) -> Response:
         name = ObjectName(request.bucket, request.key, requested_version(request.query))
         key_id, bucket_key = _parse(await read_document(request, "ObjectEncryption"))
+        await self.rewrites.require_new_key(name.bucket, request.call)
         try:
             version_id = await self.objects.set_key(name, key_id, request.call, bucket_key=bucket_key)
         except Refused as error:

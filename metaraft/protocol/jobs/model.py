@@ -6,7 +6,7 @@ import msgspec
 from blake3 import blake3
 
 from cluster.limits import KEY_BYTES_MAX
-from metaraft.protocol.model import Version
+from metaraft.protocol.model import Bucket, Version
 from metaraft.protocol.past.model import Point
 
 type JobKind = Literal["restore", "clone", "rename"]
@@ -47,6 +47,12 @@ class Scope(msgspec.Struct, frozen=True, array_like=True):
         """The key in the target for a key in the source. It may be empty or too long."""
         return self.to_prefix + key[len(self.prefix) :]
 
+    def leaves_plain(self, source: Version | None, target: Bucket) -> bool:
+        """Whether a restore brings a plain object into a bucket that encrypts, and no rewrite will encrypt it."""
+        encrypts = target.encryption is not None and target.encryption.mode is not None
+        is_plain = source is not None and source.encryption is None
+        return self.kind == "restore" and is_plain and encrypts and not target.encrypts_existing
+
     @property
     def takes_snapshot(self) -> bool:
         """Whether the job begins with a snapshot: one that undoes it, or one of the present that it clones."""
@@ -61,7 +67,7 @@ class Scope(msgspec.Struct, frozen=True, array_like=True):
 
 class Counts(msgspec.Struct):
     """Keys by what happened to them, and the size of the created and replaced ones. `kept` counts the new keys that a
-    restore was asked to keep."""
+    restore was asked to keep. `plain` counts the restored objects that stay plain in a bucket that encrypts."""
 
     created: int = 0
     replaced: int = 0
@@ -70,6 +76,7 @@ class Counts(msgspec.Struct):
     unchanged: int = 0
     skipped: int = 0
     bytes: int = 0
+    plain: int = 0
 
     @property
     def keys(self) -> int:

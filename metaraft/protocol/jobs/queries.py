@@ -4,7 +4,7 @@ import msgspec
 
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.jobs.model import BucketJob, Scope, Step, mark_of
-from metaraft.protocol.model import Version
+from metaraft.protocol.model import Bucket, Version
 from metaraft.protocol.past.model import Point
 
 
@@ -43,12 +43,13 @@ class Pair(msgspec.Struct, frozen=True, array_like=True):
 class PairsFound(msgspec.Struct, frozen=True, tag="pairs_found"):
     """As many pairs as one `AdvanceJob` may change, and the number of `unchanged` keys between them. `until` is the
     last key that was examined, or None at the end. `source` is the name under which the source is read: that of its
-    bucket, or the alias of its point."""
+    bucket, or the alias of its point. `target` is the bucket that the keys were compared with."""
 
     source: str
     pairs: tuple[Pair, ...]
     unchanged: int
     until: str | None
+    target: Bucket
 
 
 class ListPairs(Query[PairsFound], frozen=True, tag="list_pairs"):

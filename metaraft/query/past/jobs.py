@@ -40,7 +40,7 @@ def list_pairs(rows: Reader, _space: int, query: ListPairs, _rows_max: int) -> P
     name = scope.bucket
     if (point := scope.point) is not None:
         name = alias_of(source.bucket, Point(source.revision) if point.label else point)
-    return PairsFound(name, *page_of(scope, source, target, after))
+    return PairsFound(name, *page_of(scope, source, target, after), target.bucket)
 
 
 def _view(rows: Reader, name: str, point: Point | None) -> View | Failed:

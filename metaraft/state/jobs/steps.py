@@ -86,6 +86,7 @@ class Steps:
             failed = done if isinstance(done, Failed) else None
         if failed is None:
             counts.count(source, old)
+            counts.plain += self.scope.leaves_plain(source, self.target)
         return failed
 
     def _unfit(self, source: Version) -> Failed | None:

@@ -336,3 +336,12 @@ def test_jobs_and_their_pages_are_limited(meta):
     for number in range(4):
         meta.do(put_chunks(f"w{number}", range(600), DISKS))
     assert len(meta.ask(ListPairs(cloning().scope)).pairs) == 2
+
+
+def test_a_restore_undoes_a_change_of_the_acl_alone(meta):
+    meta.do(put("a"))
+    meta.do(AddSnapshot("b", "good"))
+    meta.do(SetAcl("b", "a", (Grant(ALL_USERS, "READ"),)))
+    assert run(meta, restoring()).counts.replaced == 1
+    assert meta.ask(GetObject("b", "a")).version.acl is None
+    assert run(meta, restoring()).counts == Counts(unchanged=1)

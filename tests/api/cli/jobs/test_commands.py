@@ -51,6 +51,12 @@ async def test_a_restore_shows_its_plan_asks_and_prints_how_to_undo_it(monkeypat
         undo, result = (await trilith(*restore, "--yes")).stdout.splitlines()
         assert result == f"restore of photos/my a/ at good: done, {counts}"
         assert (await trilith(*restore)).stdout == "nothing to restore: 3 unchanged\n"
+        mistyped = await trilith(*restore[:-1], "my b/", "--yes", code=3)
+        assert "no key of the bucket 'photos' begins with 'my b/', neither now nor" in mistyped.stderr
+        await trilith(*restore[:-1], "my b/", "--plan", code=3)
+        await trilith("bucket", "clone", "photos", "empty", "--prefix", "my b/", code=3)
+        await trilith("stat", "empty", code=3)
+        assert (await trilith("bucket", "snapshots", "photos")).stdout.count("\nbefore-restore-") == 1
         assert [(await trilith("cat", f"photos/{key}")).stdout for key in ("my a/changed", "other")] == ["good", "bad"]
         await trilith(*shlex.split(undo.partition(": trilith ")[2]), "--yes")
         assert (await trilith("cat", "photos/my a/changed")).stdout == "bad"
@@ -83,7 +89,7 @@ async def test_objects_and_folders_are_moved(monkeypatch):
         await site.put("a/1", "a/2", "a/3", "ab", "cat")
         assert (await trilith("mv", "photos/cat", "photos/pets/")).stdout == "moved photos/cat to photos/pets/cat\n"
         assert "--overwrite" in (await trilith("mv", "photos/ab", "photos/pets/cat", code=1)).stderr
-        await trilith("mv", "photos/cat", "photos/dog", code=3)
+        assert "--recursive" in (await trilith("mv", "photos/a", "photos/dog", code=3)).stderr
         await trilith("mv", "photos/a/", "photos/b/", code=2)
         await trilith("mv", "photos/ab", "s3://photos/ab", code=2)
         await trilith("mv", "-r", "photos/a", "photos/a/b", code=1)

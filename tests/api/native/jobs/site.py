@@ -44,16 +44,18 @@ class Site:
         keys = [one["key"] for one in (await self.done("GET", f"{bucket}/objects"))["objects"]]
         return {key: (await self.cluster.get(f"{bucket}/objects/{key}")).body for key in keys}
 
-    async def turn(self):
-        """One batch of each job, by a new steward. Returns whether any can go on."""
-        apps = self.cluster.apps
-        turns = JobTurns(self.cluster.config, apps.meta, apps.sealer)
+    def new_steward(self):
+        return JobTurns(self.cluster.config, self.cluster.apps.meta, self.cluster.apps.sealer)
+
+    async def turn(self, turns=None):
+        """One batch of each job, by default by a new steward. Returns whether any can go on."""
+        apps, turns = self.cluster.apps, turns or self.new_steward()
         jobs = await running_jobs(apps.meta, trio.current_time() + PATIENCE_S)
         assert not any(job.error for job in jobs), jobs
         return any([await turns.turn(job, 0) for job in jobs])
 
-    async def finish(self, job):
-        while await self.turn():
+    async def finish(self, job, turns=None):
+        while await self.turn(turns):
             pass
         return await self.done("GET", f"/jobs/{job['id']}")
 

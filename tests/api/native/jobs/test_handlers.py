@@ -8,6 +8,7 @@ import trio
 from cluster.limits import MIB
 from metaraft.protocol.classes.commands import AddClass
 from metaraft.protocol.model import Replicated
+from tests.api.kms import keyed_cluster
 from tests.api.native.jobs.site import RENAME, RESTORE, B, counted, running_site
 from tests.api.native.past.test_snapshots import now
 from tests.api.whole_cluster import refused
@@ -60,7 +61,7 @@ async def test_a_clone_of_a_time_shares_encrypted_coded_and_archived_objects_and
         for key, headers in (("coded", {}), ("s3", {SSE: "AES256"}), ("kms", {SSE: "aws:kms"}), ("own", own)):
             await cluster.put(f"{B}/objects/{key}", large, **headers)
         await cluster.put(f"{B}/objects/archived", large, **{"x-amz-storage-class": "GLACIER"})
-        moment = await now()
+        moment = await now(cluster)
         await site.delete("coded", "s3", "kms", "own", "archived")
         for name in ("chunk-1", "chunk-2", "chunk-3"):
             await cluster.stop(name)
@@ -162,3 +163,35 @@ async def test_bad_orders_are_refused_and_leave_nothing():
 async def test_a_cluster_at_level_2_has_no_jobs():
     async with running_site(level=2) as site:
         refused(await site.send("POST", "/jobs", RENAME), 501, "LevelTooLow")
+
+
+async def test_a_restore_undoes_a_copy_that_changed_only_the_key():
+    async with running_site() as site:
+        keyed = keyed_cluster.Keyed(site.cluster)
+        for name in ("ours", "theirs"):
+            await keyed.add(name)
+        assert await keyed_cluster.put(keyed.root, "a", keyed_cluster.under("ours"), "photos") == ""
+        await site.snapshot()
+        copy = keyed_cluster.under("theirs") | {"x-amz-copy-source": "/photos/a"}
+        assert (await keyed.root("PUT", "/photos/a", headers=copy)).status == 200
+        await keyed.done("DELETE", "/kms/theirs?in_use=true")
+        assert counted(await site.run(RESTORE)) == {"replaced": 1}
+        assert await keyed_cluster.get(keyed.root, "a", "photos") == ""
+        assert counted(await site.run(RESTORE)) == {"unchanged": 1}
+
+
+async def test_a_restore_says_which_objects_stay_plain_in_a_bucket_that_encrypts(monkeypatch):
+    monkeypatch.setattr("api.operations.buckets.CACHE_S", 0)
+    async with running_site() as site:
+        await site.put("a")
+        await site.snapshot()
+        await site.done("PUT", "/encryption", {"mode": "SSE-S3"})
+        await site.delete("a")
+        planned = await keyed_cluster.Keyed(site.cluster).trilith(
+            "bucket", "restore", "photos", "--to", "good", "--plan"
+        )
+        assert "warning: 1 object comes back unencrypted; `trilith bucket set photos --encrypt" in planned.stderr
+        assert counted(await site.run(RESTORE)) == {"created": 1, "plain": 1}
+        await site.done("PUT", "/encryption/existing")
+        await site.delete("a")
+        assert counted(await site.run(RESTORE)) == {"created": 1}

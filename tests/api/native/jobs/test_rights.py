@@ -3,6 +3,8 @@
 import re
 from urllib.parse import urlencode
 
+import pytest
+
 from api.access.principal import account_id
 from cluster.config import S3Config
 from tests.api.native.jobs.site import RENAME, RESTORE, B, counted, running_site
@@ -102,20 +104,23 @@ async def test_starting_seeing_and_cancelling_need_their_rights():
         assert (await site.done("DELETE", path, key=ann.key))["state"] == "cancelled"
 
 
-async def test_a_job_loses_what_its_starter_loses():
+@pytest.mark.parametrize("decides_ahead", [False, True])
+async def test_a_job_loses_what_its_starter_loses(decides_ahead):
     async with running_site() as site:
+        steward = site.new_steward() if decides_ahead else None
         root = await root_of(site.cluster)
         await site.put(*"abcdefg")
         await site.snapshot()
         await site.delete(*"abcdefg")
         ann = await root.add_user("ann", EVERYTHING)
         job = await site.done("POST", "/jobs", RESTORE, ann.key)
-        await site.turn()
+        await site.turn(steward)
         await root.done("PutUserPolicy", UserName="ann", PolicyName="no", PolicyDocument=policy(deny("s3:*", "c")))
-        await site.turn()
+        for _ in range(1 + decides_ahead):  # the batch that was decided before the change is refused
+            await site.turn(steward)
         access_key = ann.key["authorization"].split()[1].partition(":")[0]
         await root.done("DeleteAccessKey", UserName="ann", AccessKeyId=access_key)
-        job = await site.finish(job)
+        job = await site.finish(job, steward)
         assert (job["state"], job["error"].partition(":")[0]) == ("failed", "InvalidCredentials")
         assert (skipped(job), [*await site.contents()]) == (["c"], ["a", "b", "d"])
         await site.done("DELETE", "/snapshots/good")
@@ -139,3 +144,26 @@ async def test_temporary_credentials_keep_their_limits_in_a_job():
         key = {"authorization": f"Bearer {made['AccessKeyId']}:{made['SecretAccessKey']}"}
         job = await site.run(RESTORE, key | {"x-amz-security-token": made["SessionToken"]})
         assert (counted(job), skipped(job)) == ({"created": 1, "skipped": 1}, ["b"])
+
+
+async def test_a_rename_locks_no_key_that_its_starter_may_not_change():
+    async with running_site() as site:
+        root = await root_of(site.cluster)
+        await site.put("a/1", "a/2", "a/3")
+        ann = await root.add_user("ann", EVERYTHING)
+
+        async def restrict(keys):
+            await root.done("PutUserPolicy", UserName="ann", PolicyName="no", PolicyDocument=policy(deny("s3:*", keys)))
+
+        for folder in ("a/private/", "z/private/"):
+            await restrict(f"{folder}*")
+            assert (
+                "every key below"
+                in refused(await site.send("POST", "/jobs", RENAME, ann.key), 403, "AccessDenied")["message"]
+            )
+        await restrict("other/*")
+        job = await site.done("POST", "/jobs", RENAME, ann.key)
+        await restrict("z/private/*")
+        await site.turn()
+        assert (await site.done("GET", f"/jobs/{job['id']}"))["state"] == "failed"
+        await site.put("z/private/1")

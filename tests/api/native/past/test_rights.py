@@ -2,8 +2,12 @@
 
 import json
 
+import pytest
+
+from tests.api.kms import keyed_cluster
 from tests.api.native.past.test_snapshots import B, now, send, take
 from tests.api.operator.administrators import BUILT_IN, policy, root_of, statement
+from tests.api.s3.signed_client import code
 from tests.api.whole_cluster import refused, running_cluster
 
 READS = [("GET", "/snapshots", None), ("GET", "/alias?at=kept", None), ("GET", "/diff?from=kept", None)]
@@ -75,7 +79,7 @@ async def test_a_key_with_all_of_s3_cannot_destroy_the_past_in_another_way():
         await cluster.put(f"{B}/objects/a", b"precious")
         aliases = [
             (await take(cluster, "kept"))["alias"],
-            (await cluster.get(f"{B}/alias?at={await now()}")).json["alias"],
+            (await cluster.get(f"{B}/alias?at={await now(cluster)}")).json["alias"],
         ]
         before = (await cluster.get(f"{B}/snapshots")).json
         more = statement("Allow", "iam:*", "trilith:CreateSnapshots", "trilith:ReadSnapshots")
@@ -115,3 +119,42 @@ async def test_a_key_with_all_of_s3_cannot_destroy_the_past_in_another_way():
 
         await send(cluster, "DELETE", "/snapshots/kept")
         refused(await tries("DELETE", ""), 409, "BucketNotEmpty")  # the history alone protects it too
+
+
+@pytest.mark.parametrize(
+    "keeping", [("POST", "/snapshots", {"label": "kept"}), ("PUT", "/history", {"window_s": 3600})]
+)
+async def test_a_key_with_all_of_s3_cannot_change_how_the_past_is_stored(keeping, monkeypatch):
+    monkeypatch.setattr("api.operations.buckets.CACHE_S", 0)
+    async with running_cluster() as cluster:
+        keyed = keyed_cluster.Keyed(cluster)
+        await cluster.put(B)
+        writer = await keyed.user("writer", buckets=["photos"], rights=["all"])
+        key = {"authorization": f"Bearer {writer.access}:{writer.secret}"}
+        await keyed.add("mine", users=["writer"])
+        assert await keyed_cluster.put(writer, "a", {keyed_cluster.SSE: "AES256"}, "photos") == ""
+
+        async def statuses(*requests):
+            return [(await send(cluster, *each, key=key)).status for each in requests]
+
+        async def new_key():
+            document = b"<ObjectEncryption><SSE-KMS><KMSKeyArn>mine</KMSKeyArn></SSE-KMS></ObjectEncryption>"
+            return code(await writer("PUT", "/photos/a?encryption", document))
+
+        two, one, coded = (("PUT", "/copies", body) for body in ({"copies": 2}, {"copies": 1}, {"coded": "2+1"}))
+        default, mine = (
+            ("PUT", "/encryption", body) for body in ({"mode": "SSE-S3"}, {"mode": "SSE-KMS", "key": "mine"})
+        )
+        existing = ("PUT", "/encryption/existing")
+        assert (await statuses(two), await new_key()) == ([200], "")
+
+        await send(cluster, *keeping)
+        error = refused(await send(cluster, *one, key=key), 403, "AccessDenied")
+        assert error["message"].endswith("so it needs trilith:ManageSnapshots")
+        assert await statuses(two, coded, mine, existing, default) == [200, 403, 200, 403, 200]
+        assert await new_key() == "AccessDenied"
+        assert (await send(cluster, *existing)).status == 202
+        assert await statuses(mine, default) == [403, 200]
+
+        await keyed.set_policy("writer", statement("Allow", "trilith:ManageSnapshots"))
+        assert (await statuses(one, mine), await new_key()) == ([200, 200], "")

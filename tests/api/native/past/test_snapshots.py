@@ -4,10 +4,9 @@ import json
 import time
 from urllib.parse import quote
 
-import trio
-
 from api.http.timestamps import iso_time
 from tests.api.whole_cluster import refused, running_cluster
+from tests.polling import until
 
 B = "/buckets/photos"
 
@@ -22,12 +21,18 @@ async def take(cluster, label):
     return taken.json
 
 
-async def now():
-    """A time that is after all changes so far, and before all later ones."""
-    await trio.to_thread.run_sync(time.sleep, 0.005)
-    moment = iso_time(int(time.time() * 1000))
-    await trio.to_thread.run_sync(time.sleep, 0.005)
-    return moment
+async def now(cluster):
+    """A time that is after all changes so far, and before all later ones.
+
+    Changes are dated by state time, which falls behind the wall clock in a stall and gets ahead of it in skipped time.
+    """
+
+    async def state_ms():
+        return max(member.state_time_ms for member in await cluster.apps.meta.status())
+
+    moment_ms = await until(state_ms) + 1
+    await until(state_ms, lambda state: min(state, time.time() * 1000) > moment_ms)
+    return iso_time(moment_ms)
 
 
 async def test_a_snapshot_is_listed_with_what_it_holds_and_read_under_its_alias():
@@ -67,11 +72,11 @@ async def test_a_time_in_the_history_has_an_alias_and_other_times_get_advice():
     async with running_cluster() as cluster:
         await cluster.put(B)
         await take(cluster, "monday")
-        early = await now()
+        early = await now(cluster)
         assert "no history" in refused(await cluster.get(f"{B}/alias?at={early}"), 404, "OutsideHistory")["message"]
         assert (await send(cluster, "PUT", "/history", {"window_s": 3600})).status == 204
         await cluster.put(f"{B}/objects/a", b"old")
-        moment = await now()
+        moment = await now(cluster)
         alias = (await cluster.get(f"{B}/alias?at={moment}")).json["alias"]
         assert (await cluster.get(f"/buckets/{alias}/objects/a")).body == b"old"
         await cluster.put(f"{B}/objects/a", b"new")

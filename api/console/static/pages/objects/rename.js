@@ -1,7 +1,7 @@
 // Renames an object or a folder by transactions, which are atomic and move no content. No object is replaced.
 
 import { html, useRef, useState } from "../../vendor/preact.js";
-import { bucketPath, call, keysBelow, query } from "../../parts/api.js";
+import { call, keysBelow } from "../../parts/api.js";
 import { Dialog } from "../../parts/dialog.js";
 import { Problems } from "../../parts/fields.js";
 import { lastName, plural } from "../../parts/format.js";
@@ -42,7 +42,10 @@ async function moveFolder(bucket, from, to, signal, onMoved) {
   return problems;
 }
 
-const hasObjects = async (bucket, prefix) => (await call("GET", bucketPath(bucket, `/objects${query({ prefix, limit: 1 })}`))).objects.length > 0;
+async function hasObjects(bucket, prefix) {
+  for await (const keys of keysBelow(bucket, prefix)) if (keys.length) return true;
+  return false;
+}
 
 // `from`: the key of an object, or of a folder with its slash. `onDone` is called when anything may have changed.
 export function Rename({ bucket, from, versioned, onDone, onRenamed, onClose }) {

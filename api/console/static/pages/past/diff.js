@@ -1,4 +1,4 @@
-// What differs between two points of a bucket, or between one and the present. `from` and `to` in the URL name them.
+// The differences between two points of a bucket. `from` and `to` in the URL name the points; an empty `to` is the present.
 
 import { html, useState } from "../../vendor/preact.js";
 import { bucketPath, call, query } from "../../parts/api.js";
@@ -8,7 +8,7 @@ import { go } from "../../parts/route.js";
 import { Icon } from "../../parts/icons.js";
 import { PastPath, pointName } from "./points.js";
 
-const STEP = 200; // differences that are loaded at a time
+const STEP = 200; // The page first loads this many differences.
 
 const KINDS = { added: "good", changed: "warn", deleted: "bad" };
 
@@ -41,7 +41,7 @@ export function Diff({ route: { name: bucket, query: { from = "", to = "" } } })
       <header class="title">
         <${PastPath} bucket=${bucket} below=${[["Changes"]]} />
         <label class="search"><span class="hidden">Only keys that begin with</span><${Icon} name="search" />
-          <input type="search" placeholder="Key begins with" value=${prefix} onInput=${(event) => setPrefix(event.target.value)} /></label>
+          <input type="search" placeholder="Key begins with" value=${prefix} onInput=${(event) => { setPrefix(event.target.value); setWanted(STEP); }} /></label>
       </header>
       <section class="card events differences">
         <div class="pair">${choice("From", "from", from)}${choice("To", "to", to, html`<option value="">Now</option>`)}</div>

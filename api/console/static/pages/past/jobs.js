@@ -18,7 +18,7 @@ const STATES = { running: "warn", done: "good", failed: "bad" };
 
 const inWords = (counts, words) => Object.entries(words).filter(([name]) => counts[name]).map(([name, text]) => `${count(counts[name])} ${text}`).join(", ");
 
-// The sums of all pages of a plan, and its first steps.
+// Loads all pages of a plan, and returns their summed counts and the first steps.
 async function loadPlan(bucket, job, signal) {
   const plan = { counts: {}, steps: [] };
   let cursor;
@@ -31,10 +31,15 @@ async function loadPlan(bucket, job, signal) {
   return plan;
 }
 
+const Plain = ({ counts }) => counts.plain > 0 && html`
+  <p>${plural(counts.plain, "object comes", "objects come")} back unencrypted. To encrypt them, encrypt the existing objects of the bucket.</p>
+`;
+
 function Plan({ counts, steps }) {
   const words = { created: "to bring back", replaced: "to replace", deleted: "to delete", kept: "new to keep", skipped: "that cannot be changed" };
   return html`
     <p role="status"><strong>${sentence(inWords(counts, words) || "Nothing has changed since")}</strong></p>
+    <${Plain} counts=${counts} />
     ${steps.length > 0 && html`
       <div class="events plan" tabindex="0" role="region" aria-label="Plan"><ol>
         ${steps.map(({ key, action, message }) => html`<li key=${key}><${Badge} kind=${STEPS[action][0]}>${STEPS[action][1]}<//><span>${key}</span><span class="soft">${message}</span></li>`)}
@@ -89,18 +94,20 @@ function Job({ bucket, job, onUndo, onChange }) {
         ${job.state !== "running" && job.undo && html`<button class="secondary" onClick=${() => onUndo(job.undo, prefix)}>Undo</button>`}
       </div>
       ${job.state === "running" && html`<progress aria-label="Running" />`}
+      <${Plain} counts=${job.counts} />
       ${job.error && html`<p class="problem" role="alert">${sentence(job.error)}</p>`}
       ${job.skipped.length > 0 && html`<${Problems} title=${`${plural(job.counts.skipped, "object")} could not be changed:`} items=${job.skipped} />`}
     </li>
   `;
 }
 
-// The running jobs and the last ended ones. A new `round` loads them at once.
+// The running jobs, and the jobs that started last. A change of `round` reloads the list without waiting for the next poll.
 export function Jobs({ bucket, round, onUndo }) {
   const found = useLoaded((signal) => call("GET", bucketPath(bucket, "/jobs"), undefined, { signal }), [bucket, round], PROGRESS_MS);
   const jobs = (found.data?.jobs ?? []).toSorted((a, b) => b.id - a.id).filter(({ state }, index) => state === "running" || index < ENDED_SHOWN);
   return jobs.length > 0 && html`
     <section class="card"><h2>Jobs</h2>
+      ${found.error && html`<p class="problem" role="alert">This list may be out of date. ${sentence(found.error.message)}</p>`}
       <ul class="plain jobs">${jobs.map((job) => html`<${Job} key=${job.id} bucket=${bucket} job=${job} onUndo=${onUndo} onChange=${found.reload} />`)}</ul>
     </section>
   `;

@@ -68,7 +68,7 @@ export function Keeping({ bucket, past: { schedules, history }, onChange }) {
     forget: ["Turn off the history", "Turn off for good", sending("DELETE", "/history", undefined, "The history is off."), html`<p>The former objects that no snapshot keeps will be gone.</p>`, true],
     erase: ["Erase a key", "Erase for good", erase, html`
       <label>Key<input name="key" required placeholder="customers/4711.json" />
-        <small>Delete the object first. It then disappears from all snapshots and from the history. This cannot be undone.</small></label>
+        <small>Delete the object and its versions first. It then disappears from all snapshots and from the history. This cannot be undone.</small></label>
     `, true],
   };
   const [title, action, onSubmit, fields, danger] = dialogs[dialog] ?? [];

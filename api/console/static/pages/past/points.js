@@ -1,15 +1,15 @@
-// What the pages about a bucket's past share. A point is the label of a snapshot, or a time in ISO 8601.
+// The parts that all pages about a bucket's past use. A point is the label of a snapshot, or a time in ISO 8601.
 
 import { html } from "../../vendor/preact.js";
 import { fullTime } from "../../parts/format.js";
 import { to } from "../../parts/route.js";
 
-// No label has a colon.
+// A time has a colon, and a label cannot have one.
 export const isTime = (point) => point.includes(":");
 
 export const pointName = (point) => (isTime(point) && Date.parse(point) ? fullTime(point) : point);
 
-// The path at the top of a page. `below`: [name, address] of each step after the timeline.
+// The path at the top of a page. `below` has a pair of a name and an address for each step after the timeline.
 export function PastPath({ bucket, below = [] }) {
   const steps = [["Buckets", to(["buckets"])], [bucket, to(["buckets", bucket, ""])], ["Timeline", to(["timeline", bucket])], ...below];
   return html`

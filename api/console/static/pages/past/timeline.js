@@ -13,10 +13,10 @@ import { Keeping } from "./keeping.js";
 import { PastPath, pointName } from "./points.js";
 
 const RELOAD_MS = 10000;
-const FIRST_AGO_MS = 600000; // of the time that the page suggests
-const SHOWN = 20; // snapshots, until all are asked for
+const FIRST_AGO_MS = 600000; // The field for a time starts with ten minutes ago.
+const SHOWN = 20; // The page shows this many snapshots until the user asks for all.
 
-// A time as the field for a local time has it.
+// Formats a time as the value of a datetime-local field.
 const local = (time) => new Date(time - 60000 * new Date(time).getTimezoneOffset()).toISOString().slice(0, 19);
 
 function Actions({ bucket, point, open }) {
@@ -36,7 +36,7 @@ function Actions({ bucket, point, open }) {
 function AnyTime({ bucket, history, open }) {
   const since = Date.parse(history.since);
   const [typed, setTyped] = useState(() => local(Math.max(since, Date.now() - FIRST_AGO_MS)));
-  const time = Math.max(Date.parse(typed), since); // the field has whole seconds
+  const time = Math.max(Date.parse(typed), since); // The field has whole seconds, so its value may be just before `since`.
   const isKept = Date.parse(typed) + 1000 > since && time <= Math.max(since, Date.now());
   return html`
     <li class="window">
