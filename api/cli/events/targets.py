@@ -2,7 +2,6 @@
 
 import os
 import sys
-import time
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import quote
@@ -12,13 +11,14 @@ import msgspec
 
 from api.cli.grammar import Renamed, Verbs
 from api.cli.lag import describe_lag
-from api.cli.options import BUCKET, TEXT, Duration, Size, operator_client, reaches_operator, read_document
+from api.cli.options import BUCKET, TEXT, Size, operator_client, reaches_operator, read_document
 from api.cli.output import command, human_bytes, human_seconds, print_json, say
+from api.cli.times import EXAMPLES, read_time
 from api.cli.users.keys import send
 from api.client.http import Client, decode
 from api.client.progress import shown
 from api.events.notifications.schema import WITHOUT_VERSIONING, Delivery, MovedList, TargetEntry, TargetList, Tested
-from api.http.timestamps import iso_time, parse_iso_ms
+from api.http.timestamps import iso_time
 from api.operations.replication.states import LinkState
 from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import CommandExit
@@ -219,8 +219,9 @@ def replay(
     name: str, since: str, bucket: str | None, directory: str | None, endpoint: str | None, as_json: bool
 ) -> None:
     """Send the events since a time again, with their former ids."""
-    if parse_iso_ms(since) is None:
-        since = iso_time(max(0, int(time.time() - Duration().convert(since, None, None)) * 1000))
+    if (since_ms := read_time(since, takes_day=True)) is None:
+        raise click.UsageError(f"--since {since!r} is not a time such as {EXAMPLES}")
+    since = iso_time(since_ms)
     with operator_client(directory, endpoint) as client:
         body = {"since": since, "bucket": bucket or ""}
         moved = decode(send(client, "POST", f"{target_path(name)}/replay", body), MovedList)

@@ -1,6 +1,6 @@
 """`trilith bucket` and `trilith ls`: buckets and listings."""
 
-from itertools import groupby
+from collections.abc import Iterator
 from typing import Any
 
 import click
@@ -14,14 +14,14 @@ from api.cli.objects.watch import describe_feed, switch_feed
 from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster
 from api.cli.output import Skipped, command, human_bytes, print_json
 from api.cli.past import keeping
-from api.cli.past.removal import remove_with_past
+from api.cli.past.removal import remove_with_past, require_removal
 from api.cli.quotas import describe_quota, quota_body, takes_quota
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, multipart, names
-from api.client import objects as store
 from api.client.http import Client, Response, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
+from api.client.removal import removing
 from api.native.past.schema import Past
 from api.native.schema import BucketCaching, BucketFeed, ObjectEntry, QuotaEntry, VersionEntry
 from cluster.errors import Refused
@@ -80,12 +80,15 @@ def rb(
     """
     if force and not recursive:
         raise click.UsageError("--force needs --recursive")
-    locked = Skipped("locked versions stay, and so does the bucket")
+    locked = Skipped("could not be deleted because of a lock, so the bucket stays")
     with client_of(directory, endpoint) as client:
-        keeps_past = recursive and _if_allowed(client, bucket_path(bucket)).get("keeps_past")
+        found = _if_allowed(client, bucket_path(bucket)) if recursive else {}
+        keeps_past = found.get("keeps_past") and found["name"] == bucket  # an alias shows the facts of its bucket
         if keeps_past and not force:
             reason = "has snapshots or a history, so nothing was deleted; with --force they are removed too"
             raise Refused("BucketNotEmpty", f"the bucket {bucket!r} {reason}")
+        if keeps_past:
+            require_removal(client, bucket)
         removed = _empty(client, names.Name(bucket, ""), locked, bypass=bypass) if recursive else 0
         if not locked.errors:
             remove_with_past(client, bucket) if keeps_past else client.call("DELETE", bucket_path(bucket)).body()
@@ -94,31 +97,26 @@ def rb(
             {"bucket": bucket, "objects_removed": removed} | ({"failed": locked.as_json()} if locked.errors else {})
         )
     else:
-        click.echo(f"removed {removed} versions" if locked.errors else f"removed {shown(bucket)}")
+        click.echo(f"removed {plural(removed, 'version')}" if locked.errors else f"removed {shown(bucket)}")
     locked.finish()
 
 
 def _empty(client: Client, bucket: names.Name, locked: Skipped, *, bypass: bool) -> int:
     """Delete everything in a bucket that is not locked. Returns the number of versions, without delete markers."""
-    removed = 0
-    listed = (entry for page in listings.versions(client, bucket) for entry in page.versions)
-    for key, entries in groupby(listed, lambda entry: entry.key):
-        markers, locked_before = [], len(locked.errors)
-        for entry in entries:
-            name = names.Name(bucket.bucket, key, entry.version_id)
-            if entry.delete_marker:
-                markers.append(name)
-                continue
-            try:
-                store.remove(client, name, bypass=bypass)
-                removed += 1
-            except Refused as error:
-                if error.code != "ObjectLocked":
-                    raise
-                locked.errors[f"{bucket.bucket}/{key} version {entry.version_id}"] = error
-        if len(locked.errors) == locked_before:  # otherwise a deleted object would come back
-            for name in markers:
-                store.remove(client, name)
+    kept: set[str] = set()
+
+    def keep(name: names.Name, error: Refused) -> None:
+        kept.add(name.key)
+        locked.errors[f"{name.bucket}/{name.key} version {name.version}"] = error
+
+    def listed(*, markers: bool) -> Iterator[names.Name]:
+        for page in listings.versions(client, bucket):
+            entries = (entry for entry in page.versions if entry.delete_marker == markers)
+            yield from (names.Name(bucket.bucket, entry.key, entry.version_id) for entry in entries)
+
+    removed = sum(1 for _ in removing(client, listed(markers=False), bypass=bypass, on_locked=keep))
+    for _ in removing(client, (marker for marker in listed(markers=True) if marker.key not in kept)):
+        pass  # a locked version keeps its delete marker, or else it would be visible again
     for upload in listings.uploads(client, bucket):
         multipart.abort(client, names.Name(bucket.bucket, upload.key), upload.upload_id)
     return removed

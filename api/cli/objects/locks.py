@@ -11,11 +11,12 @@ from api.cli.objects.buckets import describe_lock, put_json
 from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster, version_option, yes_option
 from api.cli.output import Skipped, command, confirm, print_json, say
 from api.cli.shell.names import complete_bucket, complete_name
+from api.cli.times import read_end
 from api.client import listings, names, objects
 from api.client.http import Client, decode
 from api.client.paths import bucket_path, version_query
 from api.client.progress import shown
-from api.http.timestamps import iso_time, parse_iso_ms
+from api.http.timestamps import iso_time
 from cluster.errors import Refused
 from metaraft.protocol.locks import DAYS_MAX, YEARS_MAX, DefaultRetention, Mode
 
@@ -104,7 +105,7 @@ def show(name: str, version: str | None, directory: str | None, endpoint: str | 
 @click.argument("name", metavar="BUCKET/KEY", shell_complete=complete_name)
 @_days
 @_years
-@click.option("--until", metavar="TIME", help="End of the retention, such as 2040-01-31. UTC unless it names a zone.")
+@click.option("--until", metavar="TIME", help="End of the retention, such as 2040-01-31. Local without a zone.")
 @_compliance
 @bypass_option
 @_recursive
@@ -131,9 +132,7 @@ def set_retention(
         raise click.UsageError("give one of --days, --years and --until")
     where, mode = _target(name, version, recursive=recursive), _mode(compliance)
     period = DefaultRetention(mode, days or 0, years or 0)
-    until_ms = period.starting(int(time.time()) * 1000).until_ms if until is None else parse_iso_ms(until)
-    if until_ms is None:
-        raise click.UsageError(f"--until {until!r} is not a time such as 2040-01-31 or 2040-01-31T12:00:00Z")
+    until_ms = period.starting(int(time.time()) * 1000).until_ms if until is None else read_end("--until", until)
     end = iso_time(until_ms)
     if compliance and not yes:
         say(f"Nobody can delete {shown(name)} before {end}, or shorten this retention.")

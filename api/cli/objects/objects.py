@@ -18,6 +18,7 @@ from api.client.encryption import require_encryption
 from api.client.endpoint import Access, find
 from api.client.http import Client
 from api.client.progress import shown
+from api.client.removal import removing
 from api.native.schema import ObjectEntry
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX
@@ -369,16 +370,13 @@ def rm(
 ) -> None:
     """Delete BUCKET/KEY; a missing key is no error. With versioning, former versions stay."""
     refuse_version_of_many(version, recursive=recursive)
-    removed: list[str] = []
     with client_of(directory, endpoint) as client:
         if recursive:
             where = names.parse(name)
             targets = [names.Name(where.bucket, entry.key) for entry in listings.keys(client, where)]
         else:
             targets = [names.with_key(name, version)]
-        for target in targets:
-            objects.remove(client, target, bypass=bypass)
-            removed.append(str(target))
+        removed = [*map(str, removing(client, targets, bypass=bypass))]
     if as_json:
         print_json({"removed": removed})
     elif recursive:

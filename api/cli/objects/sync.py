@@ -33,6 +33,7 @@ from api.client.endpoint import Access, find
 from api.client.http import Client
 from api.client.names import Name
 from api.client.progress import Meter, shown
+from api.client.removal import removing
 from api.native.schema import ObjectEntry
 from cluster.errors import Refused
 
@@ -166,13 +167,13 @@ def upload(
                 except OSError as error:
                     raise Refused("CannotRead", str(error)) from error
     prefix = names.as_folder(target.key)
+    gone: list[Name] = []
     for entry in there.values() if options.delete and not result.skipped.errors else ():
         path = folder / entry.key.removeprefix(prefix)
-        if not left_out.isdisjoint((path, *path.parents)):
-            continue
-        if not options.dry_run:
-            objects.remove(client, Name(target.bucket, entry.key))
-        result.done.append(("delete", f"{target.bucket}/{entry.key}", entry.size))
+        if left_out.isdisjoint((path, *path.parents)):
+            gone.append(Name(target.bucket, entry.key))
+    for name in gone if options.dry_run else removing(client, gone):
+        result.done.append(("delete", f"{name.bucket}/{name.key}", there[name.key].size))
 
 
 def _store(access: Access, client: Client, file: Path, name: Name, progress: Meter, equal: EqualFiles) -> None:

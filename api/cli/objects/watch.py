@@ -6,9 +6,10 @@ from collections.abc import Iterator
 import click
 import msgspec
 
-from api.cli.options import Duration, client_of, reaches_cluster
+from api.cli.options import client_of, reaches_cluster
 from api.cli.output import command, say
 from api.cli.shell.names import complete_name
+from api.cli.times import read_time
 from api.client import names
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
@@ -81,12 +82,9 @@ def _first_page(client: Client, where: names.Name, since: str | None) -> ChangeP
 
 
 def _absolute(since: str) -> str:
-    """An age such as `10m` as a time; anything else is for the server."""
-    try:
-        seconds = Duration().convert(since, None, None)
-    except click.BadParameter:
-        return since
-    return iso_time(max(0, int(time.time() - seconds) * 1000))
+    """A time in UTC, or the text itself if it is no time. The server reads cursors and the word `start`."""
+    time_ms = read_time(since, takes_day=True)
+    return since if time_ms is None else iso_time(time_ms)
 
 
 def _changes(client: Client, where: names.Name, page: ChangePage, *, waits: bool) -> Iterator[ChangeEntry]:

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from typing import Any
-from urllib.parse import quote
 
 import click
 import msgspec
@@ -13,7 +12,9 @@ from api.client.http import Client
 from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.native.past.schema import NewHistory, NewSchedules, Past, Schedule
+from cluster.errors import Refused
 from cluster.text import plural
+from metaraft.protocol.past.model import LABEL
 
 _UNITS = (("day", 86_400), ("hour", 3600), ("minute", 60), ("second", 1))
 
@@ -47,7 +48,8 @@ def schedules_of(every: tuple[int, ...], keep: tuple[int, ...]) -> list[Schedule
 
 
 def set_keeping(client: Client, bucket: str, history_s: int | None, schedules: list[Schedule] | None) -> dict[str, Any]:
-    """Change what is not None, and return that for `describe_changes`. A history of 0 is none."""
+    """Set the history and the schedules, each unless it is None. A history of 0 turns the history off. Returns the
+    changes for `describe_changes`."""
     path = bucket_path(bucket)
     if schedules is not None:
         client.send_json("PUT", f"{path}/schedules", msgspec.json.encode(NewSchedules(schedules))).body()
@@ -60,12 +62,17 @@ def set_keeping(client: Client, bucket: str, history_s: int | None, schedules: l
 
 
 def remove_snapshot(client: Client, bucket: str, label: str) -> None:
-    """Remove one snapshot."""
-    client.call("DELETE", f"{bucket_path(bucket)}/snapshots/{quote(label, safe='')}").body()
+    """Remove one snapshot. Raises Refused (NoSuchSnapshot)."""
+    if not LABEL.fullmatch(label):  # a proxy may turn a path that ends in `..` into the path of the bucket
+        raise Refused(
+            "NoSuchSnapshot", f"the bucket {bucket!r} has no snapshot {label[:100]!r}", detail={"status": "404"}
+        )
+    client.call("DELETE", f"{bucket_path(bucket)}/snapshots/{label}").body()
 
 
 def describe_past(past: Past) -> list[str]:
-    """A line for each schedule, for the history, and for what is kept; none if the bucket keeps no past."""
+    """One line for each schedule, one for the history, and one for the former objects. A bucket without a past has no
+    lines."""
     lines = [_schedule(one) for one in past.schedules]
     if past.history is not None:
         lines.append(f"{_history(past.history.window_s)}, since {shown(past.history.since)}")
@@ -79,8 +86,12 @@ def describe_past(past: Past) -> list[str]:
 
 def describe_changes(changes: dict[str, Any]) -> list[str]:
     """The lines for what `set_keeping` has changed."""
-    lines = [*map(_schedule, changes["schedules"])] or ["no schedule"] if "schedules" in changes else []
-    return [*lines, _history(changes["history_s"])] if "history_s" in changes else lines
+    lines: list[str] = []
+    if "schedules" in changes:
+        lines += [*map(_schedule, changes["schedules"])] or ["no schedule"]
+    if "history_s" in changes:
+        lines.append(_history(changes["history_s"]))
+    return lines
 
 
 def _schedule(schedule: Schedule) -> str:

@@ -1,12 +1,9 @@
 """Finds the point in a bucket's past that a user has typed: the label of a snapshot, or a time."""
 
-import time
-
-from api.cli.output import say
-from api.cli.past.times import EXAMPLES, parse_time
+from api.cli.times import EXAMPLES, read_time
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
-from api.http.timestamps import iso_time, parse_iso_ms
+from api.http.timestamps import iso_time
 from api.native.past.schema import Past
 from cluster.errors import Refused
 
@@ -17,18 +14,14 @@ def past_of(client: Client, bucket: str) -> Past:
 
 
 def resolve(client: Client, bucket: str, typed: str) -> str:
-    """The point as the server takes it: a label, or a time in UTC. A label wins over a time that is written the same.
-
-    It says on standard error how it has read a time. Raises Refused (InvalidTime, NoSuchSnapshot).
+    """The point as the server takes it: a label, or a time in UTC. If a snapshot has the text as its label, the text
+    means that snapshot. Raises Refused (InvalidTime).
     """
-    now_s = time.time()
     if ":" not in typed and any(one.label == typed for one in past_of(client, bucket).snapshots):
         return typed
-    time_ms = parse_time(typed, now_s)
+    time_ms = read_time(typed)
     if time_ms is None:
         if ":" in typed or " " in typed or not typed:
             raise Refused("InvalidTime", f"{typed!r} is neither a label nor a time such as {EXAMPLES}")
         return typed  # the server's refusal names the snapshots that exist
-    if not typed.endswith("Z") or parse_iso_ms(typed) != time_ms:
-        say(f"{typed} is {iso_time(time_ms)}")
     return iso_time(time_ms)

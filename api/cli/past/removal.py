@@ -13,6 +13,12 @@ _STALLED_S = 120
 """How long the command waits while the steward frees nothing (chosen: another steward takes over in seconds)."""
 
 
+def require_removal(client: Client, bucket: str) -> None:
+    """Raises Refused unless the key may remove the past of a bucket. It sets the schedules that the bucket has, which
+    needs the same rights and changes nothing."""
+    set_keeping(client, bucket, None, past_of(client, bucket).schedules)
+
+
 def remove_with_past(client: Client, bucket: str) -> None:
     """Remove the past of an empty bucket, and the bucket once the steward has freed that past. Raises Unavailable
     (PastNotFreed) if the steward makes no progress."""

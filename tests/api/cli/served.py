@@ -9,6 +9,7 @@ import trio
 from click.testing import CliRunner, Result
 
 from api.cli.main import main
+from metaraft.rows.schema import LEVEL
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import WholeCluster, running_cluster
 
@@ -30,9 +31,9 @@ class Trilith:
 
 
 @asynccontextmanager
-async def commands(stewards: int = 0) -> AsyncIterator[tuple[Trilith, WholeCluster]]:
+async def commands(stewards: int = 0, level: int = LEVEL) -> AsyncIterator[tuple[Trilith, WholeCluster]]:
     """The command, and the cluster that it uses."""
-    async with running_cluster(stewards=stewards) as cluster, served(cluster) as access:
+    async with running_cluster(stewards=stewards, level=level) as cluster, served(cluster) as access:
         environment = {
             "AWS_ENDPOINT_URL": access.endpoint,
             "AWS_ACCESS_KEY_ID": access.access_key,

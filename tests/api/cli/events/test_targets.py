@@ -58,7 +58,7 @@ async def test_credentials_reach_the_target_and_neither_the_rows_nor_a_listing(t
             assert (text in said, "hunter" in said) == (True, False), (words, said)
         for words in (("test", "x"), ("rm", "x"), ("skip", "x"), ("skip", "hook"), ("set", "hook", "--allow", "x")):
             await site.trilith("target", *words, code=3)
-        await site.trilith("target", "replay", "hook", "--since", "yesterday", code=2)
+        await site.trilith("target", "replay", "hook", "--since", "last night", code=2)
         assert [one["name"] for one in (await site.json("target", "ls"))["targets"]] == ["hook"]
 
 

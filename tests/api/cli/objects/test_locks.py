@@ -30,7 +30,7 @@ async def test_commands_name_the_locked_versions_and_go_on_with_the_others() -> 
         assert (await trilith("lock", "hold", "-r", "box/case/")).stdout == "set a legal hold on 2 versions\n"
         await trilith("lock", "set", "box/gov", "--days", "1")
         await trilith("lock", "set", "box/kept", "--until", "2100-01-01", "--compliance", code=1)
-        await trilith("lock", "set", "box/kept", "--until", "2100-01-01", "--compliance", "--yes")
+        await trilith("lock", "set", "box/kept", "--until", "2100-01-01T00:00Z", "--compliance", "--yes")
         assert "in that mode" in (await trilith("lock", "set", "box/kept", "--until", "2200-01-01", code=1)).stderr
         shown = (await trilith("lock", "show", "box/kept")).stdout
         assert shown == "compliance retention until 2100-01-01T00:00:00.000Z\nno legal hold\n"
@@ -40,8 +40,8 @@ async def test_commands_name_the_locked_versions_and_go_on_with_the_others() -> 
 
         await trilith("rm", "box/kept")
         refused = await trilith("rb", "-r", "box", code=8)
-        assert refused.stdout == "removed 1 versions\n"
-        assert "4 locked versions stay" in refused.stderr
+        assert refused.stdout == "removed 1 version\n"
+        assert "4 could not be deleted because of a lock" in refused.stderr
         assert "compliance retention until 2100-01-01T00:00:00Z" in refused.stderr
         await trilith("lock", "release", "-r", "box/case/")
         left = json.loads((await trilith("rb", "-r", "box", "--bypass", "--json", code=8)).stdout)

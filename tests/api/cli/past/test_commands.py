@@ -5,6 +5,7 @@ import re
 
 from tests.api.cli.served import commands
 from tests.api.native.past.test_snapshots import B, now
+from tests.api.operator.administrators import root_of
 
 
 async def test_snapshots_are_taken_listed_compared_and_removed():
@@ -33,6 +34,11 @@ async def test_snapshots_are_taken_listed_compared_and_removed():
 
         assert "its newest: '2h'" in (await trilith("bucket", "diff", "photos", "monday", code=3)).stderr
         assert "bucket snapshots NAME" in (await trilith("bucket", "snapshot", "list", "photos", code=2)).stderr
+        for label in ("", "..", "a/b"):
+            assert (
+                "has no snapshot" in (await trilith("bucket", "snapshot", "photos", label, "--remove", code=3)).stderr
+            )
+        assert (await trilith("job", "list")).stderr == "no jobs\n"
         await trilith("bucket", "snapshot", "photos", "2h", "--remove")
         await trilith("bucket", "snapshot", "photos", "2h", "--remove", code=3)
 
@@ -43,7 +49,7 @@ async def test_the_history_and_the_schedules_are_set_and_a_time_is_read():
         line = "bucket set photos --history 7d --snapshot-every 1h --keep 24 --snapshot-every 2w --keep 3"
         schedules = ["a snapshot every hour, keeping 24", "a snapshot every 14 days, keeping 3"]
         assert (await trilith(*line.split())).stdout.split("\n  ") == ["photos", *schedules, "history 7 days\n"]
-        moment = await now()
+        moment = await now(cluster)
         await cluster.put(f"{B}/objects/a")
         found = await trilith("bucket", "diff", "photos", moment.replace("T", " ").replace("Z", " UTC"))
         assert found.stdout == "added    a\n1 added\n"
@@ -81,8 +87,14 @@ async def test_a_bucket_with_a_past_is_removed_only_by_force():
         for number in range(300):  # more than the deletion of a bucket frees by itself
             await cluster.put(f"{B}/objects/a", b"%d" % number)
         await trilith("bucket", "snapshot", "photos", "monday")
+        alias = (await trilith("bucket", "alias", "photos", "monday")).stdout.strip()
+        assert "read-only" in (await trilith("bucket", "remove", alias, "-r", "--force", code=4)).stderr
         await trilith("bucket", "remove", "photos", "--force", code=2)
         assert "nothing was deleted" in (await trilith("bucket", "remove", "photos", "-r", code=1)).stderr
+        user = {"name": "app", "buckets": ["photos"], "rights": ["all", "past"]}
+        made = (await (await root_of(cluster)).operate("POST", "/users", user)).json
+        key = {"AWS_ACCESS_KEY_ID": made["access_key"], "AWS_SECRET_ACCESS_KEY": made["secret_key"]}
+        await trilith("bucket", "remove", "photos", "-r", "--force", code=4, **key)
         assert (await trilith("cat", "photos/a")).stdout == "299"
         await trilith("bucket", "remove", "photos", "-r", "--force")
         assert (await cluster.get(B)).status == 404

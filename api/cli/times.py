@@ -1,4 +1,4 @@
-"""Times in the past as people type them: `2h ago`, `14:30`, `yesterday 6pm`, `2026-12-26 14:30 Europe/Berlin`.
+"""Times as people type them, for all commands: `2h ago`, `14:30`, `yesterday 6pm`, `2026-12-26 14:30 Europe/Berlin`.
 
 A time without a zone is in the zone of this machine. Text that could mean two moments is refused, never guessed.
 """
@@ -7,7 +7,11 @@ import re
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from zoneinfo import ZoneInfo
 
-from api.http.timestamps import parse_iso_ms
+import click
+
+from api.cli.output import say
+from api.client.progress import shown
+from api.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused
 from cluster.text import parse_seconds
 
@@ -29,12 +33,32 @@ _LOCAL_DATE = re.compile(r"[0-9]{1,2}[./][0-9]{1,2}[./][0-9]{2,4}\b.*")
 _CHARS_MAX = 100
 
 
-def parse_time(typed: str, now_s: float) -> int | None:
-    """The milliseconds since the epoch, or None if the text does not look like a time.
+def read_time(typed: str, *, takes_day: bool = False) -> int | None:
+    """As `parse_time`, by the clock of this machine. Says on standard error how it has read the time, unless that was
+    written in UTC."""
+    time_ms = parse_time(typed, datetime.now(UTC).timestamp(), takes_day=takes_day)
+    if time_ms is not None and (not typed.endswith("Z") or parse_iso_ms(typed) != time_ms):
+        say(f"{shown(typed)} is {iso_time(time_ms)}")
+    return time_ms
+
+
+def read_end(option: str, typed: str) -> int:
+    """The value of an option for a time to come. It must begin with a date, because `2h` means two hours ago."""
+    time_ms = read_time(typed, takes_day=True) if re.match(r"\s*[0-9]{4}-?[0-9]{2}-?[0-9]{2}(?![0-9])", typed) else None
+    if time_ms is None:
+        raise click.UsageError(f"{option} {typed!r} is not a time such as 2040-01-31 or 2040-01-31T12:00:00Z")
+    return time_ms
+
+
+def parse_time(typed: str, now_s: float, *, takes_day: bool = False) -> int | None:
+    """The milliseconds since the epoch, or None if the text does not look like a time. With `takes_day`, a day without
+    a time means the start of that day.
 
     Raises Refused (InvalidTime) if it looks like one, but names no moment, or two.
     """
-    text = typed.strip()
+    text = " ".join(typed.split())
+    if takes_day and re.fullmatch(_DAY, text.lower()):
+        text += " 00:00"
     lower = text.lower()
     if len(text) > _CHARS_MAX:
         return None
@@ -46,7 +70,11 @@ def parse_time(typed: str, now_s: float) -> int | None:
         return round(1000 * _of_clock(clock, now_s))
     if ago := _AGO.fullmatch(re.sub(r"^an? ", "1 ", lower)):
         spans = [parse_seconds(span) for span in _SPAN.findall(ago["spans"])]
-        return None if None in spans else round(1000 * (now_s - sum(span or 0 for span in spans)))
+        if None in spans:
+            return None
+        if (time_s := now_s - sum(span or 0 for span in spans)) < 0:
+            raise _invalid(text, "is before 1970")
+        return round(1000 * time_s)
     if re.fullmatch(_DAY, lower):
         raise _invalid(text, f'is a whole day; add the time, as in "{text} 00:00" or "{text} 23:59:59"')
     if _LOCAL_DATE.fullmatch(text):
@@ -67,7 +95,8 @@ def _of_clock(given: re.Match[str], now_s: float) -> float:
         raise _invalid(text, f"is no time: {error}") from None
     if moments[0] > moments[1]:
         raise _invalid(text, "did not exist, because the clocks were put forward then")
-    if name is not None and zone is None:  # an abbreviation such as CST has several meanings, unless it is our own
+    if name is not None and zone is None:
+        # An abbreviation such as CST has several meanings, so only those of this machine's zone are accepted.
         moments = [each.timestamp() for each in shown if each.tzname() == name.upper()]
         if not moments:
             raise _invalid(text, f"has the unknown or ambiguous zone {name}; write UTC, +01:00 or Europe/Berlin")
@@ -96,7 +125,6 @@ def _time_of_day(given: re.Match[str]) -> time:
 
 def _zone(name: str) -> tzinfo | None:
     """The zone of an offset or of a name in the tz database; None for all other names."""
-
     if name.upper() in ("Z", "UTC", "GMT"):
         return UTC
     try:

@@ -2,9 +2,10 @@
 
 import time
 
+import click
 import pytest
 
-from api.cli.past.times import parse_time
+from api.cli.times import parse_time, read_end
 from api.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused
 
@@ -63,6 +64,7 @@ def test_a_time_names_one_moment(typed, meant):
         ("14:30 Europe/Atlantis", "unknown or ambiguous zone"),
         ("14:30 +99", "unknown or ambiguous zone"),
         ("18:00", '"yesterday 18:00"'),
+        ("999999999 weeks ago", "before 1970"),
         ("25:00", "is no time"),
         ("13pm", "is no time"),
         ("2026-02-30 10:00", "is no time"),
@@ -79,3 +81,12 @@ def test_a_text_with_no_meaning_or_two_is_refused_with_advice(typed, advice):
 @pytest.mark.parametrize("typed", ["", "monday", "v2", "14", "3 months ago", "2nd", "1h" * 200, "1.2.3h"])
 def test_other_text_is_no_time(typed):
     assert parse_time(typed, NOW_S) is None
+
+
+def test_the_end_of_a_retention_is_read_by_the_same_rule_and_needs_a_date(capsys):
+    ends = [iso_time(read_end("--until", one)) for one in ("2040-01-31", "2040-07-01T12:00", "2040-01-31T12:00:00Z")]
+    assert ends == ["2040-01-30T23:00:00.000Z", "2040-07-01T10:00:00.000Z", "2040-01-31T12:00:00.000Z"]
+    assert capsys.readouterr().err == f"2040-01-31 is {ends[0]}\n2040-07-01T12:00 is {ends[1]}\n"
+    for typed in ("2h", "14:30", "yesterday", "soon"):
+        with pytest.raises(click.UsageError):
+            read_end("--until", typed)

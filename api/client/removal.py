@@ -1,0 +1,49 @@
+"""Deletes many objects, a transaction at a time."""
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import batched
+
+import msgspec
+
+from api.client import objects
+from api.client.http import Client
+from api.client.names import Name
+from api.native.transactions.schema import PATH, AnyOperation, DeleteOperation, Transaction
+from cluster.errors import Refused
+from metaraft.protocol.commands.transactions import OPERATIONS_MAX
+
+
+def removing(
+    client: Client,
+    names: Iterable[Name],
+    *,
+    bypass: bool = False,
+    on_locked: Callable[[Name, Refused], None] | None = None,
+) -> Iterator[Name]:
+    """As `objects.remove` for each name in turn; yields the names that were removed. With `on_locked`, a locked version
+    does not stop the others."""
+    for batch in batched(names, OPERATIONS_MAX, strict=False):
+        if len(batch) > 1 and _remove_together(client, batch, bypass=bypass):
+            yield from batch
+            continue
+        for name in batch:
+            try:
+                objects.remove(client, name, bypass=bypass)
+            except Refused as error:
+                if on_locked is None or error.code != "ObjectLocked":
+                    raise
+                on_locked(name, error)
+            else:
+                yield name
+
+
+def _remove_together(client: Client, names: Iterable[Name], *, bypass: bool) -> bool:
+    """Returns False if nothing was deleted, because one name is refused or the cluster is too old for transactions."""
+    operations: list[AnyOperation] = [
+        DeleteOperation(bucket=name.bucket, key=name.key, version_id=name.version, bypass=bypass) for name in names
+    ]
+    try:
+        client.send_json("POST", PATH, msgspec.json.encode(Transaction(operations=operations))).body()
+    except Refused:
+        return False
+    return True
