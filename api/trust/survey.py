@@ -1,7 +1,8 @@
 """Fills a new register, and enforces it once it has the keys of every process.
 
 Each member and each disk is asked for the keys of its host, at the address that the log has. So a host that was
-replaced before the register began is not registered, and a host that is down only delays the enforcement.
+replaced before the register began is not registered, and a host that is down only delays the enforcement. The disks
+of a new cluster may not be in the log yet, so they are asked at their configured addresses.
 """
 
 from contextlib import suppress
@@ -31,6 +32,8 @@ async def survey(config: Config, meta: MetaClient, me: NodeIdentity, sponsor: Sp
     space = (await meta.read(GetSpace(), deadline=deadline(config))).space
     places = {node.name: node.dial or node.listen for node in config.chunkd}
     disks = {disk.node: disk.address or places.get(disk.node, "") for disk in disks_in_use(space)}
+    logged = {disk.node for disk in space.disks} | {disk.disk_id.hex() for disk in space.disks}
+    disks |= {node.name: places[node.name] for node in config.chunkd if logged.isdisjoint((node.name, node.disk_id))}
     members = {member.name: meta.channel(member.slot) for member in await meta.status()}
     reports: dict[str, HostKeys] = {}
 

@@ -73,7 +73,7 @@ class Host:
 
 
 @asynccontextmanager
-async def three_hosts(root, level=3):
+async def three_hosts(root, level=3, *, has_disk=True):
     """As a cluster that was set up by hand: all have the same file, and only the first has the CA's key."""
     made, ports = make_config(root), free_ports(2)
     made = replace(
@@ -113,7 +113,8 @@ async def three_hosts(root, level=3):
             for host in hosts:
                 await nursery.start(host.meta.run)
             disk = Disk(bytes.fromhex(daemon.disk_id), daemon.name, "zone", 100, "active")
-            await hosts[0].meta.commit(RegisterDisk(disk), deadline=deadline(config))
+            if has_disk:
+                await hosts[0].meta.commit(RegisterDisk(disk), deadline=deadline(config))
             hosts[0].store, hosts[0].nursery = served.store, nursery
             yield hosts
             nursery.cancel_scope.cancel()
@@ -123,6 +124,14 @@ async def settle(*hosts):
     for _ in range(3):
         for host in hosts:
             await host.follow()
+
+
+async def test_a_register_that_begins_before_the_disks_are_in_the_log_has_their_keys(tmp_path):
+    async with three_hosts(tmp_path, has_disk=False) as (_, second, third):
+        await settle(second, third)
+        register = own_gate(third.config).current()
+        assert register.enforced
+        assert {entry.key.name for entry in register.active} >= set(NODES)
 
 
 async def test_the_register_starts_at_level_3_and_waits_for_a_host_that_is_down(tmp_path):
