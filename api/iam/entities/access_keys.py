@@ -103,7 +103,8 @@ def _credentials(request: IamRequest, owner: Entity) -> Credentials:
     mark = request.services.sealer.mark
     first, second, third = (mark(f"CreateAccessKey {part} {seed.hex()}") for part in ("id", "secret 1", "secret 2"))
     access_key = "AKIA" + base64.b32encode(first).decode()[:16]
-    return Credentials(access_key, base64.urlsafe_b64encode(second + third[:14]).decode())
+    secret = base64.urlsafe_b64encode(second + third[:14]).decode()
+    return Credentials(access_key, secret[0].replace("-", "_") + secret[1:])  # or else commands take it for an option
 
 
 async def list_access_keys(request: IamRequest) -> str:

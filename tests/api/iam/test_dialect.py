@@ -8,6 +8,7 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 
 from api.iam.dialect import is_query_request
+from api.iam.entities import access_keys
 from api.s3.auth.signature import parse
 from cluster.errors import OutcomeUnknown, Refused
 from metaraft.protocol.iam.commands import AddAccessKey, CreateUser, ReportKeyUse
@@ -100,6 +101,15 @@ async def test_a_retry_gets_the_result_of_the_first_attempt() -> None:
     assert len({key.access_key for key in keys}) == 1
     assert (await iam("GetCallerIdentity", again.signer)).status == 200
     assert (await iam("CreateUser", headers={"amz-sdk-invocation-id": "other"}, UserName="ann")).status == 409
+
+
+async def test_no_secret_looks_like_an_option(monkeypatch) -> None:
+    iam = LocalIam()
+    await iam.done("CreateUser", UserName="ann")
+    monkeypatch.setattr(access_keys.base64, "urlsafe_b64encode", lambda _: b"-" * 40)
+    made = await iam("CreateAccessKey", headers={"amz-sdk-invocation-id": "1"}, UserName="ann")
+    assert made.signer.secret_key == "_" + "-" * 39
+    assert (await iam("GetCallerIdentity", made.signer)).status == 200
 
 
 async def test_a_right_that_is_taken_away_while_a_request_is_decided_does_not_count() -> None:
