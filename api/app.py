@@ -78,11 +78,11 @@ from api.s3.composition import S3, compose_s3
 from api.s3.formats.regions import Regions
 from api.s3.signed_calls import SignedCalls
 from api.s3.website import WebsiteDialect
-from api.server.asgi import ObjectPort
 from api.server.audit_log import AuditLog
 from api.server.connection_limits import Connections, ErrorResponse
 from api.server.failed_logins import FailedLogins
 from api.server.forwarded import TrustedProxies
+from api.server.port import ObjectPort
 from api.server.request_limit import RequestLimit
 from api.server.request_log import request_ids
 from cluster.config import Config
@@ -110,6 +110,7 @@ class DataPath:
     sealer: Sealer
     key_uses: KeyUses
     keys: KeyService
+    authorizer: Authorizer
 
     async def read_revision(self) -> None:
         """Read the newest revision, which uploads store their chunks under."""
@@ -167,11 +168,15 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
     sealer, key_uses = Sealer(cluster_key), KeyUses(meta, commit_s)
     keyring = Keyring(meta, sealer, root, clock, uses=key_uses)
     keys = KeyService(meta, sealer, keyring, Regions(config.s3.region).of(None))
+    authorizer = Authorizer(
+        meta, keyring, may_exist, Regions(config.s3.region).of, lambda key_id: keys.arn(key_name(key_id))
+    )
     operations = Operations.over(
         meta,
         writer,
         reader,
         ObjectKeys(meta, keys),
+        authorizer,
         scheme=scheme,
         coded=config.coded,
         limits=limits,
@@ -180,7 +185,7 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
         day_s=config.timings.lifecycle_day_s,
         new_bucket_key=config.s3.new_bucket_encryption,
     )
-    return DataPath(meta, nodes, buffers, writer, reader, operations, keyring, sealer, key_uses, keys)
+    return DataPath(meta, nodes, buffers, writer, reader, operations, keyring, sealer, key_uses, keys, authorizer)
 
 
 def _with_object_port(data: DataPath, config: Config, name: str, root: Credentials, cluster_key: bytes) -> ObjectApp:
@@ -188,10 +193,8 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     sealer, keyring = data.sealer, data.keyring
     cursors = Cursors(cluster_key, root.secret_key.encode())
     key_updates = KeyUpdates(config, name, keyring, sealer, cursors)
-    authorizer = Authorizer(
-        meta, keyring, may_exist, Regions(config.s3.region).of, lambda key_id: data.keys.arn(key_name(key_id))
-    )
-    access = BucketAccess(operations.buckets, authorizer, Accounts(meta, keyring.root), config.s3.new_buckets == "acls")
+    accounts, has_acls = Accounts(meta, keyring.root), config.s3.new_buckets == "acls"
+    access = BucketAccess(operations.buckets, data.authorizer, accounts, has_acls)
     signed = SignedCalls(SignatureAuthentication(keyring, v2=False), limits.transaction_bytes_max)
     jobs = JobHandlers(Jobs(meta, access, keyring, ObjectKeys(meta, data.keys)), operations.snapshots, cursors, limits)
     native = compose_native(config, operations, access, Authenticator(keyring), cursors, signed, jobs.routes())

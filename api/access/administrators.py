@@ -32,7 +32,7 @@ class Administrators:
                 principal = await self._keyring.in_force(
                     call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=True
                 )
-                call.authority.subjects.update(principal.subjects)
+                call.decide_for(principal)
                 if call.authority.is_unchanged(self._meta, revision):
                     break
             call.notes.decision = decision = self._decide(principal, action, context)

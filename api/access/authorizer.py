@@ -18,21 +18,23 @@ from functools import partial
 from api.access.administrators import Administrators
 from api.access.aliases import Aliases, refuse_change
 from api.access.call import Call
+from api.access.check import Check
 from api.access.encryption import ENCRYPTION_KEYS, upload_facts, with_key_arn
 from api.access.identities import BUCKET_TAGS, bucket_rules, tags_in
 from api.access.keyring import Keyring
 from api.access.policies.acl import DELETIONS, owner_of_new_object
-from api.access.policies.actions import ACTIONS, READ_SNAPSHOTS
+from api.access.policies.actions import READ_SNAPSHOTS
 from api.access.policies.condition_keys import depends_on_client, is_key_of, tag_keys
 from api.access.policies.decision import OF_INITIATOR, Caller, Decision, StoredObject, decide
 from api.access.policies.decision import Bucket as Rules
 from api.access.policies.document import Policy
+from api.access.policies.folders import decide_folder
 from api.access.policies.listings import READS, decide_listing
 from api.access.principal import Context, Facts, Principal, account_id, denied, tag_facts
 from api.http.messages import Notes
 from api.http.records import record
 from api.http.version_ids import which_id
-from cluster.errors import Refused, TrilithError
+from cluster.errors import Refused, TrilithError, Unavailable
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.changes import bucket_subject
@@ -50,39 +52,10 @@ _EXISTING_TAG = "s3:existingobjecttag/"
 _COPY_SOURCE = "s3:x-amz-copy-source"
 _BUCKET_TAGS = ("aws:resourcetag/", "s3:buckettag/")
 
+_DENIALS = ("AccessDenied", "Unauthorized")
+
 MISSING = ("NoSuchKey", "NoSuchVersion")
 """The codes for an object that does not exist."""
-
-
-@record
-class Check:
-    """A decision to be made: an action on a bucket, an object (`version`: the one that the request names), or (both
-    empty) the account."""
-
-    action: str
-    bucket: str
-    key: str
-    context: Context
-    version: Which | None = None
-    new: bool = False
-    """The request creates the object, or (without a key) the bucket."""
-    upload: bytes | None = None
-    """The id of the multipart upload that the request names."""
-    listed: str = ""
-    """For an action that lists: any listing that shows this key will do, whatever the request itself asks for."""
-    alias: str = ""
-    """The alias of `bucket` that the request names, if any."""
-
-    @property
-    def on_bucket(self) -> bool:
-        """Whether the rules of a bucket matter."""
-        return bool(self.bucket) and self.action != "s3:CreateBucket" and bool(self.key or not self.new)
-
-    @property
-    def arn(self) -> str:
-        """The resource."""
-        name = self.bucket or "*"
-        return f"arn:aws:s3:::{name}/{self.key}" if ACTIONS[self.action] == "object" else f"arn:aws:s3:::{name}"
 
 
 @record
@@ -127,29 +100,41 @@ class Authorizer:
         *,
         new: bool = False,
         upload: bytes | None = None,
+        is_folder: bool = False,
     ) -> None:
         """Raises Refused (Unauthorized, AccessDenied, InvalidCredentials, NoSuchBucket, MISSING) if the caller may not
         do it; Unavailable."""
-        check = Check(action, bucket, key, context, version, new, upload)
+        check = Check(action, bucket, key, context, version, new, upload, is_folder=is_folder)
         call.context = context
         decide_for = partial(self._require, check)
         call.authority.add(self._meta, decide_for, await decide_for(call))
 
     async def allows(self, action: str, name: ObjectName, call: Call, context: Context) -> bool:
         """As `require`, for a right that the request can do without. The logs do not show a refusal."""
+        check = Check(action, name.bucket, name.key, context, name.which)
+
+        async def decide_again(call: Call) -> int:
+            try:
+                return await self._require(check, call)
+            except Refused as error:
+                if error.code in _DENIALS and not call.authority.confirmed:  # the right only came from a cache
+                    raise Unavailable("AccessChanged", f"the right {action} has just been revoked; try again") from None
+                raise
+
         try:
-            await self.require(action, name.bucket, name.key, replace(call, notes=Notes()), context, name.which)
+            revision = await self._require(check, replace(call, notes=Notes()))
         except Refused as error:
-            if error.code not in ("AccessDenied", "Unauthorized"):
+            if error.code not in _DENIALS:
                 raise
             return False
+        call.authority.add(self._meta, decide_again, revision)
         return True
 
-    async def require_if_match(self, bucket: str, key: str, call: Call, context: Context) -> None:
-        """Raises as `require` unless the caller may read the object, because the response to a write with If-Match
-        shows whether the caller knows the object."""
+    async def require_read(self, name: ObjectName, call: Call, context: Context) -> None:
+        """Raises as `require` unless the caller may read the object, whether that exists or not."""
+        action = "s3:GetObject" if name.which is None else "s3:GetObjectVersion"
         try:
-            await self.require("s3:GetObject", bucket, key, call, context)
+            await self.require(action, name.bucket, name.key, call, context, name.which)
         except Refused as error:
             raise denied(call.principal, "do GetObject") if error.code in MISSING else error from None
 
@@ -252,8 +237,8 @@ class Authorizer:
             if decision.allowed:
                 return revision
             if fresh:
-                past = f" in the past, which also needs {READ_SNAPSHOTS}," if check.alias else ""
-                raise missing or denied(call.principal, f"do {check.action.removeprefix('s3:')}{past}")
+                past = f"; an alias also needs {READ_SNAPSHOTS}, which is the right `past`" if check.alias else ""
+                raise missing or denied(call.principal, f"do {check.action.removeprefix('s3:')}", past)
             fresh = True
 
     async def _resolved(self, check: Check, call: Call) -> Check:
@@ -287,13 +272,13 @@ class Authorizer:
         return await self._by_rules(caller, check, call, known)
 
     async def _decide(self, check: Check, call: Call, *, fresh: bool) -> Decision:
-        principal = await self._principal(call, fresh=fresh and not check.on_bucket)
-        if not check.on_bucket:
-            return await self._by_rules(principal.caller, check, call, None)
-        known = await self._bucket(check.bucket, call, fresh=fresh)
-        call.admit(known.row, check.context.client)
-        if check.action == "s3:PutObject" and principal.name != self._keyring.root:
-            call.owners.setdefault(check.bucket, self._owner_of_new(principal.name, known.rules))
+        on_bucket, known = check.on_bucket, None
+        principal = await self._principal(call, fresh=fresh and not on_bucket)
+        if on_bucket:
+            known = await self._bucket(check.bucket, call, fresh=fresh)
+            call.admit(known.row, check.context.client)
+            if check.action == "s3:PutObject" and principal.name != self._keyring.root:
+                call.owners[check.bucket] = self._owner_of_new(principal.name, known.rules)
         return await self._by_rules(principal.caller, check, call, known)
 
     async def _by_rules(self, caller: Caller, check: Check, call: Call, known: _Known | None) -> Decision:
@@ -311,9 +296,11 @@ class Authorizer:
         facts = await self._facts_for(keys, check, row, call) if keys else {}
         if check.listed:
             return decide_listing(caller, check.action, check.arn, facts, rules, check.listed)
+        if check.is_folder and rules is not None:
+            return decide_folder(caller, check.action, check.arn, facts, rules)
         stored = None
         if known is not None and check.key:
-            needs_tags = any(key.startswith(_EXISTING_TAG) for key in keys)
+            needs_tags = bool(keys) and any(key.startswith(_EXISTING_TAG) for key in keys)
             if check.new:
                 stored = StoredObject(self._owner_of_new(caller.account, known.rules), _acl_of_new(caller, known.rules))
             elif check.alias and (needs_tags or known.rules.needs_object(check.action)):
@@ -334,7 +321,7 @@ class Authorizer:
     async def _facts_for(
         self, keys: frozenset[str], check: Check, row: Bucket | None, call: Call
     ) -> dict[str, str | tuple[str, ...]]:
-        """As `_facts`, with those of the condition keys `keys` that must be looked up."""
+        """The result of `_facts`, and the values of the condition keys in `keys` that need a lookup."""
         facts = self._facts(check, row)
         if row is not None and any(key.startswith(_BUCKET_TAGS) for key in keys):
             tags = await self._bucket_tags(row.name, call)
@@ -398,7 +385,7 @@ class Authorizer:
         principal = await self._keyring.in_force(
             call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=fresh
         )
-        call.authority.subjects.update(principal.subjects)
+        call.decide_for(principal)
         return principal
 
     async def _bucket(self, name: str, call: Call, *, fresh: bool) -> _Known:

@@ -10,9 +10,9 @@ from blake3 import blake3
 from api.access.authority import Authority
 from api.access.principal import Context, Principal
 from api.http.messages import Notes
-from cluster.errors import Refused
-from metaraft.protocol.command_and_query import Query
+from cluster.errors import Refused, Unavailable
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.feed import Origin
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.replication.model import VersionOrigin
@@ -30,6 +30,11 @@ def invocation_id(headers: Mapping[str, str]) -> str | None:
     """The ID that AWS's SDKs give a call. Retries have the same, and so get the result of the first attempt."""
     value = headers.get("amz-sdk-invocation-id")
     return value if value and len(value) <= _INVOCATION_ID_CHARS_MAX else None
+
+
+def replaced(bucket: str) -> Unavailable:
+    """The error for a request that was prepared for a former bucket of this name."""
+    return Unavailable("BucketReplaced", f"the bucket {bucket!r} has just been created again; try again")
 
 
 @dataclass(slots=True)
@@ -52,7 +57,13 @@ class Call:
     admitted: dict[str, int] = field(default_factory=dict, compare=False)
     rows: dict[str, Bucket] = field(default_factory=dict, compare=False)
     """The admitted buckets themselves."""
+    seen: set[int] = field(default_factory=set, compare=False)
+    """The ids of the admitted buckets that a read or commit has confirmed. The others only came from a cache."""
+    written: dict[str, Bucket] = field(default_factory=dict, compare=False)
+    """The rows that its writes were prepared for, by name."""
     owners: dict[str, str] = field(default_factory=dict, compare=False)
+    acl_owner: str = ""
+    """The owner of the new object if the request gives it an ACL. It takes the place of `owners`."""
     authority: "Authority[Call]" = field(default_factory=Authority, compare=False)
     notes: Notes = field(default_factory=Notes, compare=False)
     postponed_s: float = 0.0
@@ -100,10 +111,36 @@ class Call:
         self.deadline += seconds
         self.postponed_s += seconds
 
+    async def confirm(self) -> None:
+        """As `Authority.confirm`. The call then stays with its buckets."""
+        await self.authority.confirm(self)
+        self.seen.update(self.admitted.values())
+
+    def decide_for(self, principal: Principal) -> None:
+        """Note the caller with its rules in force. Raises Unavailable if its key has passed to another user or account,
+        because the request may have been prepared for the former one."""
+        self.authority.subjects.update(principal.subjects)
+        if principal is not (former := self.principal):
+            self.principal = principal
+            is_same_user = former.identity is None or former.identity.incarnation == principal.caller.incarnation
+            if principal.name != former.name or not is_same_user:
+                raise Unavailable("AccessChanged", "the user of this access key has just been changed; try again")
+
     def admit(self, bucket: Bucket, client: str = "") -> None:
-        """Note that the call is authorised for this bucket, not for another one of the same name."""
+        """Record the id of the bucket that the call is authorised for.
+
+        The name may have belonged to a deleted bucket. Raises Refused (NoSuchBucket) if a read or commit of this call
+        has confirmed the deleted bucket. Raises Unavailable (BucketReplaced) if the call has prepared a write for the
+        deleted bucket's encryption or object lock, and this bucket differs in that.
+        """
+        if self.admitted.get(bucket.name) in self.seen:
+            self.check(bucket)
+        old = self.written.get(bucket.name, bucket)
+        if old.bucket_id != bucket.bucket_id and (
+            old.encryption != bucket.encryption or (old.lock and not bucket.lock)
+        ):
+            raise replaced(bucket.name)
         if self.admitted.get(bucket.name, bucket.bucket_id) != bucket.bucket_id:
-            self.owners.pop(bucket.name, None)
             self.bucket_tags.pop(bucket.name, None)
             self.guest_in.discard(bucket.name)
         self.admitted[bucket.name], self.rows[bucket.name] = bucket.bucket_id, bucket
@@ -126,7 +163,7 @@ class Call:
 
     def owner_in(self, bucket: str) -> str:
         """Canonical id of the account that owns an object written by this call."""
-        return self.owners.get(bucket, self.principal.name)
+        return self.acl_owner or self.owners.get(bucket, self.principal.name)
 
     def commit_key(self, operation: str, bucket: str, key: str, content: object) -> bytes | None:
         """The idempotency key of the command, None if the client sent none (each request is then a new attempt).

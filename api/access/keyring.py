@@ -1,7 +1,7 @@
 """Finds access keys: root's from its file, users' in the replicated metadata.
 
-A key that was found is cached with the access revision that it was read at. It authenticates requests for as long as
-its secret matches, and whether it still exists, and what it may do, is decided by the rules in force
+A key that was found is cached with the access revision that it was read at. It authenticates requests until this
+process learns of a change. Whether it still exists, and what it may do, is decided by the rules in force
 (`api.access.authorizer`). While the metadata has no access revision (feature level 1), a removed key works for up to
 `CACHE_S`. Misses are not cached: a new key works at once. Secrets appear in no repr, log or error.
 """
@@ -68,15 +68,12 @@ class Keyring:
         self._clock = clock
         self._now = now
         self._roots: tuple[KnownKey, ...] = (_root(root_key.access_key, root_key.secret_key),)
+        self.root = root_key.access_key
+        """The canonical id of root's account."""
         self._decoy = random_credentials().secret_key
         self._cache: dict[str, KnownKey] = {}
         self._sessions: dict[Session, KnownKey] = {}
         self._generation = 0
-
-    @property
-    def root(self) -> str:
-        """The canonical id of root's account."""
-        return self._roots[0].principal.name
 
     async def find(self, access_key: str, *, deadline: float, trace_id: str = "") -> KnownKey | None:
         """The key of that name, or None. Raises Unavailable, Corrupt (BadSeal)."""
@@ -103,7 +100,7 @@ class Keyring:
         constant time; it may be called twice. Raises Unavailable, Corrupt (BadSeal).
         """
         found: KnownKey | None
-        for found in self._variants(self._cached_key(access_key)):
+        for found in self._variants(self._current_key(access_key)):
             if matches(found.secret):
                 break
         else:
@@ -124,8 +121,8 @@ class Keyring:
             return (await self._session(principal.session, deadline, trace_id, fresh=fresh)).principal
         if not principal.access_key:
             return principal
-        known = self._cached_key(principal.access_key)
-        if fresh or known is None or not self._is_current(known):
+        known = self._current_key(principal.access_key)
+        if fresh or known is None:
             known = await self._query(principal.access_key, deadline, trace_id)
         if known is None or known.principal.secret != principal.secret:
             raise _gone()
@@ -186,17 +183,14 @@ class Keyring:
         self, access_key: str, mark: bytes, deadline: float, trace_id: str, *, fresh: bool = False
     ) -> KnownKey:
         """A key with the secret that has this mark. Raises Refused (InvalidCredentials)."""
-        known = self._cached_key(access_key)
-        if fresh or known is None or not self._is_current(known):
-            known = await self._current(access_key, deadline, trace_id)
-        found = next((each for each in self._variants(known) if self._sealer.has_mark(each.secret, mark)), None)
-        if found is None:
+        if access_key == self.root or not fresh:
+            for known in self._variants(self._current_key(access_key)):
+                if self._sealer.has_mark(known.secret, mark):
+                    return known
+        found = None if access_key == self.root else await self._query(access_key, deadline, trace_id)
+        if found is None or not self._sealer.has_mark(found.secret, mark):
             raise _gone()
         return found
-
-    async def _current(self, access_key: str, deadline: float, trace_id: str) -> KnownKey | None:
-        """A key as it is now."""
-        return self._roots[0] if access_key == self.root else await self._query(access_key, deadline, trace_id)
 
     def replace_root(self, key: Credentials, also: Iterable[str] = ()) -> bool:
         """Use another secret for root's key, and accept `also` others; False if nothing changes. Raises Refused
@@ -224,6 +218,11 @@ class Keyring:
     def _variants(self, known: KnownKey | None) -> tuple[KnownKey, ...]:
         """A key with each secret that it has: root's may have several."""
         return () if known is None else self._roots if known is self._roots[0] else (known,)
+
+    def _current_key(self, access_key: str) -> KnownKey | None:
+        """The cached key, unless it is known to have changed."""
+        known = self._cached_key(access_key)
+        return known if known is None or access_key == self.root or self._is_current(known) else None
 
     def _cached_key(self, access_key: str) -> KnownKey | None:
         if access_key == self.root:

@@ -115,8 +115,8 @@ def tag_facts(tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
 ANONYMOUS = Principal("", "anonymous")
 
 
-def denied(principal: Principal, what: str) -> Refused:
+def denied(principal: Principal, what: str, hint: str = "") -> Refused:
     """The refusal: Unauthorized without a key, AccessDenied with one. Reveals nothing about what exists."""
     if principal.kind == "anonymous":
         return Refused("Unauthorized", "this needs a key: Authorization: Bearer ACCESS:SECRET, or HTTP Basic")
-    return Refused("AccessDenied", f"{principal.display_name or principal.name!r} may not {what} here")
+    return Refused("AccessDenied", f"{principal.display_name or principal.name!r} may not {what} here{hint}")

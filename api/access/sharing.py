@@ -19,12 +19,12 @@ WITH_304 = frozenset({"cache-control", "cdn-cache-control", "expires", "vary"})
 
 def with_cache_headers(headers: HeaderList, found: ObjectFound, request: Mapping[str, str], call: Call) -> HeaderList:
     """The headers of an object with those for caches. `request` has the headers of the request."""
-    own = next((value for name, value in headers if name == "cache-control"), None)
-    default = "" if "expires" in found.version.headers else found.bucket.cache_control
+    own = dict(headers).get("cache-control")
     if "authorization" in request:
         # Tools copy Cache-Control as the object's metadata, so it stays as it is stored.
         varies = [("vary", "Authorization")] if own is not None or "expires" in found.version.headers else []
         return [*headers, ("cdn-cache-control", "private"), *varies]
+    default = "" if "expires" in found.version.headers else found.bucket.cache_control
     encryption = found.version.encryption
     if is_public(call) and (encryption is None or encryption.mode != "customer"):  # that key is in a header
         return [*headers, ("cache-control", default)] if own is None and default else headers

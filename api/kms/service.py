@@ -163,7 +163,12 @@ class KeyService:
         async def decide_again(call: Call) -> int:
             return (await self._decide(use, call))[1]
 
-        known, revision = await self._decide(use, call)
+        try:
+            known, revision = await self._decide(use, call)
+        except Refused:
+            if not call.authority.confirmed:  # the name of the key may come from the cached row of a deleted bucket
+                await call.confirm()
+            raise
         call.authority.add(self._meta, decide_again, revision)
         return known
 

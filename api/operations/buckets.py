@@ -1,6 +1,7 @@
 """Buckets: create, find, list, configure, delete."""
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from typing import Literal
 
@@ -8,6 +9,7 @@ import trio
 
 from api.access.call import Call
 from api.data.coding.placement import automatic, not_carried
+from api.encryption.choice import Choice, chosen
 from api.http.cache_control import check_cache_control
 from api.kms.names import key_name, no_such_key
 from api.operations.commits import commit, read
@@ -15,7 +17,7 @@ from api.operations.names import check_bucket, may_exist
 from cluster.config import CODING
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.client import AccessMetadata, Metadata
 from metaraft.protocol.commands.buckets import (
     CreateBucket,
     DeleteBucket,
@@ -49,7 +51,7 @@ from metaraft.protocol.queries.uploads import ListUploads
 CACHE_S = 0.5
 """Maximum age of a cached row, from the start of its read (chosen). Only writes use the cache, because their commit
 checks the bucket again. But when it refuses a plain write, the content has reached the disks or the log. So
-`set_encryption` waits for this long."""
+`set_encryption` waits for this long. So does `set_scheme`, because a commit accepts chunks of any scheme."""
 _CACHE_MAX = 1024
 
 KEY_ID_CHARS_MAX = 2048
@@ -59,12 +61,15 @@ ABORTS_S = 30.0
 """How long one request may abort uploads (chosen). Clients wait a minute, and their retry continues the work."""
 _ABORTS_AT_ONCE = 16
 
+_LISTING_ATTEMPTS = 10
+"""How often a listing of buckets that takes several queries may begin (chosen)."""
+
 
 class Buckets:
     """Operations on buckets. Their rows are cached for writes; reads always query the metadata."""
 
     def __init__(
-        self, meta: Metadata, scheme: Scheme, clock: Callable[[], float], key: str = "", coded: str = ""
+        self, meta: AccessMetadata, scheme: Scheme, clock: Callable[[], float], key: str = "", coded: str = ""
     ) -> None:
         """New buckets get the coding `coded` or else the `scheme`, and are encrypted with the named `key` if any."""
         self._meta = meta
@@ -135,16 +140,12 @@ class Buckets:
         await commit(self._meta, DeleteBucket(name=name), call, call.commit_key("DeleteBucket", name, "", None))
 
     async def find(self, name: str, call: Call) -> BucketFound:
-        """The bucket and its usage.
-
-        Raises Refused (NoSuchBucket), also if the call was authorized for an earlier bucket of that name.
-        """
-        found = await self.now(name, call)
-        call.check(found.bucket)
-        return found
+        """The bucket and its usage. Raises Refused (NoSuchBucket), and as `read`."""
+        _check_may_exist(name)
+        return await read(self._meta, GetBucket(name=name), call)
 
     async def now(self, name: str, call: Call) -> BucketFound:
-        """The bucket that has the name now, for authorization. Raises Refused (NoSuchBucket)."""
+        """The bucket that has the name now, whichever the call was authorized for. Raises Refused (NoSuchBucket)."""
         _check_may_exist(name)
         return await self._meta.read(GetBucket(name=name), deadline=call.deadline, trace_id=call.trace_id)
 
@@ -153,6 +154,31 @@ class Buckets:
     ) -> BucketsFound:
         """At most `limit` buckets after `after`, by name; only those of `owner`, unless it is None."""
         return await read(self._meta, ListBuckets(after=after, limit=limit, prefix=prefix, owner=owner), call)
+
+    async def page(
+        self,
+        start: str,
+        limit: int,
+        call: Call,
+        *,
+        prefix: str,
+        owner: str | None,
+        shows: Callable[[Bucket], bool] | None,
+    ) -> tuple[tuple[Bucket, ...], str | None]:
+        """As `list`, by as many queries as it takes, and only the buckets that `shows` accepts. Also returns where the
+        next page begins. Raises Unavailable (SlowDown) if buckets keep changing between the queries."""
+        for _ in range(_LISTING_ATTEMPTS):
+            revision, queries = self._meta.access_revision, 0  # it rises when a bucket is created or deleted
+            found: tuple[Bucket, ...] = ()
+            after: str | None = start
+            while after is not None and len(found) < limit:
+                most = LIST_LIMIT_MAX if shows else min(LIST_LIMIT_MAX, limit - len(found))
+                page = await self.list(after, most, call, prefix=prefix, owner=owner)
+                after, queries = page.next_after if page.more else None, queries + 1
+                found += tuple(filter(shows, page.buckets))
+            if queries == 1 or revision == self._meta.access_revision:
+                return found[:limit], found[limit - 1].name if len(found) > limit else after
+        raise Unavailable("SlowDown", "buckets or access rules have changed during each attempt to list the buckets")
 
     async def set_versioning(self, name: str, versioning: Literal["enabled", "suspended"], call: Call) -> None:
         """Enable or suspend versioning. Raises Refused (NoSuchBucket, InvalidBucketState)."""
@@ -169,7 +195,7 @@ class Buckets:
         command = SetScheme(bucket=name, scheme=scheme)
         content = scheme.n if isinstance(scheme, Replicated) else scheme
         await commit(self._meta, command, call, call.commit_key("SetScheme", name, "", content))
-        self.forget(name)
+        await trio.sleep(CACHE_S)
 
     async def set_caching(self, command: SetCaching, call: Call) -> None:
         """Change what caches may keep. Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow)."""
@@ -196,11 +222,10 @@ class Buckets:
             if len(encryption.key) > KEY_ID_CHARS_MAX:
                 raise Refused("InvalidArgument", f"the id of a key has at most {KEY_ID_CHARS_MAX} characters")
             key_name(encryption.key)
-        elif (await self.find(name, call)).bucket.encryption is None:  # works below level 3 too
-            return
-        commit_key = call.commit_key("SetBucketEncryption", name, "", encryption)
-        await commit(self._meta, SetBucketEncryption(name, encryption), call, commit_key)
-        await trio.sleep(CACHE_S)
+        if encryption is not None or (await self.find(name, call)).bucket.encryption is not None:  # also below level 3
+            commit_key = call.commit_key("SetBucketEncryption", name, "", encryption)
+            await commit(self._meta, SetBucketEncryption(name, encryption), call, commit_key)
+        await trio.sleep(CACHE_S)  # also without a commit: an earlier attempt may just have made it
 
     async def require_key(self, key_id: str, call: Call) -> None:
         """Raises Refused (NoSuchNamedKey) unless writes could find this key."""
@@ -254,17 +279,19 @@ class Buckets:
         _check_may_exist(name)
         return await read(self._meta, GetBucketAccess(name), call)
 
-    async def for_writing(self, name: str, call: Call) -> Bucket:
-        """A bucket's row, perhaps from the cache.
+    async def for_writing(self, name: str, call: Call, asked: Choice | None = None) -> Bucket:
+        """A bucket's row, perhaps from the cache, but not if that row refuses the encryption that is `asked` for.
 
-        Use it only for a command that names the bucket's id, because the metadata refuses such a command if the row is
-        out of date.
+        Use it only to prepare a commit, which finds out whether the bucket was replaced (`Call.admit`).
         """
         cached = self._cache.get(name)
         if cached is not None and cached[0] > self._clock() and call.admitted.get(name) in (None, cached[1].bucket_id):
-            return cached[1]
+            with suppress(Refused):
+                chosen(asked, cached[1])
+                call.written[name] = cached[1]
+                return cached[1]
         began = self._clock()
-        bucket = (await self.find(name, call)).bucket
+        bucket = call.written[name] = (await self.find(name, call)).bucket
         self.keep(bucket, began)
         return bucket
 

@@ -5,12 +5,12 @@ from dataclasses import replace
 
 import trio
 
-from api.access.call import Call
+from api.access.call import Call, replaced
 from api.data.writer import Stored
 from api.http.conditions import with_header
 from cluster.errors import Refused, Unavailable
-from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.envelope import ObjectName, Objects
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.chunks import GetSpace
@@ -27,12 +27,12 @@ async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
     try:
         found = await call.read(meta, query)
     except Refused as error:
-        await call.authority.confirm(call)  # only an authorized caller may learn that something is missing
+        await call.confirm()  # only an authorized caller may learn that something is missing
         _hide_owners_usage(error, call)
         raise
     if isinstance(query, GetObject) and isinstance(found, ObjectFound):
         call.authority.note_found(ObjectName(query.bucket, query.key, query.which), found.version)
-    await call.authority.confirm(call)
+    await call.confirm()
     if isinstance(bucket := getattr(found, "bucket", None), Bucket):
         call.check(bucket)
     return found
@@ -44,24 +44,15 @@ async def commit[R](meta: Metadata, command: Command[R], call: Call, key: bytes 
     Raises the errors of the metadata client.
     """
     while (done := await maybe_commit(meta, command, call, key, call.authority.objects)) is None:
-        before = dict(call.rows)
+        rows, owners = dict(call.rows), dict(call.owners)
         call.authority.forget_objects()
         await call.authority.renew(call)
-        for old in before.values():
-            _check_replacement(old, call)
+        for name, old in rows.items():
+            if call.rows[name].owner != old.owner:
+                raise replaced(name)
+        if call.owners != owners and not call.authority.confirmed:
+            raise Unavailable("AccessChanged", "the ownership of the bucket's objects has just been changed; try again")
     return done
-
-
-def _check_replacement(old: Bucket, call: Call) -> None:
-    """Raises unless a command that was made for the bucket `old` suits the one that has its name now. It may, if `old`
-    only came from a cache: the call has not seen it."""
-    new = call.rows[old.name]
-    if new.bucket_id == old.bucket_id:
-        return
-    if call.authority.confirmed:
-        call.check(old)
-    if (new.owner, new.encryption) != (old.owner, old.encryption):
-        raise Unavailable("BucketReplaced", f"the bucket {old.name!r} has just been created again; try again")
 
 
 async def maybe_commit[R](
@@ -92,6 +83,7 @@ async def maybe_commit[R](
         return None
     call.note_answered(began)
     authority.confirmed = True
+    call.seen.update(call.admitted.values())
     return done
 
 
@@ -109,9 +101,14 @@ class Commits:
         self._clock = clock
         self._commit_s = commit_s
 
+    def renew(self, call: Call) -> None:
+        """Leave the call at least `commit_s`, however long the transfer of the body has taken."""
+        call.deadline = max(call.deadline, self._clock() + self._commit_s)
+
     def renewed(self, call: Call) -> Call:
-        """The same call with at least `commit_s` left, however long the transfer of the body has taken."""
-        return replace(call, deadline=max(call.deadline, self._clock() + self._commit_s))
+        """A copy of the call, renewed for one of several steps."""
+        self.renew(step := replace(call))
+        return step
 
     def is_over(self, call: Call) -> bool:
         """Whether no time is left for another attempt."""

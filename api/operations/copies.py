@@ -23,7 +23,7 @@ from api.kms.object_keys import ObjectKeys
 from api.operations.buckets import Buckets
 from api.operations.commits import Commits
 from api.operations.object_reads import Reads, opened
-from api.operations.put_command import put_command
+from api.operations.put_command import put_command, storing
 from api.operations.values import Changes, Description, NewObject, Source, Unlocked, Written, shown_version
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.client import Metadata
@@ -68,7 +68,7 @@ class Copies(Reads):
         `require_tags` authorizes the tags that are copied. Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion,
         PreconditionFailed), Unavailable (SourceChanged if the source changed during each attempt).
         """
-        choice = chosen(new.encryption, await self._buckets.for_writing(target[0], call))
+        choice = chosen(new.encryption, await self._buckets.for_writing(target[0], call, new.encryption))
         await self._writer.class_scheme(new.storage_class)
         new = replace(new, encryption=choice)
         metadata, tags, own = new.description.metadata, new.description.tags, new.description.headers
@@ -180,15 +180,7 @@ class Copies(Reads):
         new_key = None if choice is None else await self._keys.new(choice, target, call)
         async with (
             opened(self.content(origin.found, Span(0, source.size), call, origin.key)) as pieces,
-            self._writer.store(
-                pieces,
-                bucket=row,
-                size=source.size,
-                expected=expected,
-                trace_id=call.trace_id,
-                key=None if new_key is None else new_key.key,
-                scheme=await self._writer.class_scheme(copy.storage_class),
-            ) as stored,
+            await storing(self._writer, pieces, source.size, expected, row, new, new_key, call) as stored,
         ):
             call = replace(self._commits.renewed(call), copy=True)
             build = partial(put_command, row, copy.key, new, stored, new_key, copy.condition, call)

@@ -20,7 +20,7 @@ from api.http.messages import RequestBody
 from api.http.version_ids import version_id, which_id
 from api.kms.object_keys import NewKey
 from api.operations.copies import Copies
-from api.operations.put_command import put_command
+from api.operations.put_command import put_command, storing
 from api.operations.quotas import check_room
 from api.operations.values import Deleted, NewObject, Written, done_version
 from cluster.errors import Refused, Unavailable
@@ -65,37 +65,30 @@ class Objects(Copies):
         Raises Refused (NoSuchBucket, PreconditionFailed, QuotaExceeded, BadDigest, IncompleteBody, EntityTooLarge) or
         Unavailable; after these errors nothing is visible. May also raise OutcomeUnknown.
         """
-        row = await self._admit(bucket, key, condition, call)
+        row = await self._admit(bucket, key, new.encryption, condition, call)
         await check_room(self._meta, row, key, size, call)
         choice = chosen(new.encryption, row)
         if choice is not new.encryption:
             new = replace(new, encryption=choice)
         new_key = None if choice is None else await self._keys.new(choice, (bucket, key), call)
-        async with self._writer.store(
-            aiter(body),
-            bucket=row,
-            size=size,
-            expected=expected,
-            trace_id=call.trace_id,
-            key=None if new_key is None else new_key.key,
-            scheme=await self._writer.class_scheme(new.storage_class),
-        ) as stored:
-            done = await self._commit(row, key, new, stored, new_key, condition, self._commits.renewed(call))
+        async with await storing(self._writer, aiter(body), size, expected, row, new, new_key, call) as stored:
+            self._commits.renew(call)
+            done = await self._commit(row, key, new, stored, new_key, condition, call)
         if choice is not None:  # the result has no values for sealed checksums
             done = msgspec.structs.replace(done, checksums=stored.checksums)
         return Written.of((bucket, key), done, encryption=self._keys.shown_for(choice))
 
-    async def _admit(self, bucket: str, key: str, condition: Condition, call: Call) -> Bucket:
+    async def _admit(self, bucket: str, key: str, asked: Choice | None, condition: Condition, call: Call) -> Bucket:
         """Return the bucket's row, or refuse a write that is certain to fail before its body is read."""
         if condition is NO_CONDITION or call.idempotency is not None:
-            return await self._buckets.for_writing(bucket, call)
+            return await self._buckets.for_writing(bucket, call, asked)
         current: Version | None = None
         try:
             found = await self.find(bucket, key, call)
         except Refused as error:
             if error.code != "NoSuchKey":
                 raise
-            row = await self._buckets.for_writing(bucket, call)
+            row = await self._buckets.for_writing(bucket, call, asked)
         else:
             row, current = found.bucket, found.version
         failed = write_must_fail(condition, None if current is None else (current.etag, current.created_ms))

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from api.access.authorizer import Authorizer
 from api.data.reader import Reader
 from api.data.writer import Writer
 from api.kms.object_keys import ObjectKeys
@@ -22,7 +23,7 @@ from api.operations.upload_parts import UploadParts
 from api.operations.upload_reads import UploadReads
 from api.operations.uploads import Uploads
 from cluster.limits import Limits, Timings
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.model import Scheme
 
 
@@ -47,10 +48,11 @@ class Operations:
     @classmethod
     def over(
         cls,
-        meta: Metadata,
+        meta: AccessMetadata,
         writer: Writer,
         reader: Reader,
         keys: ObjectKeys,
+        authorizer: Authorizer,
         *,
         scheme: Scheme,
         limits: Limits,
@@ -74,8 +76,8 @@ class Operations:
         uploads, listing = Uploads(reads, objects, buckets, commits, keys, limits), Listing(meta, clock)
         quotas, lifecycles = Quotas(meta, buckets), Lifecycles(meta, buckets, day_s)
         replications, feeds = Replications(meta, buckets), Feeds(meta, limits, clock, commit_s)
-        rewrites, snapshots = Rewrites(meta, buckets, keys, clock), Snapshots(meta, clock)
-        transactions = Transactions(meta, commits, Services(buckets, objects, uploads, writer, keys))
+        transactions = Transactions(meta, Services(buckets, commits, objects, uploads, writer, keys))
+        rewrites, snapshots = Rewrites(meta, buckets, keys, authorizer, clock), Snapshots(meta, clock)
         return cls(
             buckets,
             objects,

@@ -87,7 +87,8 @@ class Uploads:
     ) -> Upload:
         """Create an upload. Raises Refused (NoSuchBucket, InvalidRequest for a checksum that uploads cannot have)."""
         check_checksum(checksum)
-        description, choice = new.description, chosen(new.encryption, await self._buckets.for_writing(bucket, call))
+        row = await self._buckets.for_writing(bucket, call, new.encryption)
+        description, choice = new.description, chosen(new.encryption, row)
         new = replace(new, encryption=choice)
         command = CreateUpload(
             bucket=bucket,

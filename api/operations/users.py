@@ -12,8 +12,9 @@ import re
 import secrets
 from dataclasses import dataclass, field, replace
 
-from api.access.authorizer import Authorizer, Check
+from api.access.authorizer import Authorizer
 from api.access.call import Call
+from api.access.check import Check
 from api.access.identities import identity_of
 from api.access.keyring import ACCESS_KEY, Keyring
 from api.access.new_policies import parse_new

@@ -14,6 +14,7 @@ from functools import partial
 from api.access.authorizer import Authorizer
 from api.access.call import Call, invocation_id
 from api.access.policies.actions import action_of
+from api.access.preconditions import needs_read
 from api.access.principal import ANONYMOUS, Context
 from api.http.conditions import CONDITION_HEADERS
 from api.http.messages import Request, Response, parse_query
@@ -41,6 +42,7 @@ from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.routing import methods, route, unknown_parameter
 from api.s3.protocol.unsupported_headers import not_implemented, refuse_unsupported
 from cluster.errors import Refused, TrilithError
+from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Which
 
 _WITHOUT_ORIGIN = (("vary", "Origin"),)
@@ -142,13 +144,13 @@ class S3Dialect:
         operation = _operation(target, request, query)
         request.notes.operation = operation.name
         key = "" if address.key is None else decode_key(address.key)
-        call = Call(
-            sender.principal, request.deadline, request.request_id, invocation_id(request.headers), notes=request.notes
-        )
         facts = partial(request_facts, request, operation.name, query, sender.signature, self._components.now())
-        context = Context(request.client, facts)
+        context, invocation = Context(request.client, facts), invocation_id(request.headers)
+        call = Call(
+            sender.principal, request.deadline, request.request_id, invocation, notes=request.notes, context=context
+        )
         try:
-            await self._authorize(operation, query, bucket, key, call, context, expects="if-match" in request.headers)
+            await self._authorize(operation, query, bucket, key, call, context, request.headers)
         except Refused as error:
             if operation.name != "HeadBucket" or error.code == "NoSuchBucket":
                 raise
@@ -178,10 +180,8 @@ class S3Dialect:
         key: str,
         call: Call,
         context: Context,
-        *,
-        expects: bool,
+        headers: Mapping[str, str],
     ) -> None:
-        """`expects`: the request has an If-Match."""
         authorizer = self._components.authorizer
         if operation.name == "DeleteObjects":  # the handler authorizes the deletion of each object
             call.notes.attempt("s3:DeleteObject", f"arn:aws:s3:::{bucket}")
@@ -195,13 +195,13 @@ class S3Dialect:
             await authorizer.require_any(("s3:CreateBucket",), "", call)
             return
         action = action_of(operation.name, version="versionId" in query)
-        upload = maybe_upload_id(query.get("uploadId", ""))
-        await authorizer.require(action, bucket, key, call, context, _version_of(query), upload=upload)
+        version, upload = (_version_of(query), maybe_upload_id(query.get("uploadId", ""))) if query else (None, None)
+        await authorizer.require(action, bucket, key, call, context, version, upload=upload)
         if operation.name == "GetObjectAttributes":  # needs both actions
             reading = action_of("GetObject", version="versionId" in query)
-            await authorizer.require(reading, bucket, key, call, context, _version_of(query))
-        elif action == "s3:PutObject" and expects:
-            await authorizer.require_if_match(bucket, key, call, context)
+            await authorizer.require(reading, bucket, key, call, context, version)
+        elif needs_read(action, headers):
+            await authorizer.require_read(ObjectName(bucket, key, version), call, context)
 
     async def _with_region(self, error: Refused, bucket: str, call: Call) -> Refused:
         """The error for a HeadBucket with the bucket's region, which SDKs look up without credentials."""

@@ -130,7 +130,8 @@ class Members:
 
     def result(self, encoded: Buffer, access_revision: int, changed: Subjects) -> QueryResult:
         """The result of a query, which was read at this access revision. Raises Refused, Unavailable."""
-        self.access_changes = self.access_changes.extended(access_revision, changed)
+        if access_revision > self.access_changes.revision:
+            self.access_changes = self.access_changes.extended(access_revision, changed)
         answer = _decode_answer.decode(encoded)
         if isinstance(answer, Failed):
             raise _failure(answer)

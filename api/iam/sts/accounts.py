@@ -9,6 +9,7 @@ from api.access.principal import account_id
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.users import ListUsers
 
 
@@ -23,10 +24,11 @@ class Accounts:
 
     async def find(self, number: str, call: Call) -> str:
         """The canonical id of an account. Raises Refused (NoSuchEntity), Unavailable."""
-        revision = self._meta.access_revision
-        if number not in self._known and revision != self._revision:  # each new account raises it
-            await self._read(call)
-            self._revision = revision
+        if number not in self._known:
+            await call.read(self._meta, GetSpace())  # any read returns the access revision
+            if (revision := self._meta.access_revision) != self._revision:  # each new account raises it
+                await self._read(call)
+                self._revision = revision
         if number not in self._known:
             raise Refused("NoSuchEntity", f"there is no account {number}")
         return self._known[number]

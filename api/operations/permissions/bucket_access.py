@@ -102,7 +102,7 @@ class BucketAccess:
         Raises Refused: MalformedPolicy; AccessDenied if the policy is public and the bucket blocks public policies, or
         if the caller could not change the policy again. `confirmed` turns that last check off.
         """
-        await self.authorizer.check(bucket, call, lambda _: None)  # only checks that the bucket exists
+        await self.buckets.find(bucket, call)  # a mere check has no commit that would detect stale rules
         policy = await self.accounts.bind(await parse_new(self.accounts.meta, document, "bucket", bucket), call)
 
         def accept(rules: Rules) -> None:

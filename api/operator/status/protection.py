@@ -138,11 +138,11 @@ def _zone_verdict(cluster: Cluster, hosts: int) -> Iterator[str]:
 def _coding_verdict(cluster: Cluster) -> Iterator[str]:
     """Disks that share a drive are not lost one by one, so their number is no protection."""
     drives = [site.drive for site in cluster.disks if site.drive]
-    shared = ", but disks share drives" if len({*drives}) < len(drives) else ""
+    shared = "; but disks share drives" if len({*drives}) < len(drives) else ""
     for scheme, names in cluster.codings.items():
         disks = "any one disk" if scheme.m == 1 else f"any {scheme.m} disks"
-        verdict = f"coded {scheme.k}+{scheme.m} survive the loss of {disks}{shared}"
-        yield f"buckets {verdict}: {listed(names)}" if names else f"objects that are still {verdict}"
+        verdict = f"coded {scheme.k}+{scheme.m} survive the loss of {disks}"
+        yield (f"buckets {verdict}: {listed(names)}" if names else f"objects that are still {verdict}") + shared
 
 
 def listed(names: Sequence[str]) -> str:

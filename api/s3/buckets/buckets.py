@@ -26,7 +26,6 @@ from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.responses import empty_response, no_content, xml_response
 from api.s3.protocol.unsupported_headers import not_implemented
 from cluster.errors import Refused, Unavailable
-from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket
 
 BUCKETS_LISTED_MAX = 10_000
@@ -58,18 +57,15 @@ class BucketHandlers:
         prefix = parse_text(query, "prefix")
         limit = parse_integer(query, "max-buckets", BUCKETS_LISTED_MAX, 1, BUCKETS_LISTED_MAX)
         token = query.get("continuation-token", "")
-        after: str | None = decode_token(token) if token else ""
         region = query.get("bucket-region")
-        found: list[Bucket] = []
-        owner = None if call.principal.kind == "root" else call.principal.name
-        while after is not None and len(found) < limit:
-            most = min(LIST_LIMIT_MAX, limit - len(found)) if region is None else LIST_LIMIT_MAX
-            page = await self.buckets.list(after, most, call, prefix=prefix, owner=owner)
-            after = page.next_after if page.more else None
-            found += [bucket for bucket in page.buckets if region in (None, self.regions.of(bucket))]
-        if len(found) > limit:
-            del found[limit:]
-            after = found[-1].name
+        found, after = await self.buckets.page(
+            decode_token(token) if token else "",
+            limit,
+            call,
+            prefix=prefix,
+            owner=None if call.principal.kind == "root" else call.principal.name,
+            shows=None if region is None else lambda bucket: self.regions.of(bucket) == region,
+        )
         elements = [
             f"<Bucket><Name>{bucket.name}</Name><CreationDate>{iso_second(bucket.created_ms)}</CreationDate>"
             f"<BucketRegion>{self.regions.of(bucket)}</BucketRegion></Bucket>"

@@ -139,7 +139,7 @@ class CopyHandler:
         replaces = [_replaces(headers, name) for name in (_METADATA, _TAGGING)]  # a list, so that both are validated
         if not same or any(replaces) or any(name in headers for name in _CHANGES):
             return
-        if chosen(None, await self.buckets.for_writing(request.bucket, request.call)) is None:
+        if chosen(None, (await self.buckets.find(request.bucket, request.call)).bucket) is None:
             raise Refused(
                 "InvalidRequest",
                 "This copy request is illegal because it is trying to copy an object to itself without changing the"

@@ -92,7 +92,7 @@ class NewObjects:
 
         def accept(rules: Rules) -> None:
             accept_acl(rules, acl)
-            if rules.ownership != before.ownership:
+            if (rules.ownership, rules.owner) != (before.ownership, before.owner):
                 raise Unavailable("AccessChanged", f"the ownership of {bucket!r} has just been changed; try again")
 
         await authorizer.check(bucket, call, accept)
@@ -100,5 +100,5 @@ class NewObjects:
             return None
         if acl != canned_acl("private", owner):
             await authorizer.require("s3:PutObjectAcl", bucket, key, call, context, new=True)
-        call.owners[bucket] = owner
+        call.acl_owner = owner
         return acl

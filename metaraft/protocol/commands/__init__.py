@@ -1,7 +1,7 @@
 """The closed set of commands, which change the metadata through the log: tagged msgspec unions. Nothing else is
 decoded, and nothing is unpickled.
 
-Results are in `metaraft.protocol.results`, queries in `metaraft.protocol.queries`. `metaraft.protocol.command_and_query.Command`
+Results are in `metaraft.protocol.results`, queries in `metaraft.protocol.queries`. The class `Command`
 lists what each command declares, and `metaraft.protocol.levels` says how to add a field.
 
 A command is proposed in an `Envelope`, which makes it exactly-once: `key` is its idempotency key. The state machine

@@ -29,6 +29,7 @@ from cluster.identity import Credentials
 from cluster.limits import Limits
 from cluster.sealing import Sealer
 from metaraft.protocol.targets import SetTarget, Target
+from tests.api.local_metadata import LaggingMetadata
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.s3.example_requests import LIMITS, Example, configure, prepare
 from tests.api.s3.local_dialect import LocalDialect
@@ -42,6 +43,7 @@ class Composed(LocalDialect):
     def __init__(self, do: LocalOperations, limits: Limits, answers: LongResponses) -> None:
         super().__init__(do, limits, answers)
         self.read: dict[str, set[str]] = defaultdict(set)
+        self._limits, self._answers = limits, answers
         self.words: dict[str, str] = {}
         keyring = Keyring(do.meta, Sealer(CLUSTER_KEY), Credentials(ACCESS, SECRET), trio.current_time)
         access = BucketAccess(do.do.buckets, Authorizer(do.meta, keyring, may_exist), Accounts(do.meta, keyring.root))
@@ -50,6 +52,12 @@ class Composed(LocalDialect):
         )
         handlers = {name: self._recording(handler) for name, handler in parts.handlers.items()}
         self.dialect = S3Dialect(replace(parts, authentication=self._authentication, handlers=handlers))
+
+    def another_process(self) -> "Composed":
+        """The dialect of a further API process of the cluster. It learns of changes only from its own reads."""
+        meta = LaggingMetadata()
+        meta.state = self.do.meta.state
+        return Composed(LocalOperations(self.do.disks, meta), self._limits, self._answers)
 
     def _recording(self, handler: Handler) -> Handler:
         async def recording(exchange: S3Request) -> Response:
@@ -100,13 +108,15 @@ class _RecordedHeaders(Mapping[str, str]):
 
 
 @asynccontextmanager
-async def composed(root: Path, *, limits: Limits = LIMITS) -> AsyncGenerator[Composed]:
-    """The dialect over three daemons in a folder, with everything that `tests.api.s3.example_requests` needs."""
+async def composed(root: Path, *, limits: Limits = LIMITS, is_empty: bool = False) -> AsyncGenerator[Composed]:
+    """The dialect over three daemons in a folder, with an empty bucket or with everything that
+    `tests.api.s3.example_requests` needs."""
     with patch("api.operations.buckets.CACHE_S", 0.0):  # each change of a default encryption waits for this long
         async with running_operations(root, limits=limits) as do, trio.open_nursery() as nursery:
             answers = LongResponses("host-1")
             await nursery.start(answers.run)
             s3 = Composed(do, limits, answers)
-            await s3.prepare()
+            if not is_empty:
+                await s3.prepare()
             yield s3
             nursery.cancel_scope.cancel()

@@ -5,7 +5,9 @@ before one of the request's messages to the metadata, for every message in turn.
 """
 
 from dataclasses import dataclass, field
+from itertools import product
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -21,9 +23,12 @@ from metaraft.protocol.queries.uploads import ListUploads
 from metaraft.protocol.results import UploadDone
 from tests.api.local_metadata import FakeMetadata
 from tests.api.operations.test_users import BOB_SECRET, add_ann_and_bob
+from tests.api.s3.composed_dialect import composed
 from tests.api.s3.dialect_client import ALICE, BOB
+from tests.api.s3.example_requests import EXAMPLES
 from tests.api.s3.local_dialect import completion, md5, running_dialect
 from tests.api.s3.signed_client import Client
+from tests.api.s3.test_operations import FULL, success
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 from tests.polling import PATIENCE_S
 
@@ -167,6 +172,32 @@ async def test_a_request_never_affects_a_replacement_of_its_bucket(tmp_path: Pat
             elif answer.status < 300:  # it was completed before, or there was nothing to do
                 assert sent.method in ("PUT", "DELETE", "POST"), (message_number, answer)
     raise AssertionError("the request sends more messages than MESSAGES_MAX")
+
+
+@pytest.mark.parametrize("row_s", [0, PATIENCE_S], ids=["rules", "rules and row"])
+async def test_each_operation_finds_the_bucket_that_replaced_a_cached_one(tmp_path: Path, row_s: float) -> None:
+    async with composed(tmp_path, is_empty=True) as s3:
+
+        async def create_anew():
+            for path in ("/bucket", "/spare"):
+                await s3.call("DELETE", path)
+                assert (await s3.call("PUT", path)).status == 200
+
+        await create_anew()
+        await s3.ask(EXAMPLES["PutBucketEncryption"])  # as the new one; otherwise a write is told to try again
+        processes = {operation.name: s3.another_process() for operation in FULL}
+        with patch("api.operations.buckets.CACHE_S", row_s):
+            for process, bucket in product(processes.values(), ("bucket", "spare")):
+                assert (await process.call("HEAD", f"/{bucket}")).status == 200
+                await process.do.do.buckets.for_writing(bucket, process.do.call())
+        await create_anew()
+        failed = []
+        for name, process in processes.items():
+            await s3.prepare()
+            process.words = s3.words
+            if (answer := await process.ask(EXAMPLES[name])).status not in success(name):
+                failed.append(f"{name}: {answer.status}")
+        assert not failed, ", ".join(failed)
 
 
 async def _replace_unnoticed(cluster, owner=None):

@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl, urlencode
 
 import trio
 
-from api.server.connection_limits import TLS_VERSION
+from api.server.exchanges import TLS_VERSION
 from cluster.oidc import OidcConfig
 from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.access.conditions.requests import BOUNDARY_ARN, POLICY_ARN, Ask
