@@ -1,12 +1,14 @@
 """Wrong clocks under load: members' wall clocks jump by an hour or 15 minutes, back and forth, or are wrong at a start.
 
 Only timestamps may change. So there is no election and no silence; state time never runs backwards, and never advances
-by more than twice the elapsed time; and a later write never has an earlier timestamp.
+by more than twice the elapsed time; and a later write never has an earlier timestamp, unless the leader's clock was far
+ahead and is corrected (`metaraft.protocol.clock.Clock.date_ms`).
 """
 
 import signal
 from collections.abc import Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from pathlib import Path
 from typing import Unpack
@@ -46,11 +48,12 @@ async def run(folder: Path, target: str, extent: Extent, *, seconds: float, **op
     names = [f"meta-{n}" for n in range(1, Shape.members + 1)]
     offsets = {name: Offset(folder.parent / f"clock-{name}") for name in names}
     roles = Roles(folder, wrap={name: command(folder.parent / f"clock-{name}") for name in names})
+    began = datetime.now(UTC)
     async with roles.running(), Members.connected(roles.config) as members, trio.open_nursery() as nursery:
         context = FaultContext(members, roles.access(), "clock", target, **options)
         nursery.start_soon(_check_state_time, context)
         found = await run_rounds(context, extent, _Clocks(context, roles, offsets, seconds).inject)
-        found.violations += await _wrong_order(roles.access(), context.load.bucket)
+        found.violations += await _wrong_order(roles.access(), context.load.bucket, began)
         nursery.cancel_scope.cancel()
     return found
 
@@ -151,7 +154,7 @@ class _Clocks:
 
 class _Object(msgspec.Struct):
     key: str
-    created: str
+    created: datetime
     revision: int
 
 
@@ -160,8 +163,11 @@ class _Page(msgspec.Struct):
     cursor: str | None
 
 
-async def _wrong_order(access: Access, bucket: str) -> list[str]:
-    """Objects whose timestamp is earlier than that of an object written before."""
+async def _wrong_order(access: Access, bucket: str, began: datetime) -> list[str]:
+    """Objects whose timestamp is earlier than that of the object written before them.
+
+    One step back is allowed: from the date of a clock that was far ahead, to a date after the run `began`.
+    """
     connection = Connection(access)
     objects: list[_Object] = []
     cursor: str | None = ""
@@ -175,5 +181,8 @@ async def _wrong_order(access: Access, bucket: str) -> list[str]:
     connection.close_nowait()
     objects.sort(key=lambda each: each.revision)
     return [
-        f"{later} is older than {earlier}" for earlier, later in pairwise(objects) if later.created < earlier.created
+        f"{later} is older than {earlier}"
+        for earlier, later in pairwise(objects)
+        if later.created < earlier.created
+        and not began <= later.created <= earlier.created - timedelta(milliseconds=SEEN_MS_MIN)
     ]
