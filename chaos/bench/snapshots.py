@@ -4,7 +4,9 @@ rclone reads the snapshot and the restored bucket, and the MD5 of each object mu
 writes and listings alternate between two buckets, so that their ratio stays valid when the machine's speed changes.
 """
 
+import base64
 import hashlib
+import itertools
 import os
 import statistics
 from collections.abc import Awaitable, Callable, Iterable
@@ -22,6 +24,8 @@ from chaos.harness.local_cluster import NO_STATE, LocalCluster
 SNAPSHOTS = 10
 _COMPARED_KEYS = 1000
 _TURN_KEYS = 100
+_SPOILED_BYTES = 16
+_DELETED_AT_ONCE = 1000
 _LISTINGS = 50
 _ATTEMPTS = 10
 _SETTLED_S = 120
@@ -65,7 +69,7 @@ async def run(folder: Path, *, objects: int, size: int, say: Callable[[str], Non
         sums = await bench.put(bucket, keys)
         snapshot_s, alias = await bench.snapshot(bucket, "good")
         say("overwriting and deleting them")
-        await bench.put(bucket, keys)
+        await bench.put(bucket, keys, size=_SPOILED_BYTES)
         await bench.delete(bucket, keys)
         say("reading the snapshot with rclone")
         alias_is_equal, chunks_held = (
@@ -99,9 +103,9 @@ async def run(folder: Path, *, objects: int, size: int, say: Callable[[str], Non
     )
 
 
-async def _send(connection: Connection, method: str, path: str, body: bytes = b"") -> Response:
+async def _send(connection: Connection, method: str, path: str, body: bytes = b"", headers: str = "") -> Response:
     """A request that must succeed. A 503 is retried, so that one stall does not end a long run. Raises RuntimeError."""
-    headers = f"Idempotency-Key: {os.urandom(8).hex()}\r\n" if path.startswith("/buckets/") else ""
+    headers += f"Idempotency-Key: {os.urandom(8).hex()}\r\n" if path.startswith("/buckets/") else ""
     attempt = 1
     while (response := await connection.request(method, path, body=body, headers=headers)).status == 503:
         if (attempt := attempt + 1) > _ATTEMPTS:
@@ -136,12 +140,12 @@ class _Bench:
         await self._call("PUT", f"/buckets/{name}")
         return Target(self._cluster.access(), name, s3=True)
 
-    async def put(self, bucket: Target, keys: Iterable[str]) -> dict[str, str]:
+    async def put(self, bucket: Target, keys: Iterable[str], size: int = 0) -> dict[str, str]:
         """Write new content to each key, and return its MD5."""
         sums: dict[str, str] = {}
 
         async def put(connection: Connection, key: str) -> None:
-            body = content(self._size)
+            body = content(size or self._size)
             assert isinstance(body, bytes), "the objects are small"
             sums[key] = hashlib.md5(body, usedforsecurity=False).hexdigest()
             await _send(connection, "PUT", bucket.path(key), body)
@@ -151,7 +155,11 @@ class _Bench:
         return sums
 
     async def delete(self, bucket: Target, keys: Iterable[str]) -> None:
-        await for_each(bucket, keys, lambda connection, key: _send(connection, "DELETE", bucket.path(key)))
+        connection = bucket.connection()
+        for some in itertools.batched(keys, _DELETED_AT_ONCE, strict=False):
+            body = f"<Delete>{''.join(f'<Object><Key>{key}</Key></Object>' for key in some)}</Delete>".encode()
+            md5 = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
+            await _send(connection, "POST", f"/{bucket.bucket}?delete=", body, f"Content-MD5: {md5}\r\n")
         bucket.close()
 
     async def snapshot(self, bucket: Target, label: str) -> tuple[float, str]:
@@ -207,7 +215,9 @@ class _Bench:
         path = f"/buckets/{bucket.bucket}/snapshots"
         for snapshot in (await self._call("GET", path))["snapshots"]:
             await self._call("DELETE", f"{path}/{snapshot['label']}")
-        await self.collected(0)
+        with trio.move_on_after(_WAIT_S_MAX):  # the count stands still for minutes, until all references are removed
+            while await self.chunks():  # noqa: ASYNC110 - another process changes it
+                await trio.sleep(1)
 
     async def ratios(self, count: int) -> tuple[float, float]:
         """The ratios of writes and of listings. Each timed write replaces a version that a snapshot must keep."""

@@ -4,6 +4,7 @@ Each scenario warms up and then runs for a fixed time. All clients are in this p
 """
 
 import itertools
+import math
 import os
 import random
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
@@ -73,9 +74,11 @@ class Figure(msgspec.Struct, kw_only=True):
 async def timed(
     name: str, clients: int, size: int, seconds: float, make: MakeClient, servers: Servers | None = None
 ) -> Figure:
-    """Run the operations of `clients` clients in a loop, each with one request at a time, until one has ended.
+    """Run the operations of `clients` clients in a loop, each with one request at a time.
 
-    It ends early when all clients have raised UsedUp; if they do so during the warm-up, that is measured instead.
+    The warm-up and the measurement last for whole rounds of one operation for each client, because slow operations tend
+    to end together. It ends early when all clients have raised UsedUp; if they do so during the warm-up, that is
+    measured instead.
     """
     latencies: list[float] = []
     operations = [make(client) for client in range(clients)]
@@ -95,16 +98,21 @@ async def timed(
         if not running:
             nursery.cancel_scope.cancel()
 
+    async def rounds_for(duration_s: float) -> None:
+        before = len(latencies)
+        await trio.sleep(duration_s)
+        rounds = max(1, math.ceil((len(latencies) - before) / clients))
+        while len(latencies) < before + rounds * clients:  # noqa: ASYNC110 - an event would cost each operation
+            await trio.sleep(0.002)
+
     first = warm = clocks()
     warm_up = 0  # operations
     async with trio.open_nursery() as nursery:
         for operation in operations:
             nursery.start_soon(client_loop, operation)
-        await trio.sleep(seconds / 4)
+        await rounds_for(seconds / 4)
         warm, warm_up = clocks(), len(latencies)
-        await trio.sleep(seconds)
-        while len(latencies) == warm_up:  # noqa: ASYNC110 - an operation may take longer than that
-            await trio.sleep(0.01)
+        await rounds_for(seconds)
         nursery.cancel_scope.cancel()
     if not latencies:
         raise RuntimeError(f"{name} has nothing to work on")

@@ -1,5 +1,6 @@
 """The timed loop, the content of objects, and `trilith chaos bench` without another store."""
 
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -38,6 +39,11 @@ async def test_a_scenario_ends_with_its_time_or_its_stock(autojump_clock: MockCl
     figure = await timed("take", 2, 0, 20.4, lambda _: take)
     assert (figure.operations, figure.p50_ms) == (counted, 1000)
     assert figure.per_s == pytest.approx(2, abs=0.1)
+
+
+async def test_operations_that_outlast_the_time_give_their_true_rate(autojump_clock: MockClock) -> None:
+    figure = await timed("slow", 4, 0, 2, lambda _: partial(trio.sleep, 5))
+    assert (figure.operations, figure.per_s) == (4, 0.8)
 
 
 def test_each_mib_of_streamed_content_is_different() -> None:
