@@ -7,6 +7,7 @@ Temporary folders are in memory if there is space: a cluster's folder preallocat
 subfolders, whose removal takes a disk longer than most tests run. The clients' clusters are on the disk.
 """
 
+import contextlib
 import os
 import secrets
 import shutil
@@ -100,6 +101,13 @@ def state_of_all_tests(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("state")
     os.environ["XDG_STATE_HOME"] = str(folder)
     return folder
+
+
+@pytest.fixture(scope="session", autouse=True)
+def empty_working_folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """A command must not find the cluster that `make up` has made in `./data`."""
+    with contextlib.chdir(tmp_path_factory.mktemp("work")):
+        yield
 
 
 @pytest.fixture(autouse=True)

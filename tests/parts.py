@@ -14,7 +14,7 @@ _TOOLS = tuple(f"tests/clients/{name}" for name in ("browser", "console", "deplo
 
 
 def part_of(test_id, markers):
-    if "guarantee" in markers:
+    if "guarantee" in markers and "[complete" not in test_id:  # for clients, the gate has only the degraded cluster
         return "guarantees"
     if "clients" in markers:
         return "tools" if test_id.startswith(_TOOLS) else "clients"

@@ -196,7 +196,7 @@ def violation(root: Path, importer: str, module: str) -> str | None:
 @cache
 def folder(root: Path, module: str) -> str:
     """The layer of a module: its package, unless it is a package or has a place of its own in LAYERS."""
-    if module.endswith(".base") or module == "api.steward.jobs":
+    if module in ("metaraft.protocol.command_and_query", "api.steward.jobs"):
         return module
     if within(module, ("metaraft.protocol.commands", "metaraft.protocol.queries", "metaraft.protocol.replication")):
         return "metaraft.protocol"  # they import its model, and its client imports them

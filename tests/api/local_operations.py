@@ -22,7 +22,7 @@ from metaraft.protocol.model import ChecksumAlgorithm, Replicated, Upload, Which
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.rows.schema import LEVEL
 from tests.api.chunk_daemons import ChunkDaemons, running_daemons
-from tests.api.local_metadata import FakeMetadata
+from tests.api.local_metadata import FakeMetadata, authorizer_over
 
 PLAIN = NewObject(Description("text/plain", {}, {}))
 NOTHING_EXPECTED = ExpectedDigests()
@@ -31,16 +31,22 @@ LIMITS = Limits(disk_reserve_bytes=0, part_bytes_min=PART_BYTES_MIN)
 
 
 class Body:
-    """A request body in packets."""
+    """A request body in packets. It is no generator, because trio warns of one that a refusal leaves unfinished."""
 
     def __init__(self, data: bytes, packet_bytes: int = 65536) -> None:
-        self._data = data
-        self._packet_bytes = packet_bytes
+        self._packets = (data[start : start + packet_bytes] for start in range(0, len(data), packet_bytes))
+        self._has_begun = False
 
-    async def __aiter__(self) -> AsyncIterator[bytes]:
-        for start in range(0, len(self._data), self._packet_bytes):
-            yield self._data[start : start + self._packet_bytes]
+    def __aiter__(self) -> AsyncIterator[bytes]:
+        return self
+
+    async def __anext__(self) -> bytes:
+        if self._has_begun:
             await trio.lowlevel.checkpoint()
+        self._has_begun = True
+        for packet in self._packets:
+            return packet
+        raise StopAsyncIteration
 
 
 class Caller:
@@ -144,6 +150,7 @@ class LocalOperations(Caller):
                 disks.writer,
                 disks.reader,
                 ObjectKeys(meta, KeyService(meta, Sealer(bytes(32)))),
+                authorizer_over(meta),
                 scheme=Replicated(3),
                 limits=disks.config.limits,
                 clock=trio.current_time,

@@ -6,6 +6,7 @@ The metadata is in memory (`tests.metaraft.memory_member`), unless a test asks f
 import base64
 import contextlib
 import shutil
+import sys
 import tempfile
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
@@ -23,6 +24,7 @@ from chunkd.server import ChunkServer
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, MetricsConfig, S3Config, StewardConfig
 from cluster.identity import Credentials, NodeIdentity
 from cluster.limits import Limits, Timings
+from cluster.log import redirect
 from cluster.oidc import OidcConfig
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.rows.schema import LEVEL
@@ -239,6 +241,7 @@ async def running_cluster(
 ) -> AsyncIterator[WholeCluster]:
     """A cluster with the default bucket; sockets and data in a short temporary folder. `members` is the number of real
     members; with 0 the metadata is in memory, under the name `meta-1`. No steward is started, and only one API."""
+    redirect(sys.stderr)  # `CliRunner` replaces `sys.stderr`, and would mix the cluster's log into a command's output
     root = Path(tempfile.mkdtemp(prefix="tl-"))
     config = make_config(
         root,

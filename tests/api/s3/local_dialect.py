@@ -31,6 +31,7 @@ from metaraft.rows.schema import LEVEL
 from tests.api.local_metadata import access_over
 from tests.api.local_operations import LIMITS, LocalOperations, running_operations
 from tests.api.s3.dialect_client import ROOT, FixedPrincipal, NoPosts
+from tests.api.s3.messages import Pieces
 from tests.http_response import HttpResponse
 
 BUCKET = "/bucket"
@@ -166,22 +167,6 @@ def completion(*parts: tuple[int, str] | tuple[int, str, str]) -> str:
         f"<Part><PartNumber>{part[0]}</PartNumber><ETag>{part[1]}</ETag>{''.join(part[2:])}</Part>" for part in parts
     )
     return f"<CompleteMultipartUpload>{inner}</CompleteMultipartUpload>"
-
-
-class Pieces:
-    """A body in pieces."""
-
-    def __init__(self, pieces: Iterable[bytes]) -> None:
-        self._pieces = iter(pieces)
-
-    def __aiter__(self) -> "Pieces":
-        return self
-
-    async def __anext__(self) -> bytes:
-        await trio.lowlevel.checkpoint()
-        for piece in self._pieces:
-            return piece
-        raise StopAsyncIteration
 
 
 @asynccontextmanager

@@ -2,6 +2,8 @@
 
 from collections.abc import AsyncIterator, Iterable, Mapping
 
+import trio
+
 from api.http.messages import Request, parse_headers
 
 ACCESS_KEY = "AKIAIOSFODNN7EXAMPLE"
@@ -10,14 +12,19 @@ SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
 
 
 class Pieces:
-    """A body that arrives in pieces."""
+    """A body that arrives in pieces. It is no generator, because trio warns of one that a refusal leaves unfinished."""
 
     def __init__(self, pieces: Iterable[bytes]) -> None:
         self._pieces = iter(pieces)
 
-    async def __aiter__(self) -> AsyncIterator[bytes]:
+    def __aiter__(self) -> AsyncIterator[bytes]:
+        return self
+
+    async def __anext__(self) -> bytes:
+        await trio.lowlevel.checkpoint()
         for piece in self._pieces:
-            yield piece
+            return piece
+        raise StopAsyncIteration
 
 
 def message(

@@ -1,4 +1,8 @@
-"""The bank on a store in memory that keeps its promises, or breaks one of them: each broken promise is found."""
+"""The bank on a store in memory that keeps its promises, or breaks one of them: each broken promise is found.
+
+The counts do not depend on the order in which trio runs ready tasks. Only tasks that do the same work become ready at
+once, and they draw from shared seeded generators. All other tasks wake at different times of the mock clock.
+"""
 
 import hashlib
 import json

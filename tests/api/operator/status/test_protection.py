@@ -116,7 +116,7 @@ CODED = "buckets coded 4+2 survive the loss of any 2 disks"
     ("disks", "host", "drive", "last"),
     [
         ("a1x a4x b2y b5y c3z c6z", True, True, f"{CODED}: photos"),
-        ("a1x a1x a1x b2y b2y c3z c3z", True, True, f"{CODED}, but disks share drives: photos"),
+        ("a1x a1x a1x b2y b2y c3z c3z", True, True, f"{CODED}: photos; but disks share drives"),
         ("a1x a4x a7w b2y b5y c3z c6z", False, True, f"{CODED}: photos"),
     ],
 )

@@ -1,6 +1,5 @@
 """A whole cluster in one process, watched by the real `trilith status`, on hosts and drives that a test invents."""
 
-import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -36,8 +35,7 @@ class Watched:
         environment = NO_KEYS | {"AWS_ACCESS_KEY_ID": ACCESS, "AWS_SECRET_ACCESS_KEY": SECRET}
         words = [*command, "--endpoint", self.endpoint]
         done = await trio.to_thread.run_sync(lambda: CliRunner().invoke(main, words, env=environment))
-        # The runner captures the output of the whole process, which includes the cluster's log.
-        return done.exit_code, re.sub(r"\d{4}-\d\d-\d\d [\d:]+ \[.*\n?", "", done.stdout)
+        return done.exit_code, done.stdout
 
     async def shows(self, state: str, code: int, *texts: str) -> str:
         """Wait for a state with these texts, check the exit codes, and return the output."""

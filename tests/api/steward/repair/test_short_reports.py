@@ -144,8 +144,8 @@ async def test_chunks_without_a_disk_are_counted_and_restored_when_the_daemon_re
     async with repairing(tmp_path, monkeypatch) as (o, counts):
         await stop_daemon(o, 0)
         await o.put("k", random_bytes(DATA_BYTES))
-        await until(lambda: len(counts) >= 2)  # before and after a pass
-        assert counts == [1, 1]
+        await until(lambda: len(counts) >= 2)  # before and after a pass; the stop may cause further counts
+        assert set(counts) == {1}
         await o.disks.start(0)
         await settled(o)
         await until(lambda: not counts[-1])
