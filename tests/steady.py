@@ -10,6 +10,7 @@ import os
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from unittest.mock import patch
 
 import pytest
@@ -35,7 +36,7 @@ class SteadyClock(trio.abc.Clock):
     def __init__(self) -> None:
         self.skips = False
         self.threads = 0
-        """Calls of `trio.to_thread.run_sync` in progress."""
+        """Calls of `trio.to_thread.run_sync` and of `cluster.tasks.in_thread` in progress."""
         self._now = 10_000.0
         self._read_at = time.perf_counter()
         self._sleep_s = 0.0
@@ -114,7 +115,7 @@ def skipping_idle_time() -> Iterator[None]:
 def run(test, *, clock: trio.abc.Clock | None, instruments) -> object:
     """`trio.run` on a steady clock, unless the test has a clock of its own."""
     steady = clock if isinstance(clock, SteadyClock) else SteadyClock()
-    run_sync = trio.to_thread.run_sync
+    run_sync, start_thread = trio.to_thread.run_sync, trio.lowlevel.start_thread_soon
 
     async def counted(*arguments, **options):
         steady.threads += 1
@@ -123,8 +124,19 @@ def run(test, *, clock: trio.abc.Clock | None, instruments) -> object:
         finally:
             steady.threads -= 1
 
+    def start_counted(call, deliver):
+        def end(outcome):
+            steady.threads -= 1
+            deliver(outcome)
+
+        start_thread(call, partial(trio.lowlevel.current_trio_token().run_sync_soon, end))
+        steady.threads += 1
+
     trio._core._run._r.seed(os.environ.get("TRILITH_SIM_SEED"))  # the order of tasks that are ready at the same time
-    with patch.object(trio.to_thread, "run_sync", counted):
+    with (
+        patch.object(trio.to_thread, "run_sync", counted),
+        patch.object(trio.lowlevel, "start_thread_soon", start_counted),
+    ):
         return trio.run(test, clock=clock or steady, instruments=instruments)
 
 

@@ -2,8 +2,10 @@
 
 import time
 
+import pytest
 import trio
 
+from cluster.tasks import in_thread
 from tests.steady import STEP_S, skip_idle_time
 
 
@@ -19,8 +21,11 @@ async def test_a_sleep_takes_its_real_time() -> None:
     assert time.perf_counter() - began >= 3 * STEP_S
 
 
-async def test_no_time_is_skipped_while_a_thread_works() -> None:
+@pytest.mark.parametrize(
+    "run", [lambda *call: trio.to_thread.run_sync(*call, limiter=trio.CapacityLimiter(1)), in_thread]
+)
+async def test_no_time_is_skipped_while_a_thread_works(run) -> None:
     skip_idle_time()
     began, real = trio.current_time(), time.perf_counter()
-    await trio.to_thread.run_sync(time.sleep, 4 * STEP_S, limiter=trio.CapacityLimiter(1))
+    await run(time.sleep, 4 * STEP_S)
     assert trio.current_time() - began <= time.perf_counter() - real + 2 * STEP_S
