@@ -19,7 +19,7 @@ from cluster.rpc.shared_memory import SharedMemory, create_memory_file
 from tests.chunkd.chunk_files import flip
 from tests.chunkd.daemon import daemon, make_config, soon
 from tests.chunkd.transfers import file_of, get, get_into, put
-from tests.cluster.rpc.connection_pair import open_files
+from tests.descriptors import watch_descriptors
 from tests.seeded import random_bytes
 from tests.steady import SteadyClock
 
@@ -57,13 +57,13 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 @pytest.mark.parametrize("in_cache", [0, PIECE_BYTES, 5 * PIECE_BYTES, CHUNK_BYTES])
 async def test_only_what_is_not_cached_is_sent(
-    tmp_path: Path, cached: SetCached, sent: list[int], in_cache: int
+    tmp_path: Path, cached: SetCached, sent: list[int], clock: SteadyClock, in_cache: int
 ) -> None:
     data = random_bytes(CHUNK_BYTES)
     async with daemon(make_config(tmp_path)) as (client, _):
         chunk_id = await put(client, data)
         cached(in_cache)
-        before = open_files()
+        opened = watch_descriptors()
         for offset, length in ((0, CHUNK_BYTES), (BLOCK_BYTES + 7, CHUNK_BYTES - BLOCK_BYTES - 7), (100, 300_000)):
             sent.clear()
             assert await get(client, chunk_id, offset, length) == data[offset : offset + length]
@@ -72,7 +72,8 @@ async def test_only_what_is_not_cached_is_sent(
             ends = [min(start + PIECE_BYTES, -(-(offset + length) // BLOCK_BYTES) * BLOCK_BYTES) for start in pieces]
             local = max((end for end in ends if end <= in_cache), default=covered)
             assert sum(sent) == ends[-1] - local
-        assert open_files() == before
+        await clock.settle()
+        assert opened() == []
 
 
 async def test_a_corrupt_block_of_a_passed_file_is_not_returned(tmp_path: Path, cached: SetCached) -> None:
@@ -89,42 +90,47 @@ async def test_a_corrupt_block_of_a_passed_file_is_not_returned(tmp_path: Path, 
         assert found == data[:wrong]
 
 
-async def test_a_reader_holds_no_connection_for_a_passed_file(tmp_path: Path, cached: SetCached) -> None:
+async def test_a_reader_holds_no_connection_for_a_passed_file(
+    tmp_path: Path, cached: SetCached, clock: SteadyClock
+) -> None:
     first, second = random_bytes(2 * PIECE_BYTES), random_bytes(2 * PIECE_BYTES)
     async with daemon(make_config(tmp_path)) as (client, _):
         ids = await put(client, first), await put(client, second)
         cached(CHUNK_BYTES)
-        files = open_files()
+        opened = watch_descriptors()
         async with client.get(ids[0], 0, len(first), deadline=soon()) as pieces:
             assert await anext(pieces) == first[:PIECE_BYTES]
             assert (await client.status(deadline=soon())).transfers == 0
             assert await get(client, ids[1], 0, len(second)) == second
             assert await anext(pieces) == first[PIECE_BYTES:]
-            assert open_files() == files + 1
+            await clock.settle()
+            assert opened() == [str(file_of(tmp_path, ids[0]))]
 
 
 async def put_shared(client: ChunkClient, data: bytes, file: int | None = None) -> bytes:
-    memory = SharedMemory(CHUNK_BYTES)
-    memory[: len(data)] = data
+    if file is None:
+        memory = SharedMemory(CHUNK_BYTES)
+        memory[: len(data)] = data
+        file = memory.file
     chunk_id, hashes = name_chunk(data)
-    file = memory.file if file is None else file
     await client.put(chunk_id, hashes, data, seen=1, deadline=soon(), file=file)
     return chunk_id
 
 
 @pytest.mark.parametrize("size", [EAGER_BYTES_MAX, EAGER_BYTES_MAX + 1, PIECE_BYTES, PIECE_BYTES + 1, CHUNK_BYTES])
 async def test_a_chunk_in_shared_memory_is_stored_without_being_sent(
-    tmp_path: Path, sent: list[int], size: int
+    tmp_path: Path, sent: list[int], clock: SteadyClock, size: int
 ) -> None:
     data = random_bytes(size)
     async with daemon(make_config(tmp_path)) as (client, store):
         chunk_id = await put_shared(client, data)
         assert sum(sent) == (size if size <= EAGER_BYTES_MAX else 0)
         assert await get(client, chunk_id, 0, size) == data
-        files = open_files()
+        opened = watch_descriptors()
         for _ in range(3):
             await put_shared(client, random_bytes(size))
-        assert open_files() == files
+        await clock.settle()
+        assert opened() == []
         assert store.count == 4
 
 
@@ -139,15 +145,16 @@ async def test_a_daemon_that_takes_no_memory_gets_the_bytes(
         assert await get(client, chunk_id, 0, CHUNK_BYTES) == data
 
 
-async def test_memory_with_other_bytes_is_refused(tmp_path: Path) -> None:
+async def test_memory_with_other_bytes_is_refused(tmp_path: Path, clock: SteadyClock) -> None:
     wrong = SharedMemory(CHUNK_BYTES)
     async with daemon(make_config(tmp_path)) as (client, store):
         for _ in range(2):
-            files = open_files()
+            opened = watch_descriptors()
             with pytest.raises(Refused) as raised:
                 await put_shared(client, random_bytes(3 * PIECE_BYTES), wrong.file)
             assert (raised.value.code, store.count) == ("ChunkMismatch", 0)
-        assert open_files() == files
+        await clock.settle()
+        assert opened() == []
 
 
 async def test_a_file_that_could_shrink_or_is_too_short_is_refused(tmp_path: Path) -> None:

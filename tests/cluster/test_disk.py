@@ -14,6 +14,7 @@ from cluster.errors import Refused
 from cluster.limits import MIB, Limits
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.storage.database import Store
+from tests.descriptors import watch_descriptors
 from tests.metaraft.databases import CLUSTER, new_store
 from tests.metaraft.full_disk import files_of_at_most
 
@@ -123,8 +124,8 @@ def test_a_file_system_without_folder_locks_is_named_as_the_reason(
         raise OSError(code, os.strerror(code))
 
     monkeypatch.setattr(fcntl, "flock", flock)
-    before = os.listdir("/proc/self/fd")
+    opened = watch_descriptors()
     with pytest.raises(Refused, match="cannot lock a folder") as refused:
         lock_folder(tmp_path)
     assert refused.value.code == "CannotLock"
-    assert len(os.listdir("/proc/self/fd")) == len(before)
+    assert opened() == []

@@ -1,7 +1,6 @@
 """A client and a server in one trio run, over a Unix socket or over TCP with TLS."""
 
 import functools
-import os
 import tempfile
 from collections.abc import AsyncGenerator, Generator
 from contextlib import asynccontextmanager, contextmanager
@@ -55,11 +54,6 @@ async def receive_some(connection: Connection, bytes_max: int) -> bytes:
     """Receive at least one byte; empty at the end of the stream."""
     view = memoryview(bytearray(bytes_max))
     return bytes(view[: await connection.receive_into(view)])
-
-
-def open_files() -> int:
-    """How many file descriptors this process has open."""
-    return len(os.listdir("/proc/self/fd"))
 
 
 @dataclass

@@ -13,9 +13,10 @@ from cluster.rpc.handshake import Mode, client_handshake
 from cluster.rpc.server import Service
 from cluster.rpc.sockets import dial
 from cluster.rpc.streams import Connection
-from tests.cluster.rpc.connection_pair import Pair, open_files, receive_some, running
+from tests.cluster.rpc.connection_pair import Pair, receive_some, running
 from tests.cluster.rpc.service import ECHO, FAIL, HANG, INLINE, LATER, NOTE, RecordingService, soon
 from tests.cluster.rpc.test_transfer import Disk
+from tests.descriptors import watch_descriptors
 from tests.polling import until
 
 
@@ -69,12 +70,12 @@ async def test_malformed_input_ends_its_connection_and_nothing_else(seed: int, m
     rng = Random(seed)
     async with running(service()) as pair:
         channel = await pair.channel()
-        before = open_files()
+        opened = watch_descriptors()
         for _ in range(60):
             await abuse(pair, rng, mode)
         assert await channel.call(ECHO, b"on", deadline=soon()) == b"on"
         assert channel.connected
-        await until(lambda: open_files() == before)
+        await until(opened, lambda files: not files)
 
 
 async def test_a_large_length_allocates_no_memory() -> None:
@@ -115,11 +116,11 @@ async def ended(connection: Connection) -> bool:
 
 async def test_many_idle_connections_leave_no_files_or_tasks() -> None:
     async with running(service()) as pair:
-        before = open_files()
+        opened = watch_descriptors()
         connections = [await dial(pair.address, "server", pair.me) for _ in range(200)]
         for connection in connections[:100]:
             await client_handshake(connection, "test", "mux", "server", pair.me)
         for connection in connections:
             connection.close()
-        await until(lambda: open_files() == before)
+        await until(opened, lambda files: not files)
         assert trio.lowlevel.current_statistics().tasks_living < 30

@@ -9,7 +9,7 @@ import trio.testing
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, Unavailable
 from cluster.limits import MIB
 from cluster.rpc.server import Channel, Peer, Service
-from tests.cluster.rpc.connection_pair import Transport, open_files, running
+from tests.cluster.rpc.connection_pair import Transport, running
 from tests.cluster.rpc.service import (
     CRASH,
     ECHO,
@@ -24,6 +24,7 @@ from tests.cluster.rpc.service import (
     calls_waiting,
     soon,
 )
+from tests.descriptors import watch_descriptors
 from tests.polling import PATIENCE_S, until
 
 TRANSPORTS: list[Transport] = ["unix", "tls"]
@@ -304,7 +305,7 @@ async def test_a_one_way_message_arrives(transport: Transport) -> None:
 
 async def test_closed_channels_leave_no_files_open() -> None:
     async with running(RecordingService().service) as pair:
-        before = open_files()
+        opened = watch_descriptors()
         for _ in range(50):
             channel = Channel(pair.address, "server", "test", pair.me, pair.limits, pair.timings)
             async with trio.open_nursery() as nursery:
@@ -312,7 +313,7 @@ async def test_closed_channels_leave_no_files_open() -> None:
                 await channel.wait_connected()
                 assert await channel.call(ECHO, b"1", deadline=soon()) == b"1"
                 nursery.cancel_scope.cancel()
-        await until(lambda: open_files() == before)
+        await until(opened, lambda files: not files)
 
 
 async def test_on_peer_is_called_for_each_connection() -> None:

@@ -13,7 +13,8 @@ from cluster.rpc.frames import HEADER_BYTES, Kind, encode, encode_header
 from cluster.rpc.handshake import client_handshake, receive_exactly, receive_frame
 from cluster.rpc.server import Request, Service, TransferPool, TransferStream
 from cluster.rpc.sockets import dial
-from tests.cluster.rpc.connection_pair import Transport, open_files, receive_some, running
+from tests.cluster.rpc.connection_pair import Transport, receive_some, running
+from tests.descriptors import watch_descriptors
 from tests.polling import until
 
 PUT, GET, PUT_AFTER_RESPONSE, REFUSE, ROT, HANG, SILENT, CRASH, ECHO = range(1, 10)
@@ -194,8 +195,9 @@ async def test_after_a_cancel_at_any_point_the_pool_is_usable(transport: Transpo
     disk = Disk()
     async with running(disk.service, transport) as pair, pair.pool() as pool:
         data = DATA[-600_000:]
+        opened = watch_descriptors()
         await put(pool, data)
-        before = open_files()
+        pooled = len(opened())
         for point in range(0, 90, 3):
             for action in (partial(put, pool, data), partial(get, pool)):
                 async with trio.open_nursery() as nursery:
@@ -206,7 +208,7 @@ async def test_after_a_cancel_at_any_point_the_pool_is_usable(transport: Transpo
                 assert idle(pool) <= 1
                 assert await put(pool, data) == b"stored"  # equal bytes: a cancelled put may take effect
                 assert await get(pool) == data
-        await until(lambda: disk.running == 0 and open_files() <= before)
+        await until(lambda: disk.running == 0 and len(opened()) <= pooled)
 
 
 async def test_a_cancelled_transfer_closes_its_connection_and_ends_the_handler() -> None:
@@ -357,14 +359,14 @@ async def test_transfers_share_the_pool_up_to_its_limit() -> None:
 
 async def test_a_closed_pool_keeps_nothing() -> None:
     async with running(Disk().service) as pair:
-        before = open_files()
+        opened = watch_descriptors()
         async with pair.pool() as pool:
             async with pool.open() as stream:
                 await stream.send_request(PUT, b"0", remaining_s=5)
                 await stream.receive_response()
                 pool.close()
             assert idle(pool) == 0
-        await until(lambda: open_files() == before)
+        await until(opened, lambda files: not files)
 
 
 @pytest.mark.parametrize(
@@ -449,9 +451,9 @@ async def test_an_open_file_passes_to_a_peer_on_the_same_host() -> None:
 
     async with running(Service("test", transfers={GET: handle})) as pair, pair.pool() as pool:
         assert await receive_file(pool) == DATA
-        before = open_files()
+        opened = watch_descriptors()
         assert await receive_file(pool) == DATA
-        assert (open_files(), idle(pool)) == (before, 1)
+        assert (opened(), idle(pool)) == ([], 1)
 
 
 async def test_a_peer_that_disconnects_instead_of_passing_a_file_is_noticed() -> None:

@@ -12,6 +12,7 @@ from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import GIB, KIB, Limits
 from metaraft.journal.entry_cache import EntryCache
 from metaraft.journal.journal import Entry, Journal, JournalFailed
+from tests.descriptors import watch_descriptors
 from tests.disk import FaultyDisk
 from tests.polling import PATIENCE_S
 
@@ -248,13 +249,13 @@ def test_an_error_of_corruption_names_the_file_and_the_offset(folder: Path) -> N
 
 
 def test_a_closed_journal_refuses_calls_and_leaks_no_descriptor(folder: Path) -> None:
-    before = len(os.listdir("/proc/self/fd"))
+    left_open = watch_descriptors()
     journal = opened(folder)
     filled(journal, 200)
     journal.entries(1, 300, 1 << 20)
     journal.close()
     journal.close()
-    assert len(os.listdir("/proc/self/fd")) == before
+    assert left_open() == []
     with pytest.raises(JournalFailed, match="closed"):
         journal.sync()
 

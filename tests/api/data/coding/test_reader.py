@@ -21,7 +21,7 @@ from metaraft.protocol.model import Coded, Replicated
 from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.chunk_daemons import all_returned
 from tests.api.data.coding.striped import ZONES, coded_operations, daemon_of, file_of, flip, put_whole, stop
-from tests.cluster.rpc.connection_pair import open_files
+from tests.descriptors import watch_descriptors
 from tests.polling import until
 from tests.seeded import random_bytes
 
@@ -233,11 +233,11 @@ async def test_a_daemon_passes_all_its_files_of_a_read_at_once_and_none_stays_op
         assert await read_until_error(o, found, 0, len(data)) == (data, None)
         assert len(asked) == len({fragment.holders for stripe in stripes for fragment in stripe.fragments[:4]})
 
-        before = open_files()
+        opened = watch_descriptors()
         async with o.disks.reader.open(found, 0, len(data), trace_id="") as pieces:
-            while open_files() < before + 3:
+            while len(opened()) < 3:
                 await anext(pieces)
-        await until(lambda: open_files() <= before)
+        await until(opened, lambda files: not files)
 
         flip(file_of(o, stripes[2].fragments[1]), MIB)
         assert await read_until_error(o, found, 5, len(data) - 5) == (data[5:-5], None)
