@@ -53,7 +53,7 @@ async def run(folder: Path, target: str, extent: Extent, *, seconds: float, **op
         context = FaultContext(members, roles.access(), "clock", target, **options)
         nursery.start_soon(_check_state_time, context)
         found = await run_rounds(context, extent, _Clocks(context, roles, offsets, seconds).inject)
-        found.violations += await _wrong_order(roles.access(), context.load.bucket, began)
+        found.violations += wrong_order(await _objects(roles.access(), context.load.bucket), began)
         nursery.cancel_scope.cancel()
     return found
 
@@ -152,24 +152,22 @@ class _Clocks:
             self.offsets[name].set(seconds)
 
 
-class _Object(msgspec.Struct):
+class Dated(msgspec.Struct):
+    """An object in a listing."""
+
     key: str
     created: datetime
     revision: int
 
 
 class _Page(msgspec.Struct):
-    objects: list[_Object]
+    objects: list[Dated]
     cursor: str | None
 
 
-async def _wrong_order(access: Access, bucket: str, began: datetime) -> list[str]:
-    """Objects whose timestamp is earlier than that of the object written before them.
-
-    One step back is allowed: from the date of a clock that was far ahead, to a date after the run `began`.
-    """
+async def _objects(access: Access, bucket: str) -> list[Dated]:
     connection = Connection(access)
-    objects: list[_Object] = []
+    objects: list[Dated] = []
     cursor: str | None = ""
     while cursor is not None:
         response = await connection.request(
@@ -179,10 +177,17 @@ async def _wrong_order(access: Access, bucket: str, began: datetime) -> list[str
         objects += page.objects
         cursor = page.cursor
     connection.close_nowait()
-    objects.sort(key=lambda each: each.revision)
+    return objects
+
+
+def wrong_order(objects: Sequence[Dated], began: datetime) -> list[str]:
+    """Objects whose timestamp is earlier than that of the object written before them.
+
+    One kind of step back is allowed: from the date of a clock that was far ahead, to a date after the run `began`.
+    """
     return [
         f"{later} is older than {earlier}"
-        for earlier, later in pairwise(objects)
+        for earlier, later in pairwise(sorted(objects, key=lambda each: each.revision))
         if later.created < earlier.created
         and not began <= later.created <= earlier.created - timedelta(milliseconds=SEEN_MS_MIN)
     ]
