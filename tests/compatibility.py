@@ -6,6 +6,7 @@ fails if the table has an operation, parameter, header or error that no test cov
 """
 
 import sys
+import textwrap
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -154,7 +155,6 @@ class Coverage:
         self.parameters = _in_order(parameters_of(operation), (name for each in successful for name in each.parameters))
         self.headers = _in_order(operation.understood, (name for each in successful for name in each.headers))
         self.errors = _in_order(operation.errors, codes)
-        self.files = sorted({Path(file).stem for file, _ in regular})
 
     def missing(self) -> Iterator[str]:
         """What the table has and no test covers."""
@@ -202,10 +202,7 @@ def page(seen: Iterable[tuple[str, Sent]]) -> str:
         "",
         "## Operations",
         "",
-        "| operation | parameters | headers | documented errors | tested in |",
-        "|---|---|---|---|---|",
-        *(_row(Coverage(operation, requests)) for operation in full),
-        "",
+        *(line for operation in full for line in _section(Coverage(operation, requests))),
         "## Configurations that cannot be set",
         "",
         "These operations respond as Amazon S3 does for a bucket without that configuration.",
@@ -222,10 +219,11 @@ def page(seen: Iterable[tuple[str, Sent]]) -> str:
     return "\n".join(lines)
 
 
-def _row(coverage: Coverage) -> str:
-    columns = (coverage.parameters, coverage.headers, coverage.errors, coverage.files)
-    cells = [coverage.operation.name, *(", ".join(column).replace("*", "\\*") or "-" for column in columns)]
-    return f"| {' | '.join(cells)} |"
+def _section(coverage: Coverage) -> list[str]:
+    lists = {"Parameters": coverage.parameters, "Headers": coverage.headers, "Errors": coverage.errors}
+    items = (f"* {title}: " + ", ".join(f"`{name}`" for name in names) for title, names in lists.items() if names)
+    wrapped = (textwrap.fill(item, 120, subsequent_indent="  ", break_on_hyphens=False) for item in items)
+    return [f"### {coverage.operation.name}", "", *wrapped, ""]
 
 
 def main() -> int:

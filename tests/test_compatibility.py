@@ -27,7 +27,7 @@ EVERYTHING = [
 def sections(text: str) -> dict[str, list[str]]:
     """The operations in each section of a page, in order."""
     return {
-        section.partition("\n")[0]: re.findall(r"^(?:\| |- )([A-Z]\w+)(?: \||$)", section, re.MULTILINE)
+        section.partition("\n")[0]: re.findall(r"^(?:\| |- |### )([A-Z]\w+)(?: \||$)", section, re.MULTILINE)
         for section in text.split("\n## ")[1:]
     }
 
@@ -49,12 +49,10 @@ def test_the_committed_page_has_all_parameters_headers_and_errors_of_the_table()
     text = PAGE.read_text(encoding="utf-8")
     for operation in OPERATIONS:
         if operation.support == "full":
-            row = next(line for line in text.splitlines() if line.startswith(f"| {operation.name} |"))
-            cells = [cell.replace("\\*", "*").split(", ") for cell in row.strip("| ").split(" | ")]
-            for cell, names in zip(
-                cells[1:], (parameters_of(operation), operation.understood, operation.errors), strict=False
-            ):
-                assert cell == (list(names) or ["-"]), operation.name
+            section = text.partition(f"\n### {operation.name}\n")[2].partition("\n#")[0]
+            shown = {item.partition(":")[0]: re.findall("`(.*?)`", item) for item in section.split("\n* ")[1:]}
+            own = {"Parameters": parameters_of(operation), "Headers": operation.understood, "Errors": operation.errors}
+            assert shown == {title: list(names) for title, names in own.items() if names}, operation.name
 
 
 def test_a_fully_covered_operation_has_no_gap() -> None:
