@@ -1,13 +1,15 @@
 """Differential test: requests signed by botocore are accepted, and refused after one byte was changed.
 
 The requests have unusual keys, queries and headers, encoded as clients encode them. Changes that keep the meaning (the
-case of an escape, a folded space) do not count.
+case of an escape or of a header's name in the query, a folded space) do not count.
 """
 
-import time
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from datetime import UTC, datetime
+from email.utils import formatdate
 from random import Random
+from types import SimpleNamespace
 from urllib.parse import quote, quote_plus, unquote_to_bytes, urlsplit
 
 import pytest
@@ -25,6 +27,7 @@ from api.s3.protocol.routing import REPEATED_HEADERS
 from cluster.errors import Refused
 from tests.api.s3.messages import ACCESS_KEY, SECRET, message
 
+NOW = 1_800_000_000
 CREDENTIALS = Credentials(ACCESS_KEY, SECRET)
 LETTERS = "aZ09-_.~!*'()/ +%&=?#;:@,$\"\\|<>[]{}^`é\u00fc\u20ac\U0001f600\x01\x7f"
 VISIBLE = "".join(map(chr, range(0x20, 0x7F)))
@@ -144,7 +147,8 @@ def meaning(request: Request) -> object:
             hoisted = {} if claim.expires_at is None else hoisted_headers(request)
             covered = {**plain, **hoisted, **amz}
             items = [item.partition("=") for item in canonical_queries(request.query)[0].split("&")]
-            unsigned = UNCOVERED | hoisted.keys() | {name for name, _, _ in items if name.lower() in REPEATED_HEADERS}
+            of_headers = hoisted.keys() | REPEATED_HEADERS
+            unsigned = UNCOVERED | {name for name, _, _ in items if name.lower() in of_headers}
             query = sorted((name, value) for name, _, value in items if name not in unsigned)
     path = unquote_to_bytes(request.path) if isinstance(claim, ClaimV4) else request.path
     return request.method, path, query, covered, claim
@@ -197,15 +201,22 @@ def accepted(request: Request, now: float) -> bool:
     return True
 
 
+@pytest.fixture(autouse=True)
+def fixed_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Botocore signs at NOW. The signatures depend on the time, and the changes that a seed gives depend on them."""
+    monkeypatch.setattr("botocore.auth.time", SimpleNamespace(time=lambda: NOW))
+    monkeypatch.setattr("botocore.auth.get_current_datetime", lambda: datetime.fromtimestamp(NOW, UTC))
+    monkeypatch.setattr("botocore.auth.formatdate", lambda at=NOW, **options: formatdate(at, **options))
+
+
 def compare(mechanism: str, seed: int, count: int) -> None:
     maker = Maker(seed)
     make: Callable[[], Request] = getattr(maker, mechanism)
-    now = time.time()
     for number in range(count):
         request = make()
-        assert accepted(request, now), (mechanism, seed, number, request)
+        assert accepted(request, NOW), (mechanism, seed, number, request)
         changed = change(maker, request)
-        assert not accepted(changed, now), (mechanism, seed, number, request, changed)
+        assert not accepted(changed, NOW), (mechanism, seed, number, request, changed)
 
 
 MECHANISMS = ("v4_header", "v4_query", "v2_header", "v2_query")
