@@ -4,6 +4,7 @@ import base64
 import os
 import shutil
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
@@ -135,7 +136,9 @@ async def test_s06_no_route_without_a_key_shows_a_secret_or_an_environment_value
 
 def content(folder: Path) -> bytes:
     """The content of all files below a folder."""
-    return b"".join(path.read_bytes() for path in folder.rglob("*") if path.is_file())
+    while True:
+        with suppress(FileNotFoundError):  # a daemon has renamed a replica that it wrote after the response
+            return b"".join(path.read_bytes() for path in folder.rglob("*") if path.is_file())
 
 
 async def test_s15_neither_listings_nor_the_database_of_users_have_a_secret() -> None:
