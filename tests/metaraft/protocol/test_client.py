@@ -143,7 +143,7 @@ async def facing(*members: Scripted, down: tuple[int, ...] = ()) -> AsyncIterato
                     listen = address(f"unix:{folder}/{member.slot}")
                     me = NodeIdentity(config.cluster_id, f"meta-{member.slot}")
                     await nursery.start(partial(serve, member.service, listen, me, Limits(), Timings()))
-            client = MetaClient(config, identity(config))
+            client = MetaClient(config, identity(config), random=Random(1))  # no backoff ends just before a deadline
             await nursery.start(client.run)
             for member in members:
                 if member.slot not in down:
