@@ -1,5 +1,6 @@
 """Reads at the leader are answered only after they are confirmed and their index is applied."""
 
+import math
 from collections.abc import Callable
 
 import msgspec
@@ -26,7 +27,7 @@ def add(reads: Reads, ask: str, deadline: float = FAR) -> Kept:
 
 
 def answers(reads: Reads, applied: int, run_query: Callable[[bytes], Answer] = run_query) -> bool:
-    return reads.serve(applied, 10.0, 777, run_query)
+    return reads.serve(applied, 10.0, 777, run_query, slice_s=math.inf)
 
 
 def result(reply: Kept) -> object:
@@ -131,7 +132,7 @@ def test_a_read_without_news_is_held_until_news_its_deadline_or_the_end_of_leade
     answers(reads, 8, run)
     assert (result(woken), due.open, left.open) == ("a!", True, True)
     assert 10.0 < reads.held_until < 12.0
-    reads.serve(8, reads.held_until, 777, run)
+    reads.serve(8, reads.held_until, 777, run, slice_s=math.inf)
     assert (result(due), left.open) == ("b!", True)
     reads.lost(None)
     assert (left.open, left.body, reads.confirmed_waiting) == (False, None, False)

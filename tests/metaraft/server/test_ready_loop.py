@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -69,6 +70,7 @@ class GatedDatabase:
         self.state_time_ms = 0
         self.preallocated = Preallocation(1 << 20, 1 << 20)
         self.rooms_asked = 0
+        self.spent_s = 0.0
         self.calls: list[int] = []
         self.threads: list[threading.Thread] = []
         self.gate = threading.Event()
@@ -106,6 +108,7 @@ class GatedDatabase:
         assert self.threads[-1] is threading.current_thread()
         assert self.commit_gate.wait(PATIENCE_S)
         time.sleep(self.commit_s)
+        self.spent_s += self.commit_s
         self.applied = self._executed
 
     def run_query(self, ask: bytes) -> Answer:
@@ -437,8 +440,12 @@ async def test_entries_with_a_waiting_client_are_applied_without_delay(nursery: 
         await progress.until(applier, 2)
 
 
-async def test_a_quick_disk_is_waited_for_on_the_event_loop_if_the_slice_is_short(nursery: trio.Nursery) -> None:
+async def test_a_quick_disk_is_waited_for_on_the_event_loop_if_the_slice_is_short(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
     database, progress, here = GatedDatabase(), Progress(), threading.current_thread()
+    # By the real clock, a stall of the process during a commit would count as a slow disk.
+    monkeypatch.setattr("metaraft.storage.latency.time", SimpleNamespace(perf_counter=lambda: database.spent_s))
     database.commit_s = 0.0
     log = ListLog(100)
     log.make_long(61)
