@@ -143,6 +143,7 @@ async def test_an_empty_member_joins_a_restored_cluster_by_a_snapshot(tmp_path: 
             prepare_from(file, config, node)
         async with members_of(config) as (members, client):
             await client.commit(Touch(), deadline=soon())
+            await until(client.status, equal_rows)  # else the empty member could elect one that lacks the commit
             await members.stop(1, 2, 3)
             shutil.rmtree(config.path(config.member[2].directory))
             prepare(config, config.member[2])

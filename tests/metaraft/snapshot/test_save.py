@@ -62,11 +62,17 @@ class Heard(Watcher):
         self.passed.append((member, error.code))
 
 
+@pytest.fixture(autouse=True)
+def patient_status(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A save runs in real time, and leaves out the members whose status is late."""
+    monkeypatch.setattr("metaraft.protocol.client.STATUS_TIMEOUT_S", PATIENCE_S)
+
+
 async def saved(
     members: Members, file: Path, *, replace: bool = False, heard: Watcher | None = None, deadline_s: float = PATIENCE_S
 ) -> Manifest:
     """Save as the command does, in a trio run of its own, which is in real time."""
-    timings = msgspec.structs.replace(members.config.timings, metadata_deadline_s=deadline_s)
+    timings = msgspec.structs.replace(members.config.timings, metadata_deadline_s=deadline_s, connect_s=PATIENCE_S)
     config = msgspec.structs.replace(members.config, timings=timings)
     work = partial(save, config, identity(config, "operator"), file, replace=replace, watcher=heard or Heard())
     return await trio.to_thread.run_sync(work)

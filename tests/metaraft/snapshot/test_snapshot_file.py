@@ -21,7 +21,7 @@ from metaraft.snapshot.snapshot_file import FileSink, SnapshotInfo, create_snaps
 from metaraft.storage.database import Store
 from tests.metaraft.databases import CLUSTER, Twin, faults_of_file, new_store, open_store, run
 from tests.metaraft.full_disk import files_of_at_most
-from tests.polling import block_until
+from tests.polling import PATIENCE_S, block_until
 
 FAST = 1 << 40
 
@@ -40,10 +40,23 @@ def create(store: Store, file: Path, *, bytes_per_s: int = FAST) -> SnapshotInfo
     return create_snapshot(store, file, bytes_per_s=bytes_per_s, stop=threading.Event())
 
 
+class HeldStop(threading.Event):
+    """A stop event that also holds the snapshot after a piece, until `released` is set."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.released = threading.Event()
+
+    def wait(self, timeout: float | None = None) -> bool:
+        stopped = super().wait(timeout)
+        assert self.released.wait(PATIENCE_S)
+        return stopped
+
+
 @contextlib.contextmanager
 def creating(store: Store, file: Path, bytes_per_s: int) -> Iterator[tuple[threading.Event, "list[SnapshotInfo]"]]:
     """A snapshot that is being created in a thread: its stop event and its future. Its error is raised here."""
-    stop = threading.Event()
+    stop = HeldStop()
     results: list[SnapshotInfo] = []
     with ThreadPoolExecutor(1) as pool:
         future = pool.submit(create_snapshot, store, file, bytes_per_s=bytes_per_s, stop=stop)
@@ -52,6 +65,7 @@ def creating(store: Store, file: Path, bytes_per_s: int) -> Iterator[tuple[threa
             assert not future.done(), future.result()
             yield stop, results
         finally:
+            stop.released.set()
             results.append(future.result())
 
 
