@@ -183,6 +183,8 @@ async def running_operations(
     async with running_daemons(
         root, nodes=nodes, limits=limits, metadata=meta, up=running, most_s=most_s, zones=zones, **timings
     ) as disks:
+        for number in running:  # a daemon that connects late is registered before its first status
+            await disks.nodes.wait_answered(disks.clients[number].name)
         found = LocalOperations(disks, meta)
         await found.do.buckets.create("bucket", found.call())
         yield found

@@ -277,7 +277,9 @@ async def running_cluster(
             if ready:
                 with trio.fail_after(PATIENCE_S), skipping_idle_time():
                     await apps.process.bucket_made.wait()
-                    await until(lambda: all(state.registered and state.connected for state in apps.nodes.status()))
+                    await until(  # a daemon that connects late is registered before its first status
+                        lambda: all(one.registered and one.connected and one.status for one in apps.nodes.status())
+                    )
             yield found
             nursery.cancel_scope.cancel()
     finally:
