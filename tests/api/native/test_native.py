@@ -96,7 +96,8 @@ async def test_conditional_reads() -> None:
         assert "content-length" not in same.headers
         assert (await cluster.get("/objects/a", if_match=etag)).status == 200
         refused(await cluster.get("/objects/a", if_match='"other"'), 412, "PreconditionFailed")
-        assert (await cluster.get("/objects/a", if_modified_since=formatdate(usegmt=True))).status == 304
+        modified = (await cluster.get("/objects/a")).headers["last-modified"]  # may be ahead of the wall clock
+        assert (await cluster.get("/objects/a", if_modified_since=modified)).status == 304
         refused(
             await cluster.get("/objects/a", if_unmodified_since=formatdate(0, usegmt=True)), 412, "PreconditionFailed"
         )

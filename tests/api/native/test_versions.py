@@ -231,5 +231,6 @@ async def test_date_conditions_apply_to_the_named_version() -> None:
         await make_box(cluster)
         made = await cluster.put(A, b"1")
         named = f"{A}?version={made.json['version_id']}"
-        assert (await cluster.get(named, if_modified_since=formatdate(usegmt=True))).status == 304
+        modified = (await cluster.get(named)).headers["last-modified"]  # may be ahead of the wall clock
+        assert (await cluster.get(named, if_modified_since=modified)).status == 304
         refused(await cluster.get(named, if_unmodified_since=formatdate(0, usegmt=True)), 412, "PreconditionFailed")
