@@ -26,6 +26,7 @@ from tests.api.native.test_native import LARGE, SMALL
 from tests.api.operations.test_users import ANN, add_ann_and_bob, operator
 from tests.api.whole_cluster import WholeCluster, refused, running_cluster
 from tests.http_response import HttpResponse
+from tests.polling import until
 
 type Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
 
@@ -72,6 +73,7 @@ async def test_requests_are_counted_by_operation_status_and_error() -> None:
             await cluster.get("/objects/b")
         await cluster.get("/objects/none")
         await cluster.call("GET", "/default/a", key=None, headers={"host": "s3.localhost"})
+        await until(lambda: not cluster.apps.siblings.read().buffers.lent_bytes)  # the third replica may be late
         found = await scrape(cluster)
         process = {"process": "api-1"}
         ended = "trilith_http_requests_total"

@@ -270,6 +270,7 @@ async def test_an_unreadable_object_does_not_stop_the_others(tmp_path: Path) -> 
     (tree / "z.txt").write_text("last")
     async with commands() as (trilith, cluster):
         await trilith("put", "-r", str(tree), "default/in")
+        await cluster.wait_for_copies("in/deep/b ü.txt", 3)  # the response needs only two
         corrupt_chunks(Path(cluster.config.base))
         for words in (("get", "-r", "default/in/"), ("sync", "default/in")):
             done = await trilith(*words, str(back), code=8)
