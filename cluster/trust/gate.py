@@ -72,6 +72,7 @@ class Gate:
             is_replaced = self._is_stored and stored.revision > 0
             if is_replaced or stored.revision >= self._register.revision:
                 self._use(stored)
+                self._is_stored = True
         return self._register
 
     async def adopt(self, register: Register, *, forged: Register | None = None) -> None:
@@ -82,7 +83,7 @@ class Gate:
             self._is_stored = False
             try:
                 await trio.to_thread.run_sync(self._store, register, forged)
-                self._is_stored = self._register is register
+                self._is_stored |= self._register is register  # `current` may have read the file meanwhile
             except OSError as error:
                 _log.warning("register_not_stored", file=str(self._file), reason=str(error))
 

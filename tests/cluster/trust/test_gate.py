@@ -170,9 +170,24 @@ async def test_s31_a_host_that_missed_a_withdrawal_does_not_pass_the_withdrawn_h
         assert await member.calls(api) == await api.calls(daemon) == ""
         assert (api.gate.current(), daemon.gate.current()) == (forged, present)
         sibling = Gate(api.folder, CLUSTER)
-        assert sibling.current() == forged
+        await until(lambda: sibling.current() == forged)  # a thread stores it, while further connections are served
         await api.gate.adopt(present, forged=forged)
         assert sibling.current() == present
+
+
+async def test_a_forged_register_is_replaced_also_if_its_file_was_read_while_it_was_stored(tmp_path, monkeypatch):
+    register, api, _, member = await three_hosts(tmp_path)
+    forged, present = added(replace(register, revision=100), member), removed(register, api, member)
+    store = api.gate._store
+
+    def store_and_read(*registers):
+        store(*registers)
+        trio.from_thread.run_sync(api.gate.current)  # as a new connection does
+
+    monkeypatch.setattr(api.gate, "_store", store_and_read)
+    await api.gate.adopt(forged)
+    await Gate(api.folder, CLUSTER).adopt(present, forged=forged)
+    assert api.gate.current() == present
 
 
 async def test_nobody_takes_a_register_that_a_chunk_daemon_has_signed(tmp_path):
