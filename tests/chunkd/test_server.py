@@ -16,7 +16,7 @@ from chunkd.transfers import Transfers
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Limits
-from cluster.rpc.server import Request
+from cluster.rpc.server import Request, TransferStream
 from tests.chunkd.chunk_files import corrupt, flip
 from tests.chunkd.daemon import daemon, make_config, soon
 from tests.chunkd.transfers import file_of, get, get_into, put
@@ -315,7 +315,8 @@ async def test_a_failed_disk_refuses_puts_and_serves_reads(tmp_path: Path) -> No
         assert await get(client, chunk_id, 0, 4) == b"kept"
 
 
-async def test_a_transfer_over_the_limit_is_refused_at_once(tmp_path: Path) -> None:
+async def test_a_transfer_over_the_limit_is_refused_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(TransferStream, "passes_files", False)  # the reader of a cached file holds no transfer
     config = make_config(tmp_path, limits=Limits(disk_reserve_bytes=0, transfers_max=1))
     async with daemon(config) as (client, _):
         chunk_id = await put(client, random_bytes(CHUNK_BYTES))
