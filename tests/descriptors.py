@@ -8,9 +8,12 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 
+from tests.folders import wait_removed
+
 
 def watch_descriptors() -> Callable[[], list[str]]:
     """Return a function that names the files which this process has opened since this call and not yet closed."""
+    wait_removed()  # those threads open folders
     before = _descriptors()
     return lambda: sorted(name for _, _, name in _descriptors() - before)
 
