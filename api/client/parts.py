@@ -100,9 +100,8 @@ class Sender:
         self._waiting = iter(wanted)
         threads = min(jobs, len(wanted))
         with ThreadPoolExecutor(threads, thread_name_prefix="part") as pool:
-            working = [pool.submit(self._work) for _ in range(threads)]
             try:
-                wait(working, return_when=FIRST_EXCEPTION)
+                wait([pool.submit(self._work) for _ in range(threads)], return_when=FIRST_EXCEPTION)
             finally:
                 self._stop()
         if self._failure is not None:
