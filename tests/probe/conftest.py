@@ -66,6 +66,17 @@ def leader_of(roles: Roles) -> str:
     return str(reply.json["leader"])
 
 
+def status_text(cluster: LocalCluster) -> str:
+    """The output of `trilith status`, which must succeed once it names a leader. It names none if the leader takes
+    more than a second to respond, whatever the timings are."""
+    done = block_until(
+        lambda: cluster.command("status", str(cluster.folder), check=False),
+        lambda done: "  leader none  " not in done.stdout,
+    )
+    assert done.returncode == 0, done
+    return done.stdout
+
+
 @pytest.fixture
 def folder() -> Iterator[Path]:
     """A folder with a path short enough for Unix sockets, removed after the test."""

@@ -47,7 +47,10 @@ def test_a_lost_member_is_replaced_at_another_port_while_objects_are_stored(tmp_
             cluster.command("member", "replace", "meta-2", "--address", moved, "--yes", *folder)
             cluster.command("member", "move-leader", "meta-2", *folder)
             block_until(lambda: len(stored) > 10, logs=cluster.logs)
-        members = json.loads(cluster.command("member", "list", *folder, "--json").stdout)
+        members = block_until(  # the command gives each member only a second to respond
+            lambda: json.loads(cluster.command("member", "list", *folder, "--json").stdout),
+            lambda found: all(one["role"] != "unreachable" and one["state"] != "unknown" for one in found),
+        )
         assert [member["state"] for member in members] == ["voter"] * 3
         assert (members[1]["role"], members[1]["address"]) == ("leader", moved)
         http = Http(cluster.access())

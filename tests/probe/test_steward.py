@@ -15,7 +15,7 @@ from cluster.exit_codes import RoleExit
 from cluster.local.supervisor import role_command
 from tests.patience import patient, steward_stopped
 from tests.polling import block_until
-from tests.probe.conftest import Http
+from tests.probe.conftest import Http, status_text
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
@@ -61,7 +61,7 @@ def test_chunks_of_deleted_objects_are_deleted_from_the_disks(cluster: LocalClus
     assert http("DELETE", "/objects/kept").status == 204
     block_until(lambda: files(cluster) == [], logs=cluster.logs)
     block_until(lambda: sum(entry["references"] for entry in rounds(cluster)), lambda removed: removed == 3 + 1)
-    assert "steward-1  running" in cluster.command("status", str(cluster.folder)).stdout
+    assert "steward-1  running" in status_text(cluster)
 
 
 def test_a_killed_steward_is_restarted_and_continues(cluster: LocalCluster) -> None:

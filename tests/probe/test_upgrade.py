@@ -16,7 +16,7 @@ from cluster.text import plural
 from metaraft.rows.schema import LEVEL
 from tests.patience import be_patient
 from tests.polling import block_until
-from tests.probe.conftest import Http
+from tests.probe.conftest import Http, status_text
 from tests.stored import make, unpack
 from tests.stored.contents import read_contents
 
@@ -55,11 +55,11 @@ def test_an_earlier_folder_keeps_all_data_and_its_level_can_be_raised(upgraded: 
     assert http("GET", f"/objects/{make.UNFINISHED}").body == make.LONG
 
     assert upgraded.command("level", "--dir", str(upgraded.folder)).stdout.startswith("level 1\n")
-    assert f"level {LEVEL} is available" in upgraded.command("status", str(upgraded.folder)).stdout
+    assert f"level {LEVEL} is available" in status_text(upgraded)
     assert "trilith level --raise" in root.s3("PUT", "/europe", make.IN_EUROPE, refused=501)
     assert upgraded.command("level", "--raise", "--dir", str(upgraded.folder)).stdout.startswith("level 2\n")
     assert upgraded.command("level", "--raise", "--dir", str(upgraded.folder)).stdout.startswith("level 3\n")
-    assert "is available" not in upgraded.command("status", str(upgraded.folder)).stdout
+    assert "is available" not in status_text(upgraded)
     root.s3("PUT", "/europe", make.IN_EUROPE)
     assert ">EU<" in root.s3("GET", "/europe?location=")
 
