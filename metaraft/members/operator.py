@@ -17,9 +17,6 @@ from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MembersResponse, MemberStatus, Method, MoveLeader, decode_members, encode
 from metaraft.raft.membership import Change
 
-ANSWER_S = 1.0
-"""Timeout of one request for the assignments."""
-
 CHANGE_S = 5.0
 """Timeout of a change, which takes one commit."""
 
@@ -63,7 +60,7 @@ class Operator:
     async def view_of(self, slot: int) -> MembersResponse | None:
         """The membership as one member knows it. None if the member does not respond, or its response is invalid."""
         try:
-            deadline = trio.current_time() + ANSWER_S
+            deadline = trio.current_time() + self.client.status_timeout_s
             return decode_members(await self._call(slot, Method.MEMBERS, b"", deadline))
         except (TrilithError, *UNDECODABLE):
             return None

@@ -44,7 +44,7 @@ MEMBERSHIP_POLL_S = 1.0
 """How often the membership is fetched."""
 
 STATUS_TIMEOUT_S = 1.0
-"""Timeout of a status call."""
+"""Shortest timeout of a status call. A cluster with a longer election timeout waits as long as that."""
 
 LEADER_SILENT_S = 0.25
 """A leader with pending calls may be down if it has sent nothing for this long. The client then asks the other members
@@ -121,6 +121,7 @@ class MetaClient:
         self, config: Config, me: NodeIdentity, *, random: Random | None = None, direct: Direct | None = None
     ) -> None:
         self._configured = config
+        self.status_timeout_s = max(STATUS_TIMEOUT_S, config.timings.election_timeout_max_s)
         self._direct = direct
         spread = random or Random(os.urandom(8))  # noqa: S311 - spreads retries, no secret
         self._known = Members((), spread)
@@ -221,7 +222,7 @@ class MetaClient:
     async def _fetch_membership(self, slot: int) -> None:
         if (channel := self._channels.get(slot)) is not None:
             with suppress(TrilithError, *UNDECODABLE):  # another member is asked later
-                body = await channel.call(Method.MEMBERS, b"", deadline=trio.current_time() + STATUS_TIMEOUT_S)
+                body = await channel.call(Method.MEMBERS, b"", deadline=trio.current_time() + self.status_timeout_s)
                 await self.learn(decode_members(body).applied)
 
     async def _follow_membership(self) -> None:
@@ -349,7 +350,7 @@ class MetaClient:
         """The status of every member, including unreachable members, sorted by slot. Not linearizable."""
         statuses = await self._statuses(self._channels)
         if any(status.membership_index > self.membership.index for status in statuses):
-            with trio.move_on_after(STATUS_TIMEOUT_S):
+            with trio.move_on_after(self.status_timeout_s):
                 await self.refresh()
             statuses = await self._statuses(self._channels)
         statuses = [status for status in statuses if status.slot in self._channels]
@@ -372,7 +373,7 @@ class MetaClient:
             return
         name = channel.peer
         try:
-            deadline = trio.current_time() + STATUS_TIMEOUT_S
+            deadline = trio.current_time() + self.status_timeout_s
             status = decode_status(await channel.call(Method.STATUS, b"", deadline=deadline))
         except TrilithError as error:
             status = MemberStatus(slot=slot, name=name, role="unreachable", error=f"{error.code}: {error.message}")

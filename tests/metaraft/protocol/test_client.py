@@ -119,7 +119,7 @@ class Scripted:
 
 
 @asynccontextmanager
-async def facing(*members: Scripted, down: tuple[int, ...] = ()) -> AsyncIterator[MetaClient]:
+async def facing(*members: Scripted, down: tuple[int, ...] = (), **timings: float) -> AsyncIterator[MetaClient]:
     """A client that is connected to all members except those that are down."""
     skip_idle_time()
     with short_folder() as folder:
@@ -136,6 +136,7 @@ async def facing(*members: Scripted, down: tuple[int, ...] = ()) -> AsyncIterato
                 )
                 for member in members
             ),
+            timings=Timings(**timings),
         )
         async with trio.open_nursery() as nursery:
             for member in members:
@@ -337,6 +338,17 @@ async def test_the_status_includes_unreachable_members() -> None:
             (3, "meta-3", "follower"),
         ]
         assert statuses[1].error
+
+
+@pytest.mark.parametrize(("election_s", "role"), [(1.0, "unreachable"), (3.0, "follower")])
+async def test_the_status_waits_for_a_member_as_long_as_an_election_does(election_s: float, role: str) -> None:
+    class Late(Scripted):
+        async def _status(self, request: Request) -> bytes:
+            await trio.sleep(2)
+            return await super()._status(request)
+
+    async with facing(Late(1), election_timeout_max_s=election_s) as client:
+        assert [status.role for status in await client.status()] == [role]
 
 
 GARBAGE = b"\x93\x01\xa1\xff\x03"
