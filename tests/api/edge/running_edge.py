@@ -12,8 +12,9 @@ from api.edge.server.process import Settings, run_edge
 from api.edge.token import Token, digest_of, new_secret
 from api.server.exchanges import asgi_send
 from api.server.server import serve
-from api.server.sockets import BatchListener, address_of, bind
+from api.server.sockets import BatchListener, bind
 from cluster.limits import MIB
+from cluster.ports import free_ports
 from metaraft.protocol.commands.edges import AddEdge
 from tests.api.whole_cluster import KEY
 from tests.http_response import HttpResponse
@@ -41,7 +42,7 @@ class OriginHost:
     def __init__(self, cluster, nursery, tls=None, app=None):
         self._apps, self._nursery, self._tls = cluster.apps, nursery, tls
         self._app = cluster.apps.object if app is None else ByAsgi(app)
-        self.address = "127.0.0.1:0"
+        self.address = f"127.0.0.1:{free_ports(1)[0]}"  # the kernel gives it to nobody while the host is killed
 
     @property
     def url(self):
@@ -59,7 +60,7 @@ class OriginHost:
     async def _run(self, task_status):
         self._ended, apps = trio.Event(), self._apps
         with trio.CancelScope() as self._scope, bind(self.address, shared=False) as bound:
-            self.address, listener = address_of(bound), BatchListener(bound)
+            listener = BatchListener(bound)
             listener = trio.SSLListener(listener, self._tls, https_compatible=True) if self._tls else listener
             start = partial(serve, "own", self._app, [listener], apps.connections, apps.ids)
             await start(stopping=trio.Event(), graceful_s=0, task_status=task_status)
