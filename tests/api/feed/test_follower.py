@@ -91,7 +91,10 @@ async def subscribed(members=0, **options):
 async def test_a_rejected_key_shows_in_the_lag_until_it_is_skipped_and_a_replay_repeats_all():
     async with subscribed() as consumer, consumer.steward():
         consumer.rejected = {"bad"}
-        await consumer.put("a", "bad", "unwanted", "b")
+        await consumer.put("a")
+        await until(lambda: consumer.got)  # keys that are read together are handled in any order
+        await consumer.put("bad", "unwanted", "b")
+        await consumer.reaches(lambda state: state.subscription.progress.failures)
         state = await consumer.reaches(lambda state: state.subscription.progress.ahead == 2)
         progress = state.subscription.progress
         assert (state.lag, progress.failing, progress.error) == (1, 1, "bad is not welcome")

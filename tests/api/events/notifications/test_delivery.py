@@ -132,12 +132,14 @@ async def test_a_rejected_event_holds_back_only_its_key_until_it_is_skipped_and_
 
 async def test_at_the_cap_a_target_is_told_what_it_has_missed():
     limits = Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0, feed_bytes_max=1000)
-    async with running_site(limits=limits) as site:
+    async with running_site(steward=False, limits=limits) as site:
         site.inbox.is_down = True
         await site.trilith("notify", "default", site.inbox.url)
         for number in range(20):
             await site.s3("PUT", f"/default/{number:02}")
-        await site.delivery(lambda one: one["missed"] and one["lag"] < 10)
+        await site.cluster.start("steward-1")  # after the writes, so that the feed is trimmed once
+        # Trimming resets `failing`. The follower that sets it again knows of the gap.
+        await site.delivery(lambda one: one["missed"] and one["lag"] < 10 and one["failing"])
         site.inbox.is_down = False
         await site.delivery(lambda one: not one["lag"])
         gap = site.inbox.taken[0].json
