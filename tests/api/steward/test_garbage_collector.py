@@ -34,6 +34,7 @@ from tests.api.steward.local_steward import (
     stop_daemon,
     stored,
 )
+from tests.polling import until
 from tests.seeded import random_bytes
 
 # ---- what is deleted
@@ -188,6 +189,7 @@ async def test_a_commit_after_the_horizon_is_refused_with_put_again(tmp_path: Pa
 
         async def collect() -> None:
             o.meta.before = None
+            await until(lambda: not o.disks.writer._stragglers)  # the third replica must not arrive after the rounds
             await s.rounds()
             assert replicas(o) == Counter()
 

@@ -39,7 +39,10 @@ def short(monkeypatch: pytest.MonkeyPatch) -> None:
 async def stewarded(
     stewards: int = 1, *, upload_abandoned_s: float = 1e6, metadata_deadline_s: float = 5
 ) -> AsyncIterator[WholeCluster]:
-    """A cluster that deletes unreferenced chunks after half a second; steward-1 runs."""
+    """A cluster that deletes unreferenced chunks after half a second.
+
+    A test starts the steward after its writes: with such a horizon, a sweep may delete a chunk before its commit.
+    """
     async with running_cluster(
         stewards=stewards,
         horizon_s=0.5,
@@ -47,7 +50,6 @@ async def stewarded(
         upload_abandoned_s=upload_abandoned_s,
         metadata_deadline_s=metadata_deadline_s,
     ) as w:
-        await w.start("steward-1")
         yield w
 
 
@@ -78,6 +80,7 @@ async def test_deleted_objects_leave_the_disks_and_others_stay() -> None:
         await stored(w, "a")
         data = await stored(w, "b")
         await w.put("/objects/same", data)
+        await w.start("steward-1")
         await w.call("DELETE", "/objects/a")
         await w.call("DELETE", "/objects/b")
         await until(lambda: len(files(w)) == 3)
@@ -100,6 +103,7 @@ async def test_an_abandoned_upload_leaves_the_disks() -> None:
             *place, 1, Body(data), size=len(data), expected=ExpectedDigests(algorithms=()), call=call()
         )
         assert files(w) != []
+        await w.start("steward-1")
         await until(lambda: files(w) == [])
         await refusal("NoSuchUpload", uploads.abort(*place, call()))
 
@@ -113,6 +117,7 @@ async def test_an_upload_deleted_with_its_bucket_leaves_the_disks() -> None:
         place = ("spare", "big", upload.upload_id)
         await w.apps.operations.upload_parts.put(*place, 1, Body(data), size=len(data), expected=expected, call=call)
         assert files(w) != []
+        await w.start("steward-1")
         await w.apps.operations.buckets.delete("spare", call, with_uploads=True)
         await until(lambda: files(w) == [])
 
@@ -131,6 +136,7 @@ async def test_orphans_of_an_interrupted_upload_leave_the_disks() -> None:
             "default", "lost", PLAIN, body(), size=None, expected=ExpectedDigests(), condition=NO_CONDITION, call=call
         )
         await refusal("IncompleteBody", put)
+        await w.start("steward-1")
         await until(lambda: len(files(w)) == 3)
         assert (await w.get("/objects/kept")).body == data
 
@@ -138,6 +144,7 @@ async def test_orphans_of_an_interrupted_upload_leave_the_disks() -> None:
 async def test_another_steward_takes_over_from_a_stopped_one() -> None:
     async with stewarded(stewards=2) as w:
         await stored(w, "a")
+        await w.start("steward-1")
         await w.call("DELETE", "/objects/a")
         await until(lambda: files(w) == [])
         await w.start("steward-2")
@@ -153,6 +160,7 @@ async def test_deletion_continues_after_members_and_daemons_return() -> None:
     async with stewarded(metadata_deadline_s=1) as w:
         await stored(w, "a")
         await stored(w, "b")
+        await w.start("steward-1")
         await w.stop("chunk-3")
         await w.call("DELETE", "/objects/a")
         await w.call("DELETE", "/objects/b")
