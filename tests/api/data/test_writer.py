@@ -15,6 +15,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from metaraft.protocol.model import Checksum, Inline, Parts
 from tests.api.chunk_daemons import BUCKET, ChunkDaemons, all_returned, every_third_is_quick, packets, running_daemons
+from tests.api.local_operations import Body
 from tests.polling import until
 from tests.seeded import random_bytes
 
@@ -269,7 +270,7 @@ async def test_a_part_of_an_upload_is_stored_in_chunks_however_small(
 @pytest.mark.parametrize(("real", "announced"), [(10, 11), (11, 10), (MIB, MIB + 1), (MIB + 1, MIB), (0, MIB)])
 async def test_a_body_of_another_length_is_refused(tmp_path: Path, real: int, announced: int) -> None:
     async with running_daemons(tmp_path) as w:
-        error = await store_fails(w, packets(random_bytes(real)), announced)
+        error = await store_fails(w, Body(random_bytes(real)), announced)
         assert error.code == "IncompleteBody"
         await all_returned(w)
 
@@ -278,7 +279,7 @@ async def test_a_body_over_the_limit_is_refused_announced_or_not(tmp_path: Path)
     limits = Limits(disk_reserve_bytes=0, put_bytes_max=MIB)
     async with running_daemons(tmp_path, limits=limits) as w:
         for size in (MIB + 1, None):
-            error = await store_fails(w, packets(random_bytes(MIB + 1)), size)
+            error = await store_fails(w, Body(random_bytes(MIB + 1)), size)
             assert (error.code, error.limit) == ("EntityTooLarge", {"put_bytes_max": MIB})
     check_size(limits, MIB)
 
@@ -304,17 +305,13 @@ async def test_an_upload_cancelled_anywhere_leaves_nothing_behind(tmp_path: Path
         data = random_bytes(CHUNK_BYTES + MIB)
         with trio.CancelScope() as scope:
 
-            async def body() -> AsyncIterator[bytes]:
-                async for packet in packets(data, MIB):
-                    yield packet
-
             async def cancel_later() -> None:
                 for _ in range(at):
                     await trio.lowlevel.checkpoint()
                 scope.cancel()
 
             w.nursery.start_soon(cancel_later)
-            async with w.writer.store(body(), bucket=BUCKET, size=len(data), expected=ExpectedDigests(), trace_id=""):
+            async with w.writer.store(Body(data, MIB), bucket=BUCKET, size=len(data), expected=NOTHING, trace_id=""):
                 pass
         await all_returned(w)
         assert await w.fetch(await w.store(data)) == data

@@ -12,6 +12,7 @@ from chunkd.protocol.chunk_format import DATA_OFFSET, name_chunk
 from cluster.errors import Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from tests.api.chunk_daemons import BUCKET, all_returned, packets, running_daemons
+from tests.api.local_operations import Body
 from tests.polling import until
 from tests.seeded import random_bytes
 from tests.steady import skip_idle_time
@@ -139,7 +140,8 @@ async def test_a_long_wait_for_memory_is_refused_with_slow_down(tmp_path: Path) 
     async with running_daemons(tmp_path, limits=SMALL, memory_wait_s=0.05) as w:
         held = [await w.budget.acquire(CHUNK_BYTES) for _ in range(4)]
         with pytest.raises(Unavailable) as caught:
-            await w.store(random_bytes(MIB))
+            async with w.writer.store(Body(random_bytes(MIB)), bucket=BUCKET, size=MIB, expected=NOTHING, trace_id=""):
+                raise AssertionError("it was stored")
         assert caught.value.code == "SlowDown"
         for buffer in held:
             buffer.release()
