@@ -58,8 +58,10 @@ async def test_what_was_sent_before_a_failure_does_not_open_even_if_it_ends_with
     inner, sent = await written(entry("inner", b"x")), io.BytesIO()
 
     async def download() -> None:
-        async for piece in zipped(each(entry("a.zip", inner), entry("b", b"half", Corrupt("BadBlock", "damaged")))):
-            sent.write(piece)
+        entries = each(entry("a.zip", inner), entry("b", b"half", Corrupt("BadBlock", "damaged")))
+        async with aclosing(entries):
+            async for piece in zipped(entries):
+                sent.write(piece)
 
     with pytest.raises(Corrupt):
         await download()
