@@ -70,7 +70,7 @@ async def test_late_responses_have_the_same_headers_as_quick_ones(monkeypatch: p
         quick = await run(lambda: calls(s3))
         monkeypatch.setattr(long_responses, "BEGIN_S", 0.0)
         monkeypatch.setattr(long_responses, "KEEPALIVE_S", 0.0001)
-        monkeypatch.setattr("http.client._MAXHEADERS", sys.maxsize)  # at this rate, 100 lines last about 0.1 s
+        monkeypatch.setattr("http.client._MAXHEADERS", sys.maxsize)  # at this rate, a slow disk exceeds the limit
         late = await run(lambda: calls(s3))
         for name, answer in quick.items():
             assert headers(late[name]) - ONLY_LATE == headers(answer) - ONLY_QUICK
