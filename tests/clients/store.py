@@ -78,7 +78,7 @@ class Store:
     def degrade(self) -> None:
         """Kill the leader and a chunk daemon, and wait until writes succeed without them."""
         with Client(self.roles.access(operator=True)) as client:
-            # The status names no leader if the leader takes more than a second to respond.
+            # The status names no leader if the leader responds late.
             leader = block_until(lambda: decode(client.call("GET", "/status"), dict[str, Any])["leader"])
         self.down = [str(leader), "chunk-2"]
         for name in self.down:

@@ -67,8 +67,8 @@ def leader_of(roles: Roles) -> str:
 
 
 def status_text(cluster: LocalCluster) -> str:
-    """The output of `trilith status`, which must succeed once it names a leader. It names none if the leader takes
-    more than a second to respond, whatever the timings are."""
+    """The output of `trilith status`, which must succeed once it names a leader. It names none if the leader
+    responds late."""
     done = block_until(
         lambda: cluster.command("status", str(cluster.folder), check=False),
         lambda done: "  leader none  " not in done.stdout,

@@ -184,7 +184,7 @@ def test_three_hosts_survive_the_loss_of_one(hosts: Hosts, tmp_path: Path) -> No
         hosts.run(host, "get", "default/before", str(tmp_path / f"read-{host}"))
         assert (tmp_path / f"read-{host}").read_bytes() == data.read_bytes()
     hosts.run(3, "put", str(data), "default/after")
-    status = block_until(lambda: hosts.status(3), lambda found: found["leader"])  # it has only a second to respond
+    status = block_until(lambda: hosts.status(3), lambda found: found["leader"])  # it may respond late
     assert status["state"] == "degraded"
 
 

@@ -47,7 +47,7 @@ def test_a_lost_member_is_replaced_at_another_port_while_objects_are_stored(tmp_
             cluster.command("member", "replace", "meta-2", "--address", moved, "--yes", *folder)
             cluster.command("member", "move-leader", "meta-2", *folder)
             block_until(lambda: len(stored) > 10, logs=cluster.logs)
-        members = block_until(  # the command gives each member only a second to respond
+        members = block_until(  # a member that responds late counts as unreachable
             lambda: json.loads(cluster.command("member", "list", *folder, "--json").stdout),
             lambda found: all(one["role"] != "unreachable" and one["state"] != "unknown" for one in found),
         )
