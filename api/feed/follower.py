@@ -132,15 +132,16 @@ class Follower:
 
     async def _keep_reading(self, handler: Handler) -> None:
         window, bucket_id = self._window, self._feed.bucket_id
-        position = window.cursor
+        position, subscription = window.cursor, (self._subscription.name, self.generation)
         while True:
             while not window.has_room:
                 await self._room.wait()
             try:
-                query = ReadChanges(bucket_id, max(position, window.cursor))
+                query = ReadChanges(bucket_id, max(position, window.cursor), subscription=subscription)
                 found = await self._meta.read(query, deadline=self._deadline())
             except TrilithError as error:
-                self._log_once("feed_not_read", error)
+                if error.code != "SubscriptionChanged":  # the steward is about to replace this follower
+                    self._log_once("feed_not_read", error)
                 await trio.sleep(self._timings.reconnect_s)
                 continue
             position = found.cursor

@@ -6,7 +6,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.limits import LIST_LIMIT_MAX, MIB
-from metaraft.protocol.feed import Change, Feed
+from metaraft.protocol.feed import Change, Feed, SubscriptionId
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.feeds import (
     OLDEST,
@@ -28,6 +28,7 @@ from metaraft.rows.feeds import (
     decode_change,
     feed_of,
     feeds_from,
+    find_subscription,
     first_change,
     news_of,
     subscriptions_of,
@@ -66,6 +67,11 @@ def list_feeds(rows: Reader, space: int, query: ListFeeds, _rows_max: int) -> Fe
 
 def read_changes(rows: Reader, space: int, query: ReadChanges, rows_max: int) -> ChangesFound | Failed:
     """A page of changes. With a prefix it may be empty, although there are more."""
+    if query.subscription is not None:
+        name, generation = query.subscription
+        subscription = find_subscription(rows, space, SubscriptionId(query.bucket_id, name))
+        if subscription is None or subscription.generation != generation:
+            return refused("SubscriptionChanged", "the subscription has been changed since its follower started")
     feed, revision = feed_of(rows, space, query.bucket_id), newest_revision(rows, space)
     if feed is None or feed.state == "off":
         return refused("FeedOff", "the change feed of the bucket is off")

@@ -102,13 +102,17 @@ class ListFeeds(Query[FeedsFound], frozen=True, tag="list_feeds"):
 
 class ReadChanges(Query[ChangesFound], frozen=True, tag="read_changes"):
     """Up to `limit` changes of keys with the `prefix`, after a cursor or from a time on. With neither, the result has
-    only the cursor of this moment. Refused: FeedOff; CursorExpired if the feed lacks some of these changes."""
+    only the cursor of this moment. Refused: FeedOff; CursorExpired if the feed lacks some of these changes.
+
+    A follower gives the name and the generation of its `subscription`. The query is refused with SubscriptionChanged
+    once that generation has ended, so no later change is handled by the old rules or sent to the old address."""
 
     bucket_id: int
     after: int | None = None
     since_ms: int | None = None
     prefix: str = ""
     limit: int = 1000
+    subscription: tuple[str, int] | None = None
 
 
 class AwaitNews(Query[NewsFound], frozen=True, tag="await_news"):

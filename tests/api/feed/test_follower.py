@@ -6,15 +6,16 @@ import pytest
 import trio
 
 from api.feed import follower
+from api.feed.news import News
 from api.steward.feed_trimming import FeedTrimming, _shares
 from api.steward.jobs import run_jobs
 from api.steward.subscriptions import Subscriptions
 from cluster.errors import Unavailable
 from cluster.limits import Limits, Timings
-from metaraft.protocol.commands.feeds import ReplayChanges, SetSubscriptions, SkipChanges
+from metaraft.protocol.commands.feeds import ReplayChanges, SetSubscriptions, SkipChanges, SwitchFeed
 from metaraft.protocol.feed import Subscriber, SubscriptionId
-from metaraft.protocol.queries.feeds import ListFeeds
-from metaraft.protocol.targets import SetTarget, Target
+from metaraft.protocol.queries.feeds import ListFeeds, ReadChanges
+from metaraft.protocol.targets import GetTarget, SetTarget, Target
 from tests.api.whole_cluster import refused, running_cluster
 from tests.polling import PATIENCE_S, until
 
@@ -105,6 +106,45 @@ async def test_a_rejected_key_shows_in_the_lag_until_it_is_skipped_and_a_replay_
         await consumer.commit(ReplayChanges(HOOK, state.subscription.since))
         await consumer.reaches(lambda state: state.backlog.changes == 0)
         assert sorted(consumer.got[2:]) == ["a", "b", "bad"]
+
+
+@pytest.mark.parametrize("changed", ["rules", "target", "removed", "added again"])
+async def test_a_follower_gets_no_write_that_follows_a_change_of_its_subscription(changed, monkeypatch):
+    async with subscribed() as consumer:
+        meta, timings = consumer.meta, Timings(metadata_deadline_s=PATIENCE_S)
+        await consumer.commit(SwitchFeed("default", on=True))  # the feed stays on without a subscription
+        (state,) = await consumer.feeds()
+        old = follower.Follower(
+            meta, News(meta, PATIENCE_S), timings, 0, state.feed, state.subscriptions[0].subscription
+        )
+        if changed == "target":
+            (target,) = (await meta.read(GetTarget("hook"), deadline=trio.current_time() + PATIENCE_S)).targets
+            await consumer.commit(SetTarget(target))
+        if changed in ("removed", "added again"):
+            await consumer.commit(SetSubscriptions("default", ()))
+        if changed in ("rules", "added again"):
+            await consumer.commit(SetSubscriptions("default", (Subscriber("hook", b"other rules"),)))
+        await consumer.put("k")
+        read, has_read, offered = meta.read, trio.Event(), []
+
+        async def read_and_note(query, **options):
+            try:
+                return await read(query, **options)
+            finally:
+                if isinstance(query, ReadChanges):
+                    has_read.set()  # the follower offers the changes to its handler before its next await
+
+        with monkeypatch.context() as patched:
+            patched.setattr(meta, "read", read_and_note)
+            patched.setattr(consumer, "wants", offered.append)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(old.run, consumer.open)
+                await has_read.wait()
+                nursery.cancel_scope.cancel()
+        assert offered == []
+        if changed != "removed":
+            async with consumer.steward():
+                assert await until(lambda: consumer.got) == ["k"]
 
 
 async def test_the_next_steward_continues_at_the_cursor_and_survives_a_faulty_handler():
