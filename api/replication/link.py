@@ -2,6 +2,8 @@
 
 After an error the target is probed. If it cannot be used, the whole link waits, and no version counts as failed.
 Otherwise only that key is held back, and is retried with backoff.
+
+A version is sent by rules and a target that were read after the version entered the backlog.
 """
 
 from collections.abc import Awaitable, Callable
@@ -21,6 +23,7 @@ from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.replication.commands import NoteDelivery, NoteLinkError, RecheckKey
 from metaraft.protocol.replication.model import Delivery, Link, Route, Waiting, route_of
 from metaraft.protocol.replication.queries import GetReplication, ListBacklog
+from metaraft.protocol.targets import GetTarget
 
 PROBE_S_MAX = 10.0
 """The longest backoff for a target that cannot be used (chosen)."""
@@ -44,6 +47,7 @@ class LinkSender:
         self._error = link.error
         self._is_usable = False
         self._routes: tuple[Route, ...] = ()
+        self._checked_turn = 0  # the routes and the target were read after a version with this turn
         self._busy: set[str] = set()
         self._retry_at, self._retry_s = 0.0, 0.0
 
@@ -87,8 +91,7 @@ class LinkSender:
             page = (await self._cluster.read(ListBacklog(self._link.link_id, start))).waiting
             if not page:
                 break
-            rules = (await self._cluster.read(GetReplication(self._link.bucket))).rules
-            self._routes = () if rules is None else rules.routes
+            await self._read_settings(remote, max(self._checked_turn, *(waiting.turn for waiting in page)))
             await trio.sleep(trio.current_time() - began)  # a backlog of failed keys must not occupy the leader
             for waiting in page:
                 has_errors |= bool(waiting.error)
@@ -99,6 +102,17 @@ class LinkSender:
             first_s = self._cluster.timings.reconnect_s
             self._retry_s = min(RETRY_S_MAX, 2 * self._retry_s or first_s) if has_errors else 0.0
             self._retry_at = trio.current_time() + self._retry_s
+
+    async def _read_settings(self, remote: Remote, turn: int) -> None:
+        """Read the routes and check the target, for the versions up to a `turn` that the backlog has shown.
+
+        Raises Refused (LinkChanged) if `remote` is outdated. The steward replaces this sender at its next poll.
+        """
+        rules = (await self._cluster.read(GetReplication(self._link.bucket))).rules
+        if (await self._cluster.read(GetTarget(self._link.target))).targets != (remote.target,):
+            raise Refused("LinkChanged", f"the target {self._link.target!r} has been changed")
+        if turn >= self._checked_turn:  # another key's task may have read newer routes meanwhile
+            self._checked_turn, self._routes = turn, () if rules is None else rules.routes
 
     async def _send_key(self, remote: Remote, key: str, *, task_status: trio.TaskStatus[None]) -> None:
         async with remote.slots:
@@ -117,6 +131,8 @@ class LinkSender:
     async def _send(self, remote: Remote, waiting: Waiting) -> bool:
         """Send a version and record the result. Returns whether the key's next version may follow."""
         cluster, link, key = self._cluster, self._link, waiting.key
+        if waiting.turn > self._checked_turn:
+            await self._read_settings(remote, waiting.turn)
         found = await cluster.read(GetObject(link.bucket, key, which=Which(None if waiting.null else waiting.revision)))
         delivery = None if found.version.replicas is None else found.version.replicas.on(link.link_id)
         if delivery is None:  # the bucket has just been created again, or has other rules
@@ -166,5 +182,5 @@ class LinkSender:
             await self._cluster.commit(RecheckKey(self._link.link_id, key))
 
     def _log_failure(self, error: TrilithError) -> None:
-        if error.code not in ("NoSuchVersion", "NoSuchBucket"):  # it was deleted meanwhile
+        if error.code not in ("NoSuchVersion", "NoSuchBucket", "NoSuchTarget", "LinkChanged"):  # deleted or changed
             _log.warning("replication_interrupted", bucket=self._link.bucket, code=error.code, reason=error.message)
