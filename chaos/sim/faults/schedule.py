@@ -26,6 +26,9 @@ FAULT_S = 1.5
 AWAY_S = 2.0
 """Minimum length of a long absence: a log is cut once a second."""
 
+SCENARIO_S_MAX = 20.0
+"""How long a scenario may go on after the last fault (chosen: each has a few steps of at most some seconds)."""
+
 type Inject = Callable[[Faults], bool]
 """Injects a fault; False: it does not apply now."""
 
@@ -82,8 +85,11 @@ class Faults:
         self._next()
 
     def end(self) -> None:
-        """Inject no more faults. Those in effect stay until the cluster is healed."""
+        """Inject no more faults. Those in effect stay until the cluster is healed. A scripted cluster runs on until its
+        scenario has ended: the longest would else hardly ever reach its goal."""
         self.going = False
+        if self.cluster.scripted:
+            self.cluster.wait(SCENARIO_S_MAX, lambda: self._scenario is None)
         if self._scenario is not None:
             self._scenario.abandoned = True
 
