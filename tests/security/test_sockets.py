@@ -14,6 +14,7 @@ from cluster.limits import Limits
 from cluster.process import allow_open_files
 from tests.api.server.local_server import GET, Edge, edge, read_answer
 from tests.api.test_process import configuration, running, status
+from tests.descriptors import watch_descriptors
 from tests.polling import until
 from tests.steady import SteadyClock
 
@@ -43,7 +44,7 @@ async def test_s26_idle_sockets_leave_no_task_and_no_descriptor(clock: SteadyClo
     async with edge() as server:
         await serves(server)
         await until(lambda: not server.connections.open)
-        tasks, files = await in_use()
+        tasks, opened = await living_tasks(), watch_descriptors()
         sockets = [await server.connect() for _ in range(500)]
         for number, stream in enumerate(sockets):
             await stream.send_all(BEGUN[number % len(BEGUN)])
@@ -57,22 +58,14 @@ async def test_s26_idle_sockets_leave_no_task_and_no_descriptor(clock: SteadyClo
         for stream in sockets:
             await stream.aclose()
         await until(lambda: not server.connections.open)
-        tasks_after, files_after = await in_use()
-        assert tasks_after == tasks
-        assert not files_after - files
+        assert await living_tasks() == tasks
+        assert opened() == []
 
 
-async def in_use() -> tuple[int, set[str]]:
-    """Living tasks, and what this process has open, after those that are ending have ended.
-
-    Earlier tests may close something meanwhile, so a number of descriptors could hide one that was left.
-    """
+async def living_tasks() -> int:
+    """The number of tasks, after those that are ending have ended."""
     await trio.testing.wait_all_tasks_blocked(0.05)
-    files = set()
-    for entry in os.scandir("/proc/self/fd"):
-        with suppress(FileNotFoundError):  # that of the scan, or closed meanwhile
-            files.add(os.readlink(entry.path))
-    return trio.lowlevel.current_statistics().tasks_living, files
+    return trio.lowlevel.current_statistics().tasks_living
 
 
 async def serves(server: Edge) -> None:
