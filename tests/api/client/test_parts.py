@@ -7,6 +7,7 @@ import signal
 import socket
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import BinaryIO
 
@@ -30,6 +31,7 @@ from api.native.schema import PartEntry
 from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
 from tests.api.client.http_script import Script, Seen, Step, answering, error, scripted
+from tests.polling import PATIENCE_S
 
 X = Name("box", "a/b ü")
 DATA = b"first one" + b"second 1!" + b"last"
@@ -153,3 +155,26 @@ def test_an_interrupt_ends_threads_that_wait_for_a_response(opened: BinaryIO) ->
             sending.run(pieces(len(DATA), 9), 1)
         assert list(sending.etags) == [1]
     assert set(threading.enumerate()) <= before
+
+
+def test_an_interrupt_while_the_threads_start_ends_those_that_run(opened: BinaryIO, monkeypatch) -> None:
+    submit, arrived, closed = ThreadPoolExecutor.submit, threading.Event(), threading.Event()
+
+    def waiting(sock: socket.socket, seen: Seen) -> None:
+        arrived.set()
+        while sock.recv(65536):
+            pass
+        closed.set()
+
+    def submit_and_interrupt(pool, work):
+        submit(pool, work)
+        assert arrived.wait(PATIENCE_S)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(ThreadPoolExecutor, "submit", submit_and_interrupt)
+    with scripted(waiting) as script:
+        sending = sender(script, opened, Meter(None))
+        with pytest.raises(KeyboardInterrupt):
+            sending.run(pieces(len(DATA), 9), 2)
+        assert closed.wait(PATIENCE_S)
+    assert sending._stopping.is_set()
