@@ -1,7 +1,7 @@
 """The operations over real chunk daemons and the real state machine in memory."""
 
 import hashlib
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -23,6 +23,7 @@ from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.rows.schema import LEVEL
 from tests.api.chunk_daemons import ChunkDaemons, running_daemons
 from tests.api.local_metadata import FakeMetadata, authorizer_over
+from tests.api.s3.messages import Pieces
 
 PLAIN = NewObject(Description("text/plain", {}, {}))
 NOTHING_EXPECTED = ExpectedDigests()
@@ -30,23 +31,11 @@ PART_BYTES_MIN = 1000
 LIMITS = Limits(disk_reserve_bytes=0, part_bytes_min=PART_BYTES_MIN)
 
 
-class Body:
-    """A request body in packets. It is no generator, because trio warns of one that a refusal leaves unfinished."""
+class Body(Pieces):
+    """A request body in packets of one size."""
 
     def __init__(self, data: bytes, packet_bytes: int = 65536) -> None:
-        self._packets = (data[start : start + packet_bytes] for start in range(0, len(data), packet_bytes))
-        self._has_begun = False
-
-    def __aiter__(self) -> AsyncIterator[bytes]:
-        return self
-
-    async def __anext__(self) -> bytes:
-        if self._has_begun:
-            await trio.lowlevel.checkpoint()
-        self._has_begun = True
-        for packet in self._packets:
-            return packet
-        raise StopAsyncIteration
+        super().__init__(data[start : start + packet_bytes] for start in range(0, len(data), packet_bytes))
 
 
 class Caller:

@@ -16,12 +16,15 @@ class Pieces:
 
     def __init__(self, pieces: Iterable[bytes]) -> None:
         self._pieces = iter(pieces)
+        self._has_begun = False
 
     def __aiter__(self) -> AsyncIterator[bytes]:
         return self
 
     async def __anext__(self) -> bytes:
-        await trio.lowlevel.checkpoint()
+        if self._has_begun:
+            await trio.lowlevel.checkpoint()
+        self._has_begun = True
         for piece in self._pieces:
             return piece
         raise StopAsyncIteration
