@@ -22,6 +22,6 @@ def _descriptors() -> set[tuple[str, int, str]]:
     found = set()
     for number in os.listdir("/proc/self/fd"):
         path = f"/proc/self/fd/{number}"
-        with suppress(FileNotFoundError):  # that of the listing, or closed meanwhile
+        with suppress(FileNotFoundError):  # the descriptor was closed meanwhile, as the listing's own always is
             found.add((number, os.stat(path).st_ino, os.readlink(path)))
     return found

@@ -8,14 +8,17 @@ from metaraft.protocol.model import Which
 
 @record
 class Check:
-    """A decision to be made: an action on a bucket, an object (`version`: the one that the request names), or (both
-    empty) the account."""
+    """Asks whether the caller may do an action on an object, a bucket or the account.
+
+    For a bucket, `key` is empty. For the account, `bucket` is empty too.
+    """
 
     action: str
     bucket: str
     key: str
     context: Context
     version: Which | None = None
+    """The version of the object that the request names."""
     new: bool = False
     """The request creates the object, or (without a key) the bucket."""
     upload: bytes | None = None

@@ -96,7 +96,7 @@ def _of_clock(given: re.Match[str], now_s: float) -> float:
     if moments[0] > moments[1]:
         raise _invalid(text, "did not exist, because the clocks were put forward then")
     if name is not None and zone is None:
-        # An abbreviation such as CST has several meanings, so only those of this machine's zone are accepted.
+        # An abbreviation such as CST has several meanings, so it is accepted only if this machine's zone uses it.
         moments = [each.timestamp() for each in shown if each.tzname() == name.upper()]
         if not moments:
             raise _invalid(text, f"has the unknown or ambiguous zone {name}; write UTC, +01:00 or Europe/Berlin")

@@ -181,7 +181,7 @@ async def _objects(access: Access, bucket: str) -> list[Dated]:
 
 
 def wrong_order(objects: Sequence[Dated], began: datetime) -> list[str]:
-    """Objects whose timestamp is earlier than that of the object written before them.
+    """Describe each object that has an earlier timestamp than the object written before it.
 
     One kind of step back is allowed: from the date of a clock that was far ahead, to a date after the run `began`.
     """

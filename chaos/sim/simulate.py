@@ -40,7 +40,7 @@ def simulate(
 
 
 def simulate_scenario(name: str, seed: int) -> Outcome:
-    """Run a seed whose only faults are those of one scenario (of `SCENARIOS`)."""
+    """Run a seed that injects only the scenario `name`, which must be in `SCENARIOS`."""
     return run_with_faults(Cluster(World(seed, Transcript()), SCRIPTED_SIZE, scripted=True), FAULTS_S, [name])
 
 

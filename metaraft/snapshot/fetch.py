@@ -43,7 +43,7 @@ CALL_S = 10.0
 RETRY_S = 1.0
 
 FAILURES_MAX = 3
-"""After so many attempts in a row without progress, the member turns from a former leader to the present one."""
+"""Attempts in a row without progress, after which a member stops asking a former leader and asks the new leader."""
 
 ALIVE_S = 10.0
 """While the member verifies a snapshot, it sends a request at this interval so that the leader keeps its log."""

@@ -89,7 +89,7 @@ async def test_one_snapshot_is_enough_although_its_transfer_outlasts_the_tail_an
         await members.start(slot)
         await until(fetching.is_set)
         await write(client, 2 * LAG_MAX * 16_000)
-        await trio.sleep(2 * CUT_EVERY_S)
+        await trio.sleep(2 * CUT_EVERY_S)  # time for a wrong cut; no event shows that a member keeps its log
         async with connected(members.config, identity(members.config, "operator")) as operator:
             await operator.move(min(others - {(await operator.leader()).slot}))
         await trio.sleep(2 * CUT_EVERY_S)
