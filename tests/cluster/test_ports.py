@@ -19,6 +19,7 @@ from cluster.ports import (
     reachable,
     reserved_ports,
 )
+from tests.ports import own_address
 
 ANY = "127.0.0.1:0"
 
@@ -146,12 +147,12 @@ def test_localhost_is_an_ipv4_address_if_there_is_one(monkeypatch: pytest.Monkey
 
 
 def test_nodes_of_a_host_get_free_ports_in_a_known_range() -> None:
-    own = "127.0.0.7"  # other tests use these ports at other addresses
+    own = own_address(7)
     first, second = host_ports(own, 2)
     assert HOST_PORT <= first < second < HOST_PORT + HOST_PORTS
     with socket.create_server((own, first)):
         assert first not in host_ports(own, 2)
-    for host, count, code in (("192.0.2.7", 1, "BadAddress"), ("127.0.0.1", HOST_PORTS + 1, "NoFreePorts")):
+    for host, count, code in (("192.0.2.7", 1, "BadAddress"), (own, HOST_PORTS + 1, "NoFreePorts")):
         with pytest.raises(Refused) as refused:
             host_ports(host, count)
         assert refused.value.code == code

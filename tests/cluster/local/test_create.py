@@ -13,6 +13,7 @@ from cluster.identity import load_identity, read_cluster_key, read_credentials
 from cluster.limits import UNIX_PATH_BYTES_MAX
 from cluster.local.create import Shape, _plan, create, ensure_private_folder, socket_folder
 from tests.folders import short_folder
+from tests.ports import own_address
 
 SMALL = Shape(members=1, chunkds=1)
 DRAFT = f".{FILE_NAME}.draft"
@@ -114,8 +115,8 @@ def test_private_folder_is_only_for_this_user(tmp_path: Path) -> None:
 
 
 def test_nodes_that_other_hosts_reach_have_an_address_and_a_zone_of_their_host(tmp_path: Path) -> None:
-    made = _plan(tmp_path, Shape(chunkds=1, transport="tcp", address="127.0.0.1"), None)
+    made = _plan(tmp_path, Shape(chunkds=1, transport="tcp", address=own_address(1)), None)
     places = [address(node.listen) for node in (*made.member, *made.chunkd)]
-    assert {place.host for place in places if isinstance(place, TcpAddress)} == {"127.0.0.1"}
+    assert {place.host for place in places if isinstance(place, TcpAddress)} == {own_address(1)}
     assert len({place.port for place in places if isinstance(place, TcpAddress)}) == 4
-    assert [(node.zone, made.copies) for node in made.chunkd] == [("127.0.0.1", 3)]
+    assert [(node.zone, made.copies) for node in made.chunkd] == [(own_address(1), 3)]

@@ -21,8 +21,9 @@ from cluster.local import public
 from cluster.local.create import Shape, _plan
 from cluster.ports import host_ports
 from metaraft.protocol.model import Disk, SpaceInfo
+from tests.ports import own_address
 
-HOST = "127.0.0.1"  # joins a cluster whose other nodes are not reached by these tests
+HOST, SECOND, THIRD = map(own_address, (1, 2, 3))  # they join a cluster whose other nodes these tests do not reach
 
 
 @pytest.fixture
@@ -119,7 +120,7 @@ async def test_a_host_gets_files_with_which_its_nodes_can_run(
 
 async def test_an_invitation_is_for_so_many_hosts(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(config, monkeypatch, hosts=2)
-    async with host() as (_, first), host("127.0.0.2") as (_, second), host("127.0.0.3") as (_, third):
+    async with host() as (_, first), host(SECOND) as (_, second), host(THIRD) as (_, third):
         one, two = await world.invitation.respond(first), await world.invitation.respond(second)
         assert isinstance(one, Grant)
         assert isinstance(two, Grant)
@@ -127,12 +128,12 @@ async def test_an_invitation_is_for_so_many_hosts(config: Config, monkeypatch: p
         assert (one.chunkd, two.chunkd) == ("chunk-2", "chunk-3")
         assert await world.refusal(third) == "InvitationUsed"
         assert await world.refusal(msgspec.structs.replace(first, keys=third.keys)) == "InvitationUsed"
-        assert world.invitation.describe().startswith("0 of 2 hosts have joined; 127.0.0.1, 127.0.0.2 can complete it")
+        assert world.invitation.describe().startswith(f"0 of 2 hosts have joined; {HOST}, {SECOND} can complete it")
         for request in (first, first, second):
             assert not world.invitation.complete.is_set()
             assert await world.invitation.respond(Joined(request.address)) == Noted()
     assert world.invitation.complete.is_set()
-    assert world.reports[-1] == "127.0.0.2 has joined"
+    assert world.reports[-1] == f"{SECOND} has joined"
 
 
 async def test_a_host_with_nodes_of_the_cluster_only_returns_in_place_of_itself(
@@ -170,7 +171,7 @@ async def test_a_host_gets_a_name_and_a_certificate_for_each_disk(
     config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = World(config, monkeypatch, hosts=2)
-    async with host() as (_, first), host("127.0.0.2") as (_, second):
+    async with host() as (_, first), host(SECOND) as (_, second):
         assert await world.refusal(msgspec.structs.replace(first, disks=3)) == "BadRequest"
         one = await world.invitation.respond(
             msgspec.structs.replace(first, disks=3, ports=first.ports + first.ports[:2])
@@ -183,7 +184,7 @@ async def test_a_host_gets_a_name_and_a_certificate_for_each_disk(
 async def test_hosts_get_new_members_until_there_are_enough(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(config, monkeypatch, hosts=3, members=5)
     world.members = [MemberPlace(f"meta-{slot}", TcpAddress(f"10.0.0.{slot}", 9010)) for slot in (1, 2, 3)]
-    async with host() as (_, first), host("127.0.0.2") as (_, second), host("127.0.0.3") as (_, third):
+    async with host() as (_, first), host(SECOND) as (_, second), host(THIRD) as (_, third):
         grants = [await world.invitation.respond(request) for request in (first, second, first, third)]
     assert [grant.new_member for grant in grants] == ["meta-4", "meta-5", "meta-4", ""]
     assert not any(grant.members for grant in grants)

@@ -19,6 +19,7 @@ from cluster.exit_codes import CommandExit
 from cluster.ports import HOST_PORT, require_reachable_name
 from cluster.trust.register import KeyEntry, NodeKey, Register
 from metaraft.protocol.model import Disk, SpaceInfo
+from tests.ports import own_address
 
 SECRET = b"0123456789abcdef0123456789abcdef"
 
@@ -78,11 +79,11 @@ def _at(token: Token, port: int) -> Token:
 
 
 async def test_a_first_host_without_its_folder_makes_no_second_cluster(tmp_path: Path) -> None:
-    await refuse_second_cluster(tmp_path, ["127.0.0.9"])
-    [listener] = await trio.open_tcp_listeners(HOST_PORT, host="127.0.0.9")
+    await refuse_second_cluster(tmp_path, [own_address(9)])
+    [listener] = await trio.open_tcp_listeners(HOST_PORT, host=own_address(9))
     async with listener:
         with pytest.raises(Refused) as refused:
-            await refuse_second_cluster(tmp_path, ["127.0.0.8", "127.0.0.9"])
+            await refuse_second_cluster(tmp_path, [own_address(8), own_address(9)])
     assert refused.value.code == "ClusterExists"
 
 

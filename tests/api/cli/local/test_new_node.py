@@ -14,8 +14,9 @@ from cluster.identity import load_identity
 from cluster.local.create import Shape, create
 from cluster.local.hosts import LISTEN_FILE
 from tests.api.cli.created import copy_of
+from tests.ports import own_address
 
-HOST = "127.0.29.2"
+HOST = own_address(2)
 
 
 @pytest.fixture
