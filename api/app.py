@@ -28,12 +28,6 @@ from api.data.nodes import Nodes
 from api.data.reader import Reader
 from api.data.space import METADATA_SHARE
 from api.data.writer import Writer
-from api.edge.origin.chunks import Chunks
-from api.edge.origin.gate import EdgeGate
-from api.edge.origin.tickets import Tickets
-from api.edge.register.calls import POLLED, RegisterCalls
-from api.edge.register.origins import own_listener
-from api.edge.register.register import Register
 from api.events.notifications.buckets import Notifications
 from api.events.notifications.targets import Targets
 from api.http.counters import RequestCounters
@@ -48,7 +42,7 @@ from api.kms.service import KeyService
 from api.native.cursors import Cursors
 from api.native.dialect import compose_native
 from api.native.errors import error_response
-from api.native.jobs.handlers import JobHandlers
+from api.native.jobs import JobHandlers
 from api.operations.jobs.jobs import Jobs
 from api.operations.names import may_exist
 from api.operations.operations import Operations
@@ -71,6 +65,12 @@ from api.operator.quotas import quotas_blueprint
 from api.operator.status.handler import Status, status_blueprint
 from api.operator.targets import notifications_blueprint, targets_blueprint
 from api.operator.users import users_blueprint
+from api.origin.addresses import own_listener
+from api.origin.calls import POLLED, RegisterCalls
+from api.origin.chunks import Chunks
+from api.origin.gate import EdgeGate
+from api.origin.registry import Register
+from api.origin.tickets import Tickets
 from api.replication.target import probe_target
 from api.router import Router
 from api.s3.auth.authentication import SignatureAuthentication

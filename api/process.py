@@ -12,6 +12,8 @@ import trio
 from api.access.call import Call
 from api.access.principal import Principal
 from api.app import Apps, compose
+from api.host_sync.follower import TrustFollower
+from api.host_sync.restarts import wait_for_restart
 from api.operations.buckets import Buckets
 from api.server.certificates import Certificate
 from api.server.connection_limits import Listener
@@ -19,8 +21,6 @@ from api.server.lifetime import await_signal, begin_shutdown
 from api.server.public_port import open_public_port
 from api.server.server import serve
 from api.server.sockets import BatchListener, address_of, bind
-from api.trust.follower import TrustFollower
-from api.trust.restarts import wait_for_restart
 from cluster.config import ApiConfig, Config
 from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import RoleExit

@@ -12,7 +12,6 @@ import msgspec
 
 from chaos.sim import (
     campaign,
-    mutation_test,
     report,
     simulate_chunks,
     simulate_feeds,
@@ -21,6 +20,7 @@ from chaos.sim import (
     simulate_voters,
 )
 from chaos.sim.cluster.transcript import Transcript
+from chaos.sim.mutants import search
 from chaos.sim.simulate import Outcome
 from chaos.sim.unguarded import campaign as unguarded_campaign
 
@@ -41,30 +41,30 @@ def _put(file: Path, name: str, text: str) -> None:
 
 @click.command()
 @click.argument("names", nargs=-1)
-@click.option("--seeds", default=mutation_test.SEEDS, show_default=True, help="Seeds within which each must be found.")
+@click.option("--seeds", default=search.SEEDS, show_default=True, help="Seeds within which each must be found.")
 @click.option("--jobs", default=1, show_default=True, help="Number of processes.")
 @click.option("--json", "as_json", is_flag=True, help="Print a JSON line for each mutant.")
 @_write
 def mutants(names: tuple[str, ...], seeds: int, jobs: int, as_json: bool, file: Path | None) -> None:
     """Insert faults into the product's code, and check that the simulator finds each. Exits with 1 if it misses one."""
     try:
-        planted = mutation_test.named(names)
+        planted = search.named(names)
     except KeyError as error:
         raise click.UsageError(f"there is no mutant {error}") from error
     if jobs > 1:
-        findings = mutation_test.side_by_side(names, seeds, jobs)
+        findings = search.side_by_side(names, seeds, jobs)
         for finding in findings if as_json else ():
-            click.echo(mutation_test.encoded(finding))
+            click.echo(search.encoded(finding))
     else:
         findings = []
         for mutant in planted:
-            findings.append(mutation_test.run(mutant, range(seeds)))
+            findings.append(search.run(mutant, range(seeds)))
             if as_json:
-                click.echo(mutation_test.encoded(findings[-1]))
+                click.echo(search.encoded(findings[-1]))
     if not as_json:
-        click.echo(mutation_test.table(findings))
+        click.echo(search.table(findings))
     if file is not None:
-        _put(file, "mutants", mutation_test.table(findings))
+        _put(file, "mutants", search.table(findings))
     sys.exit(0 if all(finding.invariant for finding in findings) else 1)
 
 

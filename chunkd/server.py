@@ -24,11 +24,11 @@ from cluster.config import Address, ChunkdConfig, Config, address
 from cluster.errors import Refused, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.log import get_logger
+from cluster.node_keys.host_keys import report_host_keys
 from cluster.rpc.listening import serve_node
 from cluster.rpc.roles import ChunkDaemons
 from cluster.rpc.server import Request, Service
 from cluster.tracing.spans import open_exporter, traced
-from cluster.trust.host_keys import report_host_keys
 
 WATCH_S = 1.0
 """Interval of the check that the disk is still mounted."""

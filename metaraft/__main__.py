@@ -21,12 +21,12 @@ from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
 from cluster.log import get_logger
 from cluster.process import leaves, notify_ready, start_role
+from metaraft.backup.restore import prepare_from
 from metaraft.raft.log import LostEntries
 from metaraft.server.crash_marker import check_last_crash, note_crash
 from metaraft.server.member import Member
 from metaraft.server.membership_sync import SlotLost, SlotRemoved
 from metaraft.snapshot.install import RestartToInstall
-from metaraft.snapshot.restore import prepare_from
 from metaraft.state.machine import UnknownMeaning
 from metaraft.storage.applier import DiskFailed, failing_disk
 from metaraft.storage.database import Store

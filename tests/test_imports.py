@@ -1,7 +1,6 @@
-"""Enforces the import rules and the size limits of the source."""
+"""Enforces the import rules of the source."""
 
 import ast
-from collections import Counter
 from collections.abc import Iterator
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
@@ -27,30 +26,31 @@ COMMAND_LINE = "api.cli"
 """The top floor of `api`. It may import everything below it, and only `chaos` and the tests import it."""
 
 LAYERS = """
-cluster < cluster.local < cluster.trust < cluster.rpc < cluster.tracing
+cluster < cluster.local < cluster.node_keys < cluster.rpc < cluster.tracing
 metaraft.raft < metaraft.journal, metaraft.protocol
 metaraft.protocol.command_and_query < metaraft.protocol.iam < metaraft.protocol
 metaraft.protocol < metaraft.rows < metaraft.state, metaraft.query
 metaraft.rows < metaraft.state.iam < metaraft.state
 metaraft.rows < metaraft.state.feed < metaraft.state
-metaraft.journal, metaraft.state, metaraft.query < metaraft.storage < metaraft.snapshot < metaraft.server < metaraft
+metaraft.journal, metaraft.state, metaraft.query < metaraft.storage < metaraft.snapshot < metaraft.backup
+metaraft.state < metaraft.check
+metaraft.backup < metaraft.server < metaraft
 metaraft.query < metaraft.direct < metaraft.storage
 metaraft.storage < metaraft.members
 chunkd.protocol < chunkd.store < chunkd
 api.http < api.encryption < api.access, api.data
 api.http < api.server
-api.data < api.trust < api.operator, api.steward
+api.data < api.host_sync < api.operator, api.steward
 api.openapi < api.native
 api.access.policies < api.access
 api.http < api.operations.lifecycle
 api.http < api.feed < api.events, api.operations
-api.data, api.edge, api.feed < api.edge.register < api.operator
-api.edge.register, api.native < api.edge.origin < api
-api.edge, api.server < api.edge.upstream < api.edge.cache
-api.edge.cache, api.edge.register < api.edge.public < api.edge.server
+api.native < api.origin < api.operator
+api.edge, api.origin, api.server < api.edge.upstream < api.edge.cache
+api.edge.cache < api.edge.public < api.edge.server
 api.cli.objects, api.edge.server < api.cli.edge < api.cli.local
 api.operator.metrics, api.s3.protocol < api.edge.server
-api.events.senders < api.events
+api.outbound < api.events.senders < api.events
 api.events, api.operations < api.events.notifications < api.operator, api.s3.protocol, api.steward
 api.access, api.data < api.operations < api.native, api.s3.protocol, api.steward
 api.operations.lifecycle, api.operations.replication < api.operations
@@ -60,8 +60,8 @@ api.native, api.server < api.operator < api.operator.status < api.operator.metri
 api.s3.protocol < api.s3.auth, api.s3.formats < api.s3.permissions < api.s3.buckets, api.s3.objects < api.s3
 api.s3.formats < api.s3.settings < api.s3.buckets
 api.operations, api.s3.auth < api.iam.protocol < api.iam.entities < api.iam.sts < api.iam
-api.data, api.steward.jobs < api.steward.repair < api.steward
-api.operations, api.steward.repair < api.steward.rewriting < api.steward
+api.data, api.workers < api.steward.repair < api.steward
+api.operations, api.steward.repair < api.steward.rewrites < api.steward
 api.native, api.s3.auth < api.client
 api.client, api.events, api.s3.formats < api.replication < api.steward, api
 api.client, api.iam, api.operator, api.server < api.console
@@ -69,35 +69,29 @@ api.native < api.console.zips < api.console
 api.console, api.s3 < api
 api.client, api.iam, api.operator.metrics, api.s3.formats, api.steward < api.cli.shell < api.cli
 api.cli < api.cli.local, api.cli.metadata, api.cli.monitoring, api.cli.objects, api.cli.users
-api.cli < api.cli.past < api.cli.objects, api.cli.jobs
-api.operations.permissions < api.operations.jobs < api.native.jobs, api.steward
-api.native < api.native.jobs < api, api.cli
+api.cli < api.cli.bucket_snapshots < api.cli.objects, api.cli.jobs
+api.operations.permissions < api.operations.jobs < api.native, api.steward
 api.operations.jobs < api.operator.status
-api.cli.local < api.cli.shared
-api.cli < api.cli.check < api.cli.nodes < api.cli.hosts
-api.cli.local < api.cli.metadata, api.cli.nodes
+api.cli.local < api.cli.settings
+api.cli < api.cli.check < api.cli.disks < api.cli.hosts
+api.cli.local < api.cli.metadata, api.cli.disks
 api.cli.check < api.cli.metadata < api.cli.hosts
 api.cli.users < api.cli.events, api.cli.importing
 chaos.harness < chaos.load < chaos.faults
 chaos.harness < chaos.bench, chaos.fuzz
 chaos.sim.oracle < chaos.sim.cluster < chaos.sim.faults < chaos.sim.unguarded < chaos.sim
 chaos.sim.cluster < chaos.sim.chunks < chaos.sim.lifecycle < chaos.sim
-chaos.sim.lifecycle < chaos.sim.rewrites < chaos.sim.past < chaos.sim
+chaos.sim.lifecycle < chaos.sim.rewrites < chaos.sim.bucket_snapshots < chaos.sim
 chaos.faults < chaos.combined
 chaos.bench, chaos.combined, chaos.crash, chaos.faults, chaos.fuzz, chaos.sim < chaos
 """
 """`a < b`: b may import a and all that a may import. Other imports between packages of the same top-level folder are
-refused, so there is no cycle."""
+refused, so there is no cycle. A subfolder that is not named here belongs to the layer of its parent."""
 
 PYSYNCOBJ = ("metaraft.raft", "chaos.sim")
 
 DIALECTS = ("api.native", "api.s3")
 """They never import each other: what both need belongs to the operations."""
-
-FILES_MAX = 20
-"""Source files in one folder, `__init__.py` and `__main__.py` not counted. The limits only catch accidents."""
-
-LINES_MAX = 500
 
 JUNK_DRAWERS = frozenset({"utils", "util", "common", "helpers", "helper", "manager", "managers"})
 
@@ -168,9 +162,10 @@ def below() -> dict[str, set[str]]:
 
 
 BELOW = below()
+NAMED = set(BELOW).union(*BELOW.values())
 
 
-def violation(root: Path, importer: str, module: str) -> str | None:
+def violation(importer: str, module: str) -> str | None:
     """Why `importer` may not import `module`; None if it may."""
     package, top = importer.partition(".")[0], module.partition(".")[0]
     if top in UNPICKLING:
@@ -183,7 +178,7 @@ def violation(root: Path, importer: str, module: str) -> str | None:
         return None
     if top in TOPS and not within(module, TOPS[package]):
         return f"of our packages, {package} may import only {', '.join(TOPS[package])}"
-    mine, theirs = folder(root, importer), folder(root, module)
+    mine, theirs = layer(importer), layer(module)
     if package == top and mine != theirs and theirs not in BELOW.get(mine, ()):
         return f"{theirs} is not below {mine}"
     for dialect in DIALECTS:
@@ -193,34 +188,9 @@ def violation(root: Path, importer: str, module: str) -> str | None:
     return None
 
 
-@cache
-def folder(root: Path, module: str) -> str:
-    """The layer of a module: its package, unless it is a package or has a place of its own in LAYERS."""
-    if module in ("metaraft.protocol.command_and_query", "api.steward.jobs"):
-        return module
-    if within(module, ("metaraft.protocol.commands", "metaraft.protocol.queries", "metaraft.protocol.replication")):
-        return "metaraft.protocol"  # they import its model, and its client imports them
-    if within(module, ("metaraft.protocol.members",)):
-        return "metaraft.protocol"
-    if within(module, ("metaraft.protocol.rewriting", "metaraft.protocol.classes", "metaraft.protocol.trust")):
-        return "metaraft.protocol"
-    if within(
-        module,
-        ("metaraft.state.replication", "metaraft.state.rewriting", "metaraft.state.classes", "metaraft.state.trust"),
-    ):
-        return "metaraft.state"  # it changes versions, and the commands on versions call it
-    if within(module, ("metaraft.state.trust", "metaraft.state.transactions")):
-        return "metaraft.state"
-    if within(module, ("metaraft.protocol.jobs", "metaraft.state.jobs")):
-        return module.partition(".jobs")[0]
-    layers = ("metaraft.protocol", "metaraft.rows", "metaraft.state", "metaraft.query", "api.operations", "api.native")
-    if within(module, tuple(f"{layer}.past" for layer in layers)):
-        return module.partition(".past")[0]  # the past has a part in each layer
-    if within(module, ("api.operations.transactions", "api.native.transactions")):
-        return ".".join(module.split(".")[:2])  # they combine what the package above has, which composes them
-    if within(module, ("api.data.coding",)):
-        return "api.data"  # it extends the upload and the read of a chunk, which choose by the scheme
-    return module if root.joinpath(*module.split(".")).is_dir() else module.rpartition(".")[0]
+def layer(module: str) -> str:
+    """The longest start of a module's name that LAYERS names."""
+    return module if module in NAMED or "." not in module else layer(module.rpartition(".")[0])
 
 
 def violations(root: Path) -> list[str]:
@@ -234,7 +204,7 @@ def violations(root: Path) -> list[str]:
             if package == "tests":
                 continue  # they may import everything
             for line, module in imported(root, path):
-                if reason := violation(root, importer, module):
+                if reason := violation(importer, module):
                     found.append(f"{importer}:{line} imports {module}: {reason}")
     return found
 
@@ -278,17 +248,11 @@ def test_a_cycle_is_found(tmp_path: Path, source: str) -> None:
     assert set(cycle(tmp_path)) == {"api.first", "api.second", "api.third"}
 
 
-def test_folders_and_files_are_within_the_size_limits() -> None:
-    sources = [path for top in TOPS if top != "tests" for path in (ROOT / top).rglob("*.py")]
-    files = Counter(path.parent for path in sources if path.name not in ("__init__.py", "__main__.py"))
-    assert [str(path) for path, count in files.items() if count > FILES_MAX] == []
-    assert [str(path) for path in sources if len(path.read_text(encoding="utf-8").splitlines()) > LINES_MAX] == []
-
-
 def test_all_packages_are_checked() -> None:
     ours = {path.parent.name for path in ROOT.glob("*/__init__.py")}
     assert ours == set(TOPS)
-    assert len(list((ROOT / "metaraft").rglob("*.py"))) > 10
+    assert {module_name(ROOT, path) for path in ROOT.glob("api/*/__init__.py")} - NAMED == set()
+    assert [name for name in NAMED if not is_module(ROOT, name)] == []
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,8 @@ A request to an alias is decided as the same request to its bucket, by today's r
 from api.access.call import Call
 from api.access.policies.actions import READ_SNAPSHOTS
 from cluster.errors import Refused
+from metaraft.protocol.bucket_snapshots import parse_alias
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.past.aliases import parse_alias
 from metaraft.protocol.queries.buckets import GetBucket
 
 _CACHE_MAX = 1024

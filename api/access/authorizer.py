@@ -35,12 +35,12 @@ from api.http.messages import Notes
 from api.http.records import record
 from api.http.version_ids import which_id
 from cluster.errors import Refused, TrilithError, Unavailable
+from metaraft.protocol.bucket_snapshots import SUFFIX
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.changes import bucket_subject
 from metaraft.protocol.iam.model import ALL_USERS, AUTHENTICATED_USERS, Acl, Grant
 from metaraft.protocol.model import Bucket, DeleteMarker, Upload, Version, Which
-from metaraft.protocol.past.aliases import SUFFIX
 from metaraft.protocol.queries.buckets import GetBucket, GetBucketAccess, GetBucketSetting
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.queries.uploads import GetUpload

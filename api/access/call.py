@@ -15,7 +15,7 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.feed import Origin
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.replication.model import VersionOrigin
+from metaraft.protocol.replication import VersionOrigin
 
 STEPS_S_MAX = 45.0
 """How long the steps of one request may take together (chosen: S3 clients wait a minute for a response)."""

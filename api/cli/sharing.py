@@ -1,4 +1,4 @@
-"""What commands do so that a change on this host reaches all hosts (`api.trust`)."""
+"""What commands do so that a change on this host reaches all hosts (`api.host_sync`)."""
 
 from collections.abc import Mapping
 from functools import partial
@@ -9,16 +9,16 @@ import trio
 from api.cli.output import say
 from api.cli.session import operate, silent
 from api.data.nodes import Nodes
-from api.trust.items import read_item, write_items
-from api.trust.registration import Trust, own_gate, read_trust, register_keys, require_authority
-from api.trust.sharing import apply_shared, late_hosts, opened, own_recipient, share
+from api.host_sync.items import read_item, write_items
+from api.host_sync.registration import Trust, own_gate, read_trust, register_keys, require_authority
+from api.host_sync.sharing import apply_shared, late_hosts, opened, own_recipient, share
 from cluster.config import Config
 from cluster.errors import Unavailable
 from cluster.identity import make_node_certificate, speaks_tcp
 from cluster.local.hosts import local_nodes_only
 from cluster.local.key_files import wait_until_loaded
+from cluster.node_keys.registry import Register
 from cluster.ports import host_of
-from cluster.trust.register import Register
 from metaraft.protocol.addresses import dial_address, remembered
 from metaraft.protocol.client import MetaClient
 

@@ -9,7 +9,7 @@ from api.cli.options import client_of, reaches_cluster
 from api.cli.output import command, print_json
 from api.client.http import decode
 from api.client.progress import shown
-from api.native.transactions.schema import PATH, TransactionDone
+from api.native.transactions_schema import PATH, TransactionDone
 from cluster.text import plural
 
 

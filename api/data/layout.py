@@ -23,7 +23,7 @@ from chunkd.protocol.messages import NodeStatus
 from cluster.local.hints import set_zone
 from cluster.ports import host_of
 from cluster.volumes import Capacity
-from metaraft.protocol.classes.pools import pool_disks, taking_disks
+from metaraft.protocol.classes import pool_disks, taking_disks
 from metaraft.protocol.model import Coded, Disk, Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.redundancy import redundancy

@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping, Sequence, Set
 from cluster.errors import Unavailable
 from cluster.placement import Placement
 from cluster.text import plural
-from metaraft.protocol.classes.pools import taking_disks
+from metaraft.protocol.classes import taking_disks
 from metaraft.protocol.model import Disk, Scheme
 from metaraft.protocol.zones import Zones
 

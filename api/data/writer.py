@@ -27,7 +27,7 @@ from api.encryption.cipher import ObjectKey, PartAttempt
 from api.http.digests import ContentDigests, ExpectedDigests
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
-from metaraft.protocol.classes.names import STANDARD
+from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.model import Body, Bucket, Checksum, ChecksumAlgorithm, Inline, Part, Parts, Scheme, is_storable

@@ -1,1 +1,1 @@
-"""The edge: a cache near the readers of a cluster, and the origin's side of its protocol."""
+"""The edge: a cache near the readers of a cluster. `api.origin` has the side of the cluster."""

@@ -6,7 +6,9 @@ from api.events.targets import resealed
 from cluster.errors import Refused
 from cluster.sealing import Sealer
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.targets import ListTargets, SetTarget, Target
+from metaraft.protocol.commands.targets import SetTarget
+from metaraft.protocol.queries.targets import ListTargets
+from metaraft.protocol.targets import Target
 
 
 async def read_targets(meta: Metadata, deadline: float) -> tuple[Target, ...]:

@@ -12,7 +12,7 @@ from typing import Protocol
 import trio
 from msgspec.structs import replace
 
-from api.feed.news import News
+from api.feed.watch import News
 from api.feed.window import Window, backoff_s
 from cluster.errors import TrilithError
 from cluster.limits import Timings

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from metaraft.protocol.classes.names import STANDARD
+from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.model import Version
 
 STORAGE_CLASS = "x-amz-storage-class"

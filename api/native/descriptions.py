@@ -31,7 +31,7 @@ from api.native.schema import (
 from api.operations.replication.states import replication_status
 from api.operations.rewrites import Plan
 from api.operations.values import PartStored, Written, shown_version, upload_id
-from metaraft.protocol.classes.names import STANDARD, class_name
+from metaraft.protocol.classes import STANDARD, class_name
 from metaraft.protocol.encryption import MODE_NAMES, Encryption
 from metaraft.protocol.locks import BucketLock, Lock
 from metaraft.protocol.model import (

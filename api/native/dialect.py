@@ -16,6 +16,7 @@ from api.access.principal import Context, Facts, Principal, common_facts, denied
 from api.http.messages import Request, Response, parse_query
 from api.http.storage_classes import STORAGE_CLASS
 from api.native.bodies import json_response
+from api.native.bucket_snapshots import DiffHandler, SnapshotHandlers
 from api.native.buckets import BucketHandlers
 from api.native.cursors import Cursors
 from api.native.encryption import EncryptionHandlers
@@ -35,14 +36,12 @@ from api.native.lifecycle import LifecycleHandlers
 from api.native.listings import ListingHandlers
 from api.native.locks import LockHandlers
 from api.native.objects import ObjectHandlers
-from api.native.past.diff import DiffHandler
-from api.native.past.snapshots import SnapshotHandlers
 from api.native.quotas import QuotaHandlers
 from api.native.replication import ReplicationHandlers
 from api.native.request import NativeRequest, Table
 from api.native.routes import PREFIXES, Target, match_path, path_of
 from api.native.schema import ErrorBody
-from api.native.transactions.handler import TransactionHandler
+from api.native.transactions import TransactionHandler
 from api.native.uploads import UploadHandlers
 from api.native.websites import WebsiteHandlers
 from api.openapi.document import Json, Route, document

@@ -10,7 +10,8 @@ from api.openapi.operations import described
 from api.operations.operations import Operations
 from cluster.errors import Refused
 from cluster.limits import Limits
-from metaraft.protocol.quotas import UNLIMITED, QuotaKind, SetQuota
+from metaraft.protocol.commands.quotas import SetQuota
+from metaraft.protocol.quotas import UNLIMITED, QuotaKind
 
 
 class QuotaHandlers:

@@ -47,7 +47,7 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
 
 from typing import Literal, NamedTuple
 
-from api.native.transactions import schema as transactions
+from api.native import transactions_schema as transactions
 from metaraft.protocol.model import DEFAULT_BUCKET
 
 type Target = Literal[

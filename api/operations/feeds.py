@@ -6,7 +6,7 @@ import trio
 from msgspec.structs import replace
 
 from api.access.call import Call
-from api.feed.news import News
+from api.feed.watch import News
 from api.operations.commits import commit, read
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Limits

@@ -17,8 +17,8 @@ from api.operations.commits import read
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import Bucket, Which
+from metaraft.protocol.queries.bucket_snapshots import DiffBucket, DiffFound
 from metaraft.protocol.queries.chunks import GetSpace
-from metaraft.protocol.queries.diff import DiffBucket, DiffFound
 from metaraft.protocol.queries.objects import ListedObject, ListObjects, ListVersions, ObjectsFound, VersionsFound
 from metaraft.protocol.queries.uploads import ListUploads, UploadsFound
 

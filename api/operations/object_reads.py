@@ -28,7 +28,7 @@ from api.operations.commits import read
 from api.operations.values import Source, Unlocked
 from cluster.errors import Refused, Unavailable
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.classes.names import class_name
+from metaraft.protocol.classes import class_name
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.model import Assembled, ChecksumAlgorithm, DeleteMarker, Inline, PartHead, Version, Which

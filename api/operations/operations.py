@@ -7,13 +7,13 @@ from api.access.authorizer import Authorizer
 from api.data.reader import Reader
 from api.data.writer import Writer
 from api.kms.object_keys import ObjectKeys
+from api.operations.bucket_snapshots import Snapshots
 from api.operations.buckets import Buckets
 from api.operations.commits import Commits
 from api.operations.feeds import Feeds
 from api.operations.lifecycles import Lifecycles
 from api.operations.listings import Listing
 from api.operations.objects import Objects
-from api.operations.past.snapshots import Snapshots
 from api.operations.quotas import Quotas
 from api.operations.replications import Replications
 from api.operations.rewrites import Rewrites

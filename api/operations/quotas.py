@@ -5,8 +5,10 @@ from api.operations.buckets import Buckets
 from api.operations.commits import commit, read
 from cluster.errors import Refused
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.quotas import CheckRoom, GetQuotas, ListQuotas, Quota, QuotasFound, SetQuota
+from metaraft.protocol.queries.quotas import CheckRoom, GetQuotas, ListQuotas, QuotasFound
+from metaraft.protocol.quotas import Quota
 
 
 class Quotas:

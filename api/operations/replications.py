@@ -17,10 +17,11 @@ from api.operations.replication.configuration import Configuration, decode, enco
 from api.operations.replication.states import LinkState, link_states
 from cluster.errors import Refused
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.replication.commands import SetReplication
-from metaraft.protocol.replication.model import Rules, Waiting
-from metaraft.protocol.replication.queries import GetReplication, LinksFound, ListBacklog
-from metaraft.protocol.targets import ALL_ACCOUNTS, ListTargets
+from metaraft.protocol.commands.replication import SetReplication
+from metaraft.protocol.queries.replication import GetReplication, LinksFound, ListBacklog
+from metaraft.protocol.queries.targets import ListTargets
+from metaraft.protocol.replication import Rules, Waiting
+from metaraft.protocol.targets import ALL_ACCOUNTS
 
 FAILURES_MAX = 10
 """Failed keys that are shown for each target. They are taken from the first page of its backlog."""

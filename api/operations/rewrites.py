@@ -18,11 +18,11 @@ from api.operations.buckets import Buckets
 from api.operations.commits import commit, read
 from cluster.errors import Refused
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.rewrites import EncryptExisting
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.model import Bucket, Coded, Scheme
 from metaraft.protocol.queries.chunks import GetSpace
-from metaraft.protocol.rewriting.commands import EncryptExisting
-from metaraft.protocol.rewriting.queries import Survey, SurveyBucket
+from metaraft.protocol.queries.rewrites import Survey, SurveyBucket
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
 SURVEY_S = 5.0

@@ -31,7 +31,7 @@ from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.commands.uploads import CopyPart, PutPart
 from metaraft.protocol.model import Bucket, Upload
 from metaraft.protocol.queries.objects import ObjectFound
-from metaraft.protocol.rewriting.goals import goal_of
+from metaraft.protocol.rewrites import goal_of
 
 
 class _Target(NamedTuple):

@@ -9,8 +9,8 @@ from api.openapi.operations import described
 from api.operator.users import begin, read_body
 from cluster.config import CODING, Config
 from cluster.errors import Refused
-from metaraft.protocol.classes.commands import AddClass, RemoveClass, SetClassDisks
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.classes import AddClass, RemoveClass, SetClassDisks
 from metaraft.protocol.model import COPIES_MAX, Coded, Replicated, Scheme
 
 type _DiskId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}$", max_length=32)]

@@ -10,16 +10,16 @@ from collections.abc import Awaitable, Callable
 import trio
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.edge.register.facts import edge_facts
-from api.edge.register.origins import ORIGINS_MAX, Listener, check_origin, own_certificates, token_origins
-from api.edge.register.register import read_edges
-from api.edge.register.schema import EdgeAdded, EdgeList, NewEdge
-from api.edge.token import Token, digest_of, new_secret
 from api.openapi.operations import described
 from api.operations.commits import commit
 from api.operator.adapter import NO_STORE
 from api.operator.schema import StatusFacts
 from api.operator.users import begin, read_body
+from api.origin.addresses import ORIGINS_MAX, Listener, check_origin, own_certificates, token_origins
+from api.origin.facts import edge_facts
+from api.origin.registry import read_edges
+from api.origin.schema import EdgeAdded, EdgeList, NewEdge
+from api.origin.token import Token, digest_of, new_secret
 from cluster.config import Config
 from cluster.errors import Refused
 from metaraft.protocol.client import Metadata

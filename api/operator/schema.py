@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 
 from api.access.rights import Grant, Right
-from api.edge.register.schema import EdgeFacts
 from api.native.schema import QuotaEntry
 from api.operations.replication.states import LinkState
+from api.origin.schema import EdgeFacts
 from chunkd.protocol.messages import VerifierStatus
 from cluster.volumes import Capacity
 

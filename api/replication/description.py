@@ -17,7 +17,7 @@ from api.s3.formats.locks import lock_headers
 from api.s3.protocol.checksums import HEADERS
 from metaraft.protocol.locks import Lock, Retention
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, PartHead, Version
-from metaraft.protocol.replication.model import Route
+from metaraft.protocol.replication import Route
 
 _MD5 = re.compile(r"[0-9a-f]{32}")
 

@@ -18,12 +18,12 @@ from api.replication.target import Remote
 from api.replication.transfer import Transfer
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.log import get_logger
+from metaraft.protocol.commands.replication import NoteDelivery, NoteLinkError, RecheckKey
 from metaraft.protocol.model import Which
 from metaraft.protocol.queries.objects import GetObject
-from metaraft.protocol.replication.commands import NoteDelivery, NoteLinkError, RecheckKey
-from metaraft.protocol.replication.model import Delivery, Link, Route, Waiting, route_of
-from metaraft.protocol.replication.queries import GetReplication, ListBacklog
-from metaraft.protocol.targets import GetTarget
+from metaraft.protocol.queries.replication import GetReplication, ListBacklog
+from metaraft.protocol.queries.targets import GetTarget
+from metaraft.protocol.replication import Delivery, Link, Route, Waiting, route_of
 
 PROBE_S_MAX = 10.0
 """The longest backoff for a target that cannot be used (chosen)."""

@@ -42,7 +42,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.limits import MIB, UPLOAD_PARTS_MAX
 from metaraft.protocol.model import ChecksumAlgorithm, DeleteMarker
 from metaraft.protocol.queries.objects import ObjectFound
-from metaraft.protocol.replication.model import Delivery, Route, VersionOrigin
+from metaraft.protocol.replication import Delivery, Route, VersionOrigin
 
 ORIGIN = f"{METADATA}trilith-origin"
 

@@ -3,7 +3,7 @@
 Each `Convert` command moves a bounded number of references to the bucket's new scheme. The command stores a cursor,
 from which another steward can continue. Conversion moves no data. Afterwards repair
 (`api.steward.repair.reconciler`) makes the missing replicas and drops the surplus ones. Versions that
-need new files are only queued here, for `api.steward.rewriting`.
+need new files are only queued here, for `api.steward.rewrites`.
 """
 
 from collections.abc import Callable
@@ -12,8 +12,8 @@ from functools import partial
 import trio
 
 from api.data.nodes import Nodes
-from api.steward.jobs import Job
-from api.steward.repair.throttle import throttled
+from api.workers.throttle import throttled
+from api.workers.worker import Job
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.client import Metadata

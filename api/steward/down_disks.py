@@ -12,7 +12,7 @@ from functools import partial
 import trio
 
 from api.data.nodes import Nodes, NodeState
-from api.steward.jobs import Job
+from api.workers.worker import Job
 from chunkd.protocol.failure_detector import DOWN_S
 from cluster.errors import Refused
 from cluster.limits import Timings

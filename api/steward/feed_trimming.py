@@ -9,8 +9,8 @@ from functools import partial
 
 import trio
 
-from api.feed.news import read_feeds
-from api.steward.jobs import Job
+from api.feed.watch import read_feeds
+from api.workers.worker import Job
 from cluster.limits import Limits, Timings
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.feeds import TrimFeed

@@ -39,8 +39,8 @@ import trio
 from api.data.nodes import Nodes
 from api.operations.lifecycle.stored import RulesCache
 from api.steward.horizon import Horizon, period_s
-from api.steward.jobs import Job
-from api.steward.repair.throttle import throttled
+from api.workers.throttle import throttled
+from api.workers.worker import Job
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.limits import Timings

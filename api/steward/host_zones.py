@@ -18,10 +18,10 @@ from api.data.coding.bucket_schemes import schemes_in_use
 from api.data.layout import grouped
 from api.data.nodes import Nodes
 from api.data.space import disks_in_use, host_of_disk
-from api.steward.jobs import Job
+from api.workers.worker import Job
 from cluster.limits import Timings
 from cluster.log import get_logger
-from metaraft.protocol.classes.pools import new_shortage
+from metaraft.protocol.classes import new_shortage
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.model import Coded, Disk, Scheme

@@ -26,8 +26,8 @@ from cluster.log import get_logger
 from cluster.sealing import Sealer
 from cluster.tasks import open_tasks
 from metaraft.protocol.client import AccessMetadata
-from metaraft.protocol.jobs.commands import AdvanceJob, SetJobState
-from metaraft.protocol.jobs.model import BucketJob
+from metaraft.protocol.commands.jobs import AdvanceJob, SetJobState
+from metaraft.protocol.jobs import BucketJob
 
 _FINAL = frozenset(
     {"AccessDenied", "InvalidCredentials", "ExpiredToken", "NoSuchBucket", "NoSuchSnapshot", "OutsideHistory"}

@@ -1,53 +1,32 @@
-"""The background jobs of the steward, and the one loop that runs them.
+"""Runs the restores, clones and renames that clients have started. They take turns, one batch each."""
 
-A step may fail or be cancelled at any point, so it must be safe to repeat. A job that has to continue under another
-steward stores its cursor and its progress in the metadata, through commands that carry the epoch of the lease.
-"""
-
-from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import dataclass
+from functools import partial
 
 import trio
 
-from cluster.errors import TrilithError
-from cluster.limits import Timings
-from cluster.log import get_logger
+from api.operations.jobs.running import running_jobs
+from api.workers.worker import Job
+from cluster.config import Config
+from cluster.sealing import Sealer
+from metaraft.protocol.client import AccessMetadata
 
-_log = get_logger("steward")
-
-
-@dataclass(frozen=True, slots=True)
-class Job:
-    """Work that the steward repeats. `step` does what is due, and returns the seconds until the next step.
-
-    A step that raises TrilithError is retried after `timings.reconnect_s`. That backoff doubles with each further
-    failure, up to `backoff_s_max`. The first step runs after `delay_s`.
-    """
-
-    name: str
-    step: Callable[[], Awaitable[float]]
-    backoff_s_max: float
-    delay_s: float = 0.0
+POLL_S = 1.0
+"""How often the steward looks for new jobs, and tries those that wait (chosen: a person waits for the job)."""
 
 
-async def run_jobs(jobs: Iterable[Job], timings: Timings) -> None:
-    """Run jobs concurrently until cancelled. Returns when a step finds that another steward holds the lease."""
-    async with trio.open_nursery() as nursery:
-        for job in jobs:
-            nursery.start_soon(_repeat, job, timings, nursery.cancel_scope)
+def bucket_jobs(config: Config, meta: AccessMetadata, sealer: Sealer, epoch: int) -> Job:
+    """The job for the steward of that epoch."""
+    return Job("bucket_jobs", partial(_step, config, meta, sealer, epoch), POLL_S)
 
 
-async def _repeat(job: Job, timings: Timings, all_jobs: trio.CancelScope) -> None:
-    """Run one job. An error code is logged once, until a step succeeds or fails with another code."""
-    wait_s, logged = job.delay_s, ""
-    while True:
-        await trio.sleep(max(0.0, wait_s))
-        try:
-            wait_s, logged = await job.step(), ""
-        except TrilithError as error:
-            if error.code != logged:
-                _log.warning("job_failed", job=job.name, code=error.code, reason=error.message)
-            if error.code == "StaleSteward":
-                all_jobs.cancel()
-            wait_s = min(2 * wait_s if logged else timings.reconnect_s, job.backoff_s_max)
-            logged = error.code
+async def _step(config: Config, meta: AccessMetadata, sealer: Sealer, epoch: int) -> float:
+    until = trio.current_time() + POLL_S
+    jobs = [*await running_jobs(meta, trio.current_time() + config.timings.metadata_deadline_s)]
+    if jobs:
+        from api.steward.job_turns import JobTurns  # imported late: most stewards never need access control
+
+        turns = JobTurns(config, meta, sealer)
+        while jobs := [job for job in jobs if await turns.turn(job, epoch)]:
+            if trio.current_time() >= until:
+                break
+    return until - trio.current_time()

@@ -18,8 +18,8 @@ import trio
 
 from api.operations.lifecycle.scan import next_step
 from api.operations.lifecycle.stored import RulesCache, due_scans
-from api.steward.jobs import Job
-from api.steward.repair.throttle import throttled
+from api.workers.throttle import throttled
+from api.workers.worker import Job
 from cluster.errors import Corrupt, Refused
 from cluster.limits import KIB, Timings
 from cluster.log import get_logger

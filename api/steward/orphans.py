@@ -25,9 +25,9 @@ import trio
 
 from api.data.nodes import Nodes
 from api.steward.horizon import full_s
-from api.steward.jobs import Job
 from api.steward.repair.replicas import find_replicas
-from api.steward.repair.throttle import throttled
+from api.workers.throttle import throttled
+from api.workers.worker import Job
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
 from cluster.limits import Timings

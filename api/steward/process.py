@@ -12,10 +12,12 @@ from api.data.nodes import Nodes
 from api.data.reader import Reader
 from api.data.writer import Writer
 from api.events.notifications.delivery import Deliveries
+from api.host_sync.follower import TrustFollower
+from api.host_sync.restarts import wait_for_restart
 from api.kms.object_keys import ObjectKeys
 from api.kms.service import KeyService
 from api.operations.object_reads import Reads
-from api.steward.bucket_jobs import bucket_jobs
+from api.steward.bucket_snapshots import PastTending
 from api.steward.cluster_keys import FileSealer
 from api.steward.conversion import BucketConversion
 from api.steward.down_disks import DownDisks
@@ -23,20 +25,18 @@ from api.steward.feed_trimming import FeedTrimming
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon, full_s, period_s
 from api.steward.host_zones import merging_job
-from api.steward.jobs import Job, run_jobs
+from api.steward.jobs import bucket_jobs
 from api.steward.lease import StewardLease
 from api.steward.lifecycle import Expiration
 from api.steward.new_members import start_new_members
 from api.steward.orphans import OrphanSweep
-from api.steward.past import PastTending
 from api.steward.repair.reconciler import Reconciler
 from api.steward.replication import Replication
 from api.steward.rewrapping import Rewrapping
-from api.steward.rewriting.content import StoredContent
-from api.steward.rewriting.job import rewriting_job
+from api.steward.rewrites.content import StoredContent
+from api.steward.rewrites.worker import rewriting_job
 from api.steward.subscriptions import Subscriptions
-from api.trust.follower import TrustFollower
-from api.trust.restarts import wait_for_restart
+from api.workers.worker import Job, run_jobs
 from cluster.config import Config, StewardConfig
 from cluster.exit_codes import RoleExit
 from cluster.identity import NodeIdentity

@@ -14,16 +14,16 @@ from api.events.targets import destination_of
 from api.operations.object_reads import Reads
 from api.operations.replication.states import read_links
 from api.replication.source import Cluster
-from api.steward.jobs import Job
-from api.steward.repair.throttle import throttled
+from api.workers.throttle import throttled
+from api.workers.worker import Job
 from cluster import import_lazily
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.log import get_logger
 from cluster.sealing import Sealer
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.replication.commands import AdvanceLink
-from metaraft.protocol.replication.model import Link
+from metaraft.protocol.commands.replication import AdvanceLink
+from metaraft.protocol.replication import Link
 from metaraft.protocol.targets import Target
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from api.access.call import Call
 from api.access.principal import Principal
 from api.kms.registry import read_keys
 from api.kms.service import KeyService
-from api.steward.jobs import Job
-from api.steward.repair.throttle import throttled
+from api.workers.throttle import throttled
+from api.workers.worker import Job
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger

@@ -5,8 +5,8 @@ from functools import partial
 import trio
 
 from api.feed.follower import Follower, OpenHandler
-from api.feed.news import SUBSCRIPTIONS, News, read_feeds_as_of
-from api.steward.jobs import Job
+from api.feed.watch import SUBSCRIPTIONS, News, read_feeds_as_of
+from api.workers.worker import Job
 from cluster.errors import TrilithError
 from cluster.limits import Timings
 from metaraft.protocol.client import TimedMetadata

@@ -11,12 +11,12 @@ from api.client.paths import bucket_path
 from chaos.combined.checks import RECOVERED_S_MAX
 from chaos.combined.coded_objects import SCHEME, CodedObjects
 from cluster.errors import TrilithError
-from metaraft.protocol.classes.commands import AddClass
-from metaraft.protocol.classes.names import STANDARD, class_name
+from metaraft.protocol.classes import STANDARD, class_name
 from metaraft.protocol.commands.buckets import SetScheme
+from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import CODED_BYTES_MIN, Parts, Replicated, Scheme
 from metaraft.protocol.queries.objects import GetObject
-from metaraft.protocol.rewriting.goals import goal_of
+from metaraft.protocol.rewrites import goal_of
 
 CLASS = "STANDARD_IA"
 """It shares the disks of STANDARD, because a site has too few for two pools."""

@@ -8,10 +8,10 @@ import trio
 from msgspec.structs import replace
 
 from api.steward.feed_trimming import FeedTrimming
-from api.steward.jobs import run_jobs
 from api.steward.lease import StewardLease
 from api.steward.lifecycle import Expiration
 from api.steward.subscriptions import Subscriptions
+from api.workers.worker import run_jobs
 from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.world import TIMINGS, Process
 from chaos.sim.cluster.transcript import Transcript
@@ -23,12 +23,12 @@ from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_lifecycle import CLIENTS, simulate_with
 from cluster.errors import TrilithError
 from cluster.limits import GIB, KIB, Limits
+from metaraft.check.feeds import wrong_feed_rows
 from metaraft.protocol import targets as stored
 from metaraft.protocol.commands.feeds import ReplayChanges, SetSubscriptions
 from metaraft.protocol.feed import Subscriber
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries.feeds import GetFeed
-from metaraft.snapshot.feeds import wrong_feed_rows
 
 OPERATIONS = 1500
 """Operations of clients in one seed (chosen: about a simulated minute)."""

@@ -10,9 +10,9 @@ import trio
 from msgspec.structs import replace
 
 from api.operations.lifecycle import scan
-from api.steward.jobs import run_jobs
 from api.steward.lease import StewardLease
 from api.steward.lifecycle import Expiration
+from api.workers.worker import run_jobs
 from chaos.sim.chunks.clock import VirtualClock
 from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.world import TIMINGS, Process

@@ -15,23 +15,23 @@ from msgspec.structs import replace
 from api.data.buffers import BufferPool
 from api.data.nodes import Nodes
 from api.data.writer import Writer
+from api.steward.bucket_snapshots import PastTending
 from api.steward.conversion import BucketConversion
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon
-from api.steward.jobs import Job, run_jobs
 from api.steward.lease import StewardLease
 from api.steward.orphans import OrphanSweep
-from api.steward.past import PastTending
 from api.steward.repair.reconciler import Reconciler
-from api.steward.rewriting import version
-from api.steward.rewriting.job import rewriting_job
+from api.steward.rewrites import version
+from api.steward.rewrites.worker import rewriting_job
+from api.workers.worker import Job, run_jobs
+from chaos.sim.bucket_snapshots.invariants import PastState
+from chaos.sim.bucket_snapshots.workload import PastWorkload
 from chaos.sim.chunks.client import SimulatedClient
 from chaos.sim.chunks.daemon import Daemon, Disk
 from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.world import LIMITS, TIMINGS, Process, World, node_config
 from chaos.sim.cluster.transcript import Transcript
-from chaos.sim.past.invariants import PastState
-from chaos.sim.past.workload import PastWorkload
 from chaos.sim.rewrites.content import Ciphertexts, SimulatedContent
 from chaos.sim.rewrites.invariants import CheckedState
 from chaos.sim.rewrites.replays import ReplayingClient

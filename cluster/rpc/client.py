@@ -18,6 +18,7 @@ from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
+from cluster.node_keys.peer_check import CHECK_S, Gate, gate_of
 from cluster.rpc.frames import (
     HEADER_BYTES,
     NO_TRACE,
@@ -34,7 +35,6 @@ from cluster.rpc.handshake import connect, connection_lost
 from cluster.rpc.send_queue import SendQueue
 from cluster.rpc.streams import Connection
 from cluster.rpc.trace_context import with_context
-from cluster.trust.gate import CHECK_S, Gate, gate_of
 
 _FIRST_RETRY_S = 0.05
 _REQUEST_IDS = 2**32

@@ -3,8 +3,8 @@
 The client sends a HELLO; the server responds with its own, or with an ERROR that says what does not match, and closes.
 Nothing else is read before that, and no frame longer than HELLO_BYTES_MAX.
 
-With TLS, the end that has the newer register of keys (`cluster.trust`) then sends it. An end checks the other's key at
-once if its own register is as new, and otherwise after it has received the other's.
+With TLS, the end that has the newer register of keys (`cluster.node_keys`) then sends it. An end checks the other's key
+at once if its own register is as new, and otherwise after it has received the other's.
 """
 
 from typing import Literal
@@ -16,6 +16,8 @@ from cluster.config import Address
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity, peer_role
 from cluster.limits import MIB
+from cluster.node_keys.peer_check import decode_register, encode_register, gate_of
+from cluster.node_keys.registry import key_in, may_replace
 from cluster.rpc.frames import (
     HEADER_BYTES,
     HELLO_BYTES_MAX,
@@ -30,8 +32,6 @@ from cluster.rpc.frames import (
 )
 from cluster.rpc.sockets import dial
 from cluster.rpc.streams import Connection
-from cluster.trust.gate import decode_register, encode_register, gate_of
-from cluster.trust.register import key_in, may_replace
 
 type Mode = Literal["mux", "transfer"]
 

@@ -18,6 +18,7 @@ from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, U
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
+from cluster.node_keys.peer_check import gate_of
 from cluster.rpc import trace_context
 from cluster.rpc.client import Channel
 from cluster.rpc.frames import (
@@ -36,7 +37,6 @@ from cluster.rpc.send_queue import SendQueue
 from cluster.rpc.sockets import Listener, open_listener
 from cluster.rpc.streams import Connection
 from cluster.rpc.transfer import TransferPool, TransferStream
-from cluster.trust.gate import gate_of
 
 __all__ = ["Channel", "Peer", "Reply", "Request", "Service", "TransferPool", "TransferStream", "serve"]
 

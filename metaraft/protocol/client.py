@@ -18,11 +18,11 @@ from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.rpc.server import Channel
 from metaraft.protocol.addresses import dial_address, remember, remembered, with_members
+from metaraft.protocol.channels import MemberChannels
 from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.envelope import Objects
 from metaraft.protocol.feed import Origin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
-from metaraft.protocol.members.channels import MemberChannels
 from metaraft.protocol.messages import MemberStatus, Method, decode_members, decode_status
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries.feeds import AwaitNews

@@ -111,7 +111,7 @@ class IndexResponse(msgspec.Struct, frozen=True, array_like=True):
 
 class BackupRequest(msgspec.Struct, frozen=True, array_like=True):
     """Body of BACKUP, a transfer: requests a backup of the member's database that includes entry `at_least`.
-    `metaraft.snapshot.backup_stream` has the format of the response."""
+    `metaraft.backup.backup_stream` has the format of the response."""
 
     at_least: int
 

@@ -14,7 +14,7 @@ from metaraft.protocol.clock import Clock
 from metaraft.protocol.encryption import BucketEncryption, Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import BucketLock, Lock
-from metaraft.protocol.replication.model import Replicas, VersionOrigin
+from metaraft.protocol.replication import Replicas, VersionOrigin
 
 DEFAULT_SPACE = 1
 """The only space that exists so far."""

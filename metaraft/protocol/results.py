@@ -8,10 +8,10 @@ from typing import ClassVar, Literal
 
 import msgspec
 
+from metaraft.protocol.bucket_snapshots import Snapshot
 from metaraft.protocol.command_and_query import Done
-from metaraft.protocol.jobs.model import JobDone
+from metaraft.protocol.jobs import JobDone
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Scheme, Upload, Versioning
-from metaraft.protocol.past.model import Snapshot
 
 
 class BucketDone(msgspec.Struct, frozen=True, tag="bucket_done"):

@@ -1,4 +1,4 @@
-"""Targets: the places outside the cluster that operators allow it to send to, with their commands and queries.
+"""Targets: the places outside the cluster that operators allow it to send to.
 
 Members below level 3 lack them. A target's credentials are sealed by an API process, so members cannot read them.
 """
@@ -8,7 +8,6 @@ from typing import Literal
 import msgspec
 
 from cluster.limits import KIB
-from metaraft.protocol.command_and_query import Command, Done, Query
 
 TARGETS_MAX = 100
 """Targets of a cluster. The steward keeps connections to each, and one query returns them all (chosen)."""
@@ -48,48 +47,3 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     created_ms: int = 0
     revision: int = 0
     blocks: bool = False
-
-
-class SetTarget(Command[Done], frozen=True, tag="set_target"):
-    """Create a target if its `revision` is 0. Otherwise replace the target of that name and revision; the
-    followers of its subscriptions then start again, with the new settings.
-
-    Refused: InvalidArgument, TargetExists, TooManyTargets, NoSuchTarget, TargetChanged.
-    """
-
-    target: Target
-
-    level_min, heavy = 3, True
-
-    @property
-    def grows(self) -> bool:
-        return not self.target.revision
-
-
-class RemoveTarget(Command[Done], frozen=True, tag="remove_target"):
-    """Refused: NoSuchTarget; TargetInUse while it has a subscription."""
-
-    name: str
-
-    level_min, heavy, grows = 3, True, False
-
-
-class TargetsFound(msgspec.Struct, frozen=True, tag="targets_found"):
-    """Targets in the order of their names."""
-
-    targets: tuple[Target, ...]
-
-
-class GetTarget(Query[TargetsFound], frozen=True, tag="get_target"):
-    """The one target of that name. Refused: NoSuchTarget."""
-
-    name: str
-
-
-class ListTargets(Query[TargetsFound], frozen=True, tag="list_targets"):
-    """All targets."""
-
-
-type TargetCommand = SetTarget | RemoveTarget
-
-type TargetQuery = GetTarget | ListTargets

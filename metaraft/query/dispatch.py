@@ -12,18 +12,17 @@ from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol import queries
 from metaraft.protocol.iam import queries as access
 from metaraft.protocol.iam.changes import Subjects
-from metaraft.protocol.jobs.queries import ListJobs, ListPairs
 from metaraft.protocol.model import Bucket, RepairProgress, SpaceInfo, UnderReplicated, Usage
-from metaraft.protocol.past.queries import GetPast, ListPasts
 from metaraft.protocol.queries import QueryResult
-from metaraft.protocol.queries.diff import DiffBucket
+from metaraft.protocol.queries.bucket_snapshots import DiffBucket, GetPast, ListPasts
 from metaraft.protocol.queries.feeds import AwaitNews, NewsFound
-from metaraft.protocol.quotas import CheckRoom, GetQuotas, ListQuotas
-from metaraft.protocol.replication.queries import GetReplication, ListBacklog, ListLinks
+from metaraft.protocol.queries.jobs import ListJobs, ListPairs
+from metaraft.protocol.queries.node_keys import GetTrust
+from metaraft.protocol.queries.quotas import CheckRoom, GetQuotas, ListQuotas
+from metaraft.protocol.queries.replication import GetReplication, ListBacklog, ListLinks
+from metaraft.protocol.queries.rewrites import GetQueued, ListQueued, ListRewrites, SurveyBucket
+from metaraft.protocol.queries.targets import GetTarget, ListTargets
 from metaraft.protocol.results import Failed, refused
-from metaraft.protocol.rewriting.queries import GetQueued, ListQueued, ListRewrites, SurveyBucket
-from metaraft.protocol.targets import GetTarget, ListTargets
-from metaraft.protocol.trust.messages import GetTrust
 from metaraft.query import (
     chunks,
     edges,
@@ -33,21 +32,22 @@ from metaraft.query import (
     lifecycle,
     list_uploads,
     named_keys,
+    node_keys,
     objects,
     quotas,
     replication,
     rewrites,
     targets,
-    trust,
     users,
 )
+from metaraft.query.bucket_snapshots import diff_bucket, get_past, list_past_objects, list_past_versions, list_pasts
+from metaraft.query.jobs import list_jobs, list_pairs
 from metaraft.query.list_objects import list_objects
 from metaraft.query.list_versions import list_versions
 from metaraft.query.objects import StoredObjectFound
-from metaraft.query.past.jobs import list_jobs, list_pairs
-from metaraft.query.past.listings import diff_bucket, list_past_objects, list_past_versions
-from metaraft.query.past.snapshots import get_past, list_pasts
 from metaraft.query.stripes import get_stripes, list_codings
+from metaraft.rows.bucket_snapshots.snapshots import snapshot_at
+from metaraft.rows.bucket_snapshots.view import View, view_of_alias
 from metaraft.rows.classes import all_classes
 from metaraft.rows.lookups import (
     BUCKET_NAME_CHARACTERS_MAX,
@@ -60,8 +60,6 @@ from metaraft.rows.lookups import (
     find_bucket,
     is_converting,
 )
-from metaraft.rows.past.snapshots import snapshot_at
-from metaraft.rows.past.view import View, view_of_alias
 from metaraft.rows.rewrites import find_progress
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
@@ -329,7 +327,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     SurveyBucket: _in_bucket(rewrites.survey_bucket),
     GetTarget: targets.get_target,
     ListTargets: targets.list_targets,
-    GetTrust: trust.get_trust,
+    GetTrust: node_keys.get_trust,
     GetReplication: _or_alias(replication.get_replication),
     ListLinks: replication.list_links,
     ListBacklog: replication.list_backlog,

@@ -10,7 +10,7 @@ yet. The page's `next_after` then ends in a NUL, which means that the common pre
 import msgspec
 
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.classes.names import STANDARD
+from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, StorageClass
 from metaraft.protocol.queries.objects import ListedObject, ListObjects, ObjectsFound
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, after_key, group_of, span_after

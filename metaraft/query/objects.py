@@ -16,6 +16,7 @@ from metaraft.protocol.queries.stripes import ListedStripe
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.list_objects import decode_head
 from metaraft.query.stripes import first_stripes
+from metaraft.rows.bucket_snapshots.view import view_of_alias
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import (
     RegisteredDisks,
@@ -28,7 +29,6 @@ from metaraft.rows.lookups import (
     no_upload,
     note_holders,
 )
-from metaraft.rows.past.view import view_of_alias
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
     REVISION_MAX,

@@ -4,13 +4,13 @@ from itertools import islice
 
 from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket, Which
-from metaraft.protocol.quotas import CheckRoom, GetQuotas, ListQuotas, QuotasFound
+from metaraft.protocol.queries.quotas import CheckRoom, GetQuotas, ListQuotas, QuotasFound
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.key_ranges import scan_after
 from metaraft.query.list_objects import decode_head
 from metaraft.query.objects import named_version, newest_version
+from metaraft.rows.bucket_snapshots.versions import is_covered
 from metaraft.rows.lookups import decode_part_head
-from metaraft.rows.past.versions import is_covered
 from metaraft.rows.quotas import decode_quota, over_quota, quotas_of, upload_bytes
 from metaraft.rows.schema import UPLOAD_ID_BYTES, Kind, Reader, invalid_key, part_key, space_key
 

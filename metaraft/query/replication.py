@@ -4,8 +4,8 @@ from collections.abc import Iterable
 
 from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.replication.model import Link, Waiting
-from metaraft.protocol.replication.queries import BacklogFound, GetReplication, LinksFound, ListBacklog, ListLinks
+from metaraft.protocol.queries.replication import BacklogFound, GetReplication, LinksFound, ListBacklog, ListLinks
+from metaraft.protocol.replication import Link, Waiting
 from metaraft.rows import replication as stored
 from metaraft.rows.schema import Reader, successor, versions_key
 

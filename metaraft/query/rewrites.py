@@ -7,10 +7,7 @@ import msgspec
 
 from metaraft.protocol.model import Bucket, Version, is_storable
 from metaraft.protocol.queries.objects import ObjectFound
-from metaraft.protocol.results import Failed, refused
-from metaraft.protocol.rewriting.goals import file_bytes, goal_of
-from metaraft.protocol.rewriting.model import RewriteProgress
-from metaraft.protocol.rewriting.queries import (
+from metaraft.protocol.queries.rewrites import (
     GetQueued,
     ListedQueued,
     ListQueued,
@@ -20,9 +17,11 @@ from metaraft.protocol.rewriting.queries import (
     Survey,
     SurveyBucket,
 )
+from metaraft.protocol.results import Failed, refused
+from metaraft.protocol.rewrites import RewriteProgress, file_bytes, goal_of
 from metaraft.query.key_ranges import scan_after
+from metaraft.rows.bucket_snapshots.versions import stored_version
 from metaraft.rows.lookups import decode_bucket
-from metaraft.rows.past.versions import stored_version
 from metaraft.rows.rewrites import decode_queued, find_progress, find_version, heads_of
 from metaraft.rows.schema import (
     VERSION_HEAD_BYTES,

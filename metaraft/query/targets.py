@@ -1,7 +1,7 @@
 """Reads of targets. Pure reads."""
 
+from metaraft.protocol.queries.targets import GetTarget, ListTargets, TargetsFound
 from metaraft.protocol.results import Failed
-from metaraft.protocol.targets import GetTarget, ListTargets, TargetsFound
 from metaraft.rows.schema import Reader
 from metaraft.rows.targets import all_targets, find_target
 

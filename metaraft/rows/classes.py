@@ -2,7 +2,7 @@
 
 import msgspec
 
-from metaraft.protocol.classes.names import CLASS_NAMES
+from metaraft.protocol.classes import CLASS_NAMES
 from metaraft.protocol.model import DefinedClass
 from metaraft.rows.schema import Kind, Reader, prefix, successor
 

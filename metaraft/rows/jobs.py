@@ -10,13 +10,13 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.limits import KEY_BYTES_MAX, KIB
+from metaraft.protocol.commands.jobs import STEPS_MAX
 from metaraft.protocol.commands.transactions import PIECES_MAX
-from metaraft.protocol.jobs.commands import STEPS_MAX
-from metaraft.protocol.jobs.model import BucketJob, Scope
-from metaraft.protocol.jobs.queries import Pair
+from metaraft.protocol.jobs import BucketJob, Scope
 from metaraft.protocol.model import DeleteMarker, Inline, Parts, Version
-from metaraft.rows.past.differences import differences
-from metaraft.rows.past.view import View
+from metaraft.protocol.queries.jobs import Pair
+from metaraft.rows.bucket_snapshots.differences import differences
+from metaraft.rows.bucket_snapshots.view import View
 from metaraft.rows.schema import Kind, Reader, bucket_key, space_key, successor
 
 EXAMINED_MAX = 1000

@@ -7,8 +7,8 @@ import msgspec
 from metaraft.protocol.model import Bucket, Usage
 from metaraft.protocol.quotas import OWNERS_QUOTA, Quota
 from metaraft.protocol.results import Failed, refused
+from metaraft.rows.bucket_snapshots.versions import kept_key, kept_usage
 from metaraft.rows.lookups import decode_bucket, decode_part_head
-from metaraft.rows.past.versions import kept_key, kept_usage
 from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
     Kind,

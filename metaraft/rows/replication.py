@@ -6,7 +6,7 @@ from functools import lru_cache
 import msgspec
 
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.replication.model import Link, Rules, Waiting
+from metaraft.protocol.replication import Link, Rules, Waiting
 from metaraft.rows.schema import REVISION_MAX, Kind, Reader, bucket_key, space_key, successor
 
 decode_waiting = msgspec.msgpack.Decoder(Waiting).decode

@@ -1,13 +1,13 @@
-"""Keys and lookups of the rows that `metaraft.state.rewriting` writes. Pure reads."""
+"""Keys and lookups of the rows that `metaraft.state.rewrites` writes. Pure reads."""
 
 from collections.abc import Iterator
 
 import msgspec
 
 from metaraft.protocol.model import Assembled, Body, Bucket, Part, PartHead, Parts
-from metaraft.protocol.rewriting.model import Queued, RewriteProgress
+from metaraft.protocol.rewrites import Queued, RewriteProgress
+from metaraft.rows.bucket_snapshots.versions import stored_version
 from metaraft.rows.lookups import decode_part_head
-from metaraft.rows.past.versions import stored_version
 from metaraft.rows.schema import (
     REVISION_MAX,
     Kind,

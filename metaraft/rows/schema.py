@@ -34,7 +34,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | QUOTA | space, `b` and bucket name, or `u` and account | `Quota` |
 | VERSION | space, bucket id, key, `0x00`, ~revision | `Version`; the newest of a key comes first |
 | NULL | space, bucket id, key, `0x00` | revision of the key's null version, if that is not the newest version |
-| PAST to ENDED_JOB | space, bucket's or job's id, ... | see `metaraft.rows.past` and `metaraft.rows.jobs` |
+| PAST to ENDED_JOB | space, bucket's or job's id, ... | see `metaraft.rows.bucket_snapshots` and `metaraft.rows.jobs` |
 | UPLOAD | space, bucket id, key, `0x00`, upload id | `Upload` |
 | PART | space, upload id, number | `PartHead` of an upload, or of the object completed from it |
 | PART_CHUNKS | space, upload id, number | that part's `ChunkRef`s, which a completion need not read |

@@ -28,11 +28,12 @@ from cluster.rpc.listening import serve_node
 from cluster.rpc.server import Reply, Request, Service
 from cluster.tracing.spans import open_exporter, traced
 from cluster.volumes import volume_of
+from metaraft.backup.backup_stream import Backups
 from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import can_preallocate
 from metaraft.protocol.addresses import listen_address
 from metaraft.protocol.authorization import PeerAuthorizer
-from metaraft.protocol.members.channels import MemberChannels
+from metaraft.protocol.channels import MemberChannels
 from metaraft.protocol.messages import (
     QUERY_BYTES_MAX,
     SERVICE,
@@ -53,8 +54,7 @@ from metaraft.server.health_reports import HealthReports, is_from_assigned
 from metaraft.server.membership_sync import MembershipSync
 from metaraft.server.proposals import not_leader
 from metaraft.server.ready_loop import ReadyLoop
-from metaraft.server.register_copy import copy_register, send_host_keys
-from metaraft.snapshot.backup_stream import Backups
+from metaraft.server.registry_copy import copy_register, send_host_keys
 from metaraft.snapshot.fetch import SnapshotFetcher
 from metaraft.snapshot.install import finish
 from metaraft.snapshot.log_retention import LogRetention

@@ -22,7 +22,7 @@ from cluster.log import get_logger
 from cluster.rpc.server import Reply, Request
 from metaraft.protocol.addresses import added_member, dial_address, new_address, with_members
 from metaraft.protocol.authorization import PeerAuthorizer
-from metaraft.protocol.members.channels import MemberChannels
+from metaraft.protocol.channels import MemberChannels
 from metaraft.protocol.messages import (
     Introduction,
     MembersResponse,

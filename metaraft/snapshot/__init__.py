@@ -1,1 +1,1 @@
-"""Snapshots: for lagging members, and for backup and restore."""
+"""The database that the leader sends to a lagging member."""

@@ -13,24 +13,24 @@ from metaraft.protocol.commands.buckets import (
     SetVersioning,
 )
 from metaraft.protocol.commands.locks import SetBucketLock
+from metaraft.protocol.commands.rewrites import EncryptExisting
 from metaraft.protocol.iam.model import ACCESS_SETTINGS
 from metaraft.protocol.model import COPIES_MAX, Bucket, Replicated, Scheme, invalid_coding
 from metaraft.protocol.results import BucketDone, Failed, Result, refused
-from metaraft.protocol.rewriting.commands import EncryptExisting
-from metaraft.rows.past.timeline import timeline_of
+from metaraft.rows.bucket_snapshots.timeline import timeline_of
 from metaraft.rows.quotas import account_quota_key
 from metaraft.rows.schema import Kind, bucket_key, setting_key, successor
+from metaraft.state.bucket_snapshots.trimming import drop_past, kept_past
 from metaraft.state.conversion import convert_bucket
 from metaraft.state.counters import Counters
-from metaraft.state.feed.edges import purge_responses
+from metaraft.state.edges import purge_responses
 from metaraft.state.feed.subscriptions import end_feed
 from metaraft.state.lifecycle import drop_lifecycle
 from metaraft.state.locks import fixed_versioning, invalid_default
 from metaraft.state.parts import open_uploads
-from metaraft.state.past.trimming import drop_past, kept_past
-from metaraft.state.replication.backlog import needs_versioning
-from metaraft.state.replication.links import drop_replication
-from metaraft.state.rewriting.queue import forget_done
+from metaraft.state.replication import drop_replication
+from metaraft.state.replication_backlog import needs_versioning
+from metaraft.state.rewrite_queue import forget_done
 from metaraft.state.uploads import end_upload
 from metaraft.state.versions import invalid_owner
 

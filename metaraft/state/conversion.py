@@ -10,7 +10,7 @@ Rules:
 * Versions in several buckets may share the parts of a completed upload. Shared parts keep the scheme with the most
   replicas, until only one bucket has the parts and that bucket is converted.
 * Only the number of replicas changes here. A version that needs new files, because it must be encrypted or has a part
-  that is or should be coded, is queued for `metaraft.state.rewriting`. An upload is queued once it is completed.
+  that is or should be coded, is queued for `metaraft.state.rewrites`. An upload is queued once it is completed.
 """
 
 from collections import Counter
@@ -32,8 +32,7 @@ from metaraft.protocol.model import (
     Version,
 )
 from metaraft.protocol.results import Converted, Result
-from metaraft.protocol.rewriting.goals import Goal, goal_of
-from metaraft.protocol.rewriting.model import Queued
+from metaraft.protocol.rewrites import Goal, Queued, goal_of
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_bucket, decode_part_chunks, decode_part_head
 from metaraft.rows.rewrites import find_queued
@@ -58,7 +57,7 @@ from metaraft.state.chunks import ROWS_MAX
 from metaraft.state.counters import Counters
 from metaraft.state.disks import note_grown
 from metaraft.state.references import count_references, move_references
-from metaraft.state.rewriting.queue import forget_done, set_queued, unqueue
+from metaraft.state.rewrite_queue import forget_done, set_queued, unqueue
 from metaraft.state.trash import add_trash, find_assembly
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode

@@ -15,7 +15,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from metaraft.protocol.classes.names import class_name
+from metaraft.protocol.classes import class_name
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.lifecycle import (
     EXPIRIES_MAX,
@@ -36,13 +36,13 @@ from metaraft.protocol.results import Expired, Failed, Restored, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import lifecycle_scan, lifecycle_totals
 from metaraft.rows.schema import REVISION_MAX, Kind, bucket_key, space_key, version_key, versions_stop
-from metaraft.state.classes.members import named_class, set_class
+from metaraft.state.classes import named_class, set_class
 from metaraft.state.counters import Counters
+from metaraft.state.edges import purge_responses
 from metaraft.state.feed.changes import feed_full, record
-from metaraft.state.feed.edges import purge_responses
 from metaraft.state.objects import delete_object
 from metaraft.state.parts import find_upload
-from metaraft.state.replication.backlog import awaits_replication
+from metaraft.state.replication_backlog import awaits_replication
 from metaraft.state.uploads import end_upload
 from metaraft.state.versions import Found, Place, place_of, readable_version, version_at
 

@@ -24,21 +24,20 @@ import msgspec
 
 from cluster.errors import UNDECODABLE
 from metaraft.protocol import commands
-from metaraft.protocol.classes.commands import AddClass, RemoveClass, SetClassDisks
 from metaraft.protocol.clock import TOLERANCE_MS, Clock
 from metaraft.protocol.command_and_query import Done
+from metaraft.protocol.commands import bucket_snapshots as past
+from metaraft.protocol.commands import jobs, replication
+from metaraft.protocol.commands import rewrites as rewriting
+from metaraft.protocol.commands.classes import AddClass, RemoveClass, SetClassDisks
+from metaraft.protocol.commands.node_keys import SetHostState, SetRegister, SetSharedFiles
+from metaraft.protocol.commands.quotas import SetQuota
+from metaraft.protocol.commands.targets import RemoveTarget, SetTarget
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.iam import commands as access
-from metaraft.protocol.jobs import commands as jobs
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import DEFAULT_SPACE, Bucket
-from metaraft.protocol.past import commands as past
-from metaraft.protocol.quotas import SetQuota
-from metaraft.protocol.replication import commands as replication
 from metaraft.protocol.results import Failed, Result, refused
-from metaraft.protocol.rewriting import commands as rewriting
-from metaraft.protocol.targets import RemoveTarget, SetTarget
-from metaraft.protocol.trust.messages import SetHostState, SetRegister, SetSharedFiles
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.membership import Membership, decode_change
 from metaraft.rows.encoding import encode_row
@@ -58,6 +57,7 @@ from metaraft.state import (
     chunks,
     conversion,
     disks,
+    edges,
     lease,
     lifecycle,
     named_keys,
@@ -65,26 +65,24 @@ from metaraft.state import (
     parts,
     quotas,
     rewrapping,
+    rewrites,
     targets,
     trash,
     uploads,
 )
-from metaraft.state.classes.definitions import add_class, remove_class, set_class_disks
+from metaraft.state import replication as links
+from metaraft.state.bucket_snapshots.history import set_history
+from metaraft.state.bucket_snapshots.snapshots import add_snapshot, remove_snapshot, set_schedules
+from metaraft.state.bucket_snapshots.trimming import erase_key, tend_past
+from metaraft.state.classes import add_class, remove_class, set_class_disks
 from metaraft.state.counters import Counters, no_such_bucket
-from metaraft.state.feed import edges, subscriptions, trimming
+from metaraft.state.feed import subscriptions, trimming
 from metaraft.state.iam import access_keys, entities, policies, users
 from metaraft.state.iam.changes import changed_subjects
-from metaraft.state.jobs.commands import advance_job, set_job_state, start_job
-from metaraft.state.jobs.steps import rename_prefix
+from metaraft.state.jobs import advance_job, rename_prefix, set_job_state, start_job
 from metaraft.state.lease import fenced
-from metaraft.state.past.snapshots import add_snapshot, remove_snapshot, set_schedules
-from metaraft.state.past.trimming import erase_key, tend_past
-from metaraft.state.past.window import set_history
-from metaraft.state.replication import links
-from metaraft.state.rewriting import drafts
-from metaraft.state.transactions.objects import check_object, rename_object
-from metaraft.state.transactions.transact import transact
-from metaraft.state.trust.commands import set_host_state, set_register, set_shared_files
+from metaraft.state.node_keys import set_host_state, set_register, set_shared_files
+from metaraft.state.transactions import check_object, rename_object, transact
 
 RESULT_KEPT_MS = 60_000
 """How long a command's result is kept after its `not_after`."""
@@ -249,9 +247,9 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.chunks.Dereference: fenced(trash.dereference),
     commands.chunks.Convert: fenced(conversion.convert),
     rewriting.EncryptExisting: _in_bucket(buckets.encrypt_existing),
-    rewriting.StagePart: fenced(_in_bucket(drafts.stage_part)),
-    rewriting.Rewrite: fenced(_in_bucket(drafts.rewrite)),
-    rewriting.NoteRewriteError: fenced(_in_bucket(drafts.note_rewrite_error)),
+    rewriting.StagePart: fenced(_in_bucket(rewrites.stage_part)),
+    rewriting.Rewrite: fenced(_in_bucket(rewrites.rewrite)),
+    rewriting.NoteRewriteError: fenced(_in_bucket(rewrites.note_rewrite_error)),
     commands.chunks.MarkGarbage: fenced(chunks.mark_garbage),
     commands.steward.AcquireLease: lease.acquire_lease,
     commands.steward.RaiseLevel: _raise_level,

@@ -29,18 +29,18 @@ from metaraft.protocol.envelope import ObjectName, access_of
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Assembled, Body, Bucket, DeleteMarker, Inline, Part, Parts, Version
 from metaraft.protocol.results import DeletionDone, Failed, ObjectDone, ObjectsDeleted, Result, refused
-from metaraft.protocol.rewriting.goals import goal_of
+from metaraft.protocol.rewrites import goal_of
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import find_part, is_converting
 from metaraft.rows.schema import object_key_of
-from metaraft.state.classes.members import named_class
+from metaraft.state.bucket_snapshots.preserving import keep_former
+from metaraft.state.classes import named_class
 from metaraft.state.counters import Counters
 from metaraft.state.feed.changes import feed_full, record_changed
 from metaraft.state.key_uses import recount
 from metaraft.state.locks import invalid_lock, new_lock, weakening
-from metaraft.state.past.keeping import keep_former
 from metaraft.state.references import ChunkChange, check_copy, check_new, check_shared, write_references
-from metaraft.state.replication.backlog import as_replica, note_changed, superseded
+from metaraft.state.replication_backlog import as_replica, note_changed, superseded
 from metaraft.state.trash import share_parts
 from metaraft.state.versions import (
     Found,

@@ -9,9 +9,10 @@ from itertools import chain, islice
 from msgspec.structs import replace
 
 from metaraft.protocol.command_and_query import Done
+from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.iam.model import Entity, User
 from metaraft.protocol.model import Bucket, Usage
-from metaraft.protocol.quotas import Quota, SetQuota
+from metaraft.protocol.quotas import Quota
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.access import find_entity
 from metaraft.rows.encoding import encode_row

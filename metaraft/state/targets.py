@@ -6,8 +6,9 @@ from msgspec.structs import replace
 
 from cluster.text import plural
 from metaraft.protocol.command_and_query import Done
+from metaraft.protocol.commands.targets import RemoveTarget, SetTarget
 from metaraft.protocol.results import Failed, Result, refused
-from metaraft.protocol.targets import TARGET_BYTES_MAX, TARGET_NAME_BYTES_MAX, TARGETS_MAX, RemoveTarget, SetTarget
+from metaraft.protocol.targets import TARGET_BYTES_MAX, TARGET_NAME_BYTES_MAX, TARGETS_MAX
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.feeds import put_subscription, subscriptions_to
 from metaraft.rows.replication import all_links

@@ -20,15 +20,15 @@ from metaraft.protocol.conditions import unmet
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import Assembled, Bucket, Upload, Version
 from metaraft.protocol.results import Failed, ObjectDone, Result, UploadDone, refused
-from metaraft.protocol.rewriting.goals import goal_of
+from metaraft.protocol.rewrites import goal_of
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Assembly, PartRows, Trash, assembly_key, parts_key, successor, upload_key
-from metaraft.state.classes.members import count_member, named_class
+from metaraft.state.classes import count_member, named_class
 from metaraft.state.counters import Counters
 from metaraft.state.key_uses import recount, unusable_key
 from metaraft.state.locks import new_lock
 from metaraft.state.parts import OpenUpload, find_upload, part_heads
-from metaraft.state.replication.backlog import as_replica, superseded
+from metaraft.state.replication_backlog import as_replica, superseded
 from metaraft.state.trash import add_trash, find_assembly
 from metaraft.state.versions import (
     Place,

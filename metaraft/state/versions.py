@@ -12,7 +12,7 @@ Rules (S3 User Guide: 'Retaining multiple versions of objects with S3 Versioning
 * A new version that is stored otherwise than it should be gets a CONVERSION row (`metaraft.state.conversion`).
 * A version is never removed while object lock protects it (`metaraft.state.locks`).
 * Each version that is added or removed is recorded in the bucket's feed, if that is on (`metaraft.state.feed`).
-* A version that a snapshot or the window covers is kept when it is removed (`metaraft.state.past`).
+* A version that a snapshot or the window covers is kept when it is removed (`metaraft.state.bucket_snapshots`).
 * Each version adds its bytes and one object to the usage of its bucket and owner; a delete marker adds nothing.
 """
 
@@ -27,10 +27,10 @@ from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import GRANTS_MAX, Acl
 from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Parts, Version, Versioning, Which
 from metaraft.protocol.results import Failed, ObjectDone, refused
-from metaraft.protocol.rewriting.goals import goal_of
+from metaraft.protocol.rewrites import goal_of
+from metaraft.rows.bucket_snapshots.versions import Heads, is_covered, past_key
+from metaraft.rows.bucket_snapshots.view import view_of_alias
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.past.versions import Heads, is_covered, past_key
-from metaraft.rows.past.view import view_of_alias
 from metaraft.rows.quotas import over_quota
 from metaraft.rows.schema import (
     REVISION_MAX,
@@ -42,16 +42,16 @@ from metaraft.rows.schema import (
     versions_key,
     versions_stop,
 )
-from metaraft.state.classes.members import count_member
+from metaraft.state.bucket_snapshots.history import note_time
+from metaraft.state.bucket_snapshots.preserving import keep_heads, keep_version
+from metaraft.state.classes import count_member
 from metaraft.state.conversion import convert_version
 from metaraft.state.counters import OWNER_BYTES_MAX, Counters
 from metaraft.state.feed.changes import feed_full, record_added, record_removed
 from metaraft.state.key_uses import recount, unusable_key
 from metaraft.state.locks import invalid_lock, protection
-from metaraft.state.past.keeping import keep_heads, keep_version
-from metaraft.state.past.window import note_time
-from metaraft.state.replication.backlog import note_added, note_removed
-from metaraft.state.rewriting.queue import unqueue
+from metaraft.state.replication_backlog import note_added, note_removed
+from metaraft.state.rewrite_queue import unqueue
 from metaraft.state.trash import Released, add_trash, release_body
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode

@@ -21,10 +21,10 @@ from cluster.config import Config
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.text import plural
+from metaraft.check.named_keys import Keyless
+from metaraft.check.references import WrongCounters
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Which
-from metaraft.snapshot.key_references import Keyless
-from metaraft.snapshot.references import WrongCounters
 
 _SHOWN_MAX = 1000
 """The most objects that the text output lists. The JSON output lists more."""

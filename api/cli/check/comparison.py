@@ -23,11 +23,11 @@ from api.data.nodes import Nodes
 from api.http.version_ids import version_id
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Timings
+from metaraft.check.references import WrongCounters
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.steward import CountUnderReplicated
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.chunks import Reference
-from metaraft.snapshot.references import WrongCounters
 
 NAMED_MAX = 100_000
 """The most chunks, and the most objects, that the report lists (chosen: about 30 MB each). The counts include the

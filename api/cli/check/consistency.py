@@ -29,7 +29,7 @@ from api.steward.repair.located import Located
 from api.steward.repair.rebuild import find_quarantined
 from api.steward.repair.repair import Repair
 from api.steward.repair.replicas import find_replicas
-from api.steward.repair.throttle import throttled
+from api.workers.throttle import throttled
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused
 from cluster.limits import Timings

@@ -22,15 +22,15 @@ from api.cli.check.replicas import ReplicaCheck
 from api.cli.check.trace import trace
 from api.data.chunk_rows import Place
 from api.data.nodes import Nodes
-from api.steward.repair.throttle import throttled
+from api.workers.throttle import throttled
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.bucket_snapshots import EraseKey
 from metaraft.protocol.commands.chunks import Dereference
 from metaraft.protocol.commands.objects import Condition, DeleteObject
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.model import Which
-from metaraft.protocol.past.commands import EraseKey
 from metaraft.protocol.queries.chunks import Reference
 from metaraft.protocol.queries.objects import GetObject
 

@@ -12,7 +12,7 @@ import msgspec
 import trio
 
 from api.steward.orphans import HORIZONS, PAGE
-from api.steward.repair.throttle import throttled
+from api.workers.throttle import throttled
 from chunkd.protocol.client import ChunkClient
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata

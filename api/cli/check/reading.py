@@ -26,7 +26,7 @@ from api.data.nodes import Nodes
 from api.steward.repair.decoding import fragments_of, read_stripe
 from api.steward.repair.located import Located
 from api.steward.repair.repair import REST_PER_COPY
-from api.steward.repair.throttle import throttled
+from api.workers.throttle import throttled
 from chunkd.protocol.client import ChunkClient, Verdict
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import Timings

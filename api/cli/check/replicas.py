@@ -29,7 +29,7 @@ from api.steward.repair.rebuild import find_quarantined, read_chunk
 from api.steward.repair.reconciler import SETTLE_S
 from api.steward.repair.repair import Repair
 from api.steward.repair.replicas import find_replicas
-from api.steward.repair.throttle import throttled
+from api.workers.throttle import throttled
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import DropSurplus, SurplusReplica

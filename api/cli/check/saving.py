@@ -8,12 +8,12 @@ from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.identity import operator_identity
 from cluster.log import quiet
-from metaraft.snapshot.backup_file import Manifest
-from metaraft.snapshot.save import Watcher, save
+from metaraft.backup.backup_file import Manifest
+from metaraft.backup.save import Watcher, save
 
 
 def save_snapshot(config: Config, file: Path, progress: Meter, *, replace: bool) -> Manifest:
-    """Save the metadata of the running cluster to a file. Raises as `metaraft.snapshot.save.save`."""
+    """Save the metadata of the running cluster to a file. Raises as `metaraft.backup.save.save`."""
     quiet()
     return save(config, operator_identity(config), file, replace=replace, watcher=_Progress(progress))
 

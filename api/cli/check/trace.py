@@ -6,7 +6,7 @@ from collections.abc import Set as AbstractSet
 import trio
 
 from api.data.chunk_rows import Place
-from api.steward.repair.throttle import throttled
+from api.workers.throttle import throttled
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.chunks import ListReferences, Reference

@@ -11,7 +11,7 @@ import click
 
 from api.cli.options import Size
 from api.cli.output import command
-from api.edge.token import Token, parse_token
+from api.origin.token import Token, parse_token
 from cluster.errors import Refused
 from cluster.limits import MIB
 from cluster.ports import is_loopback, join_listen
@@ -87,7 +87,7 @@ def run(
 
 
 def _token(directory: Path, file: str | None, origins: tuple[str, ...]) -> Token:
-    from api.edge.register.origins import check_origin
+    from api.origin.addresses import check_origin
 
     text = "" if file else os.environ.get(VARIABLE, "")
     path = Path(file or directory / "token")

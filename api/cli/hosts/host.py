@@ -33,7 +33,7 @@ from api.cli.options import directory_argument
 from api.cli.output import command, print_error, say, unwrap_interrupt
 from api.client.endpoint import directory_of
 from api.data.nodes import Nodes
-from api.trust.registration import read_register
+from api.host_sync.registration import read_register
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused, TrilithError
 from cluster.local.hosts import is_named, is_this_host

@@ -20,17 +20,17 @@ import trio
 from api.cli.hosts.places import LostHost, MemberPlace, hosts_of_disks, member_to_move, read_members
 from api.cli.hosts.protocol import DISKS_MAX, PORTS, ROLES, Grant, Join, Joined, Noted, Request, Response
 from api.data.nodes import Nodes
-from api.trust.items import CERTIFICATE, read_item
-from api.trust.registration import own_gate, read_trust, register_keys, withdraw_host
-from api.trust.sharing import apply_shared, own_recipient, share
+from api.host_sync.items import CERTIFICATE, read_item
+from api.host_sync.registration import own_gate, read_trust, register_keys, withdraw_host
+from api.host_sync.sharing import apply_shared, own_recipient, share
 from cluster.config import CHUNK_DAEMON, ApiConfig, Config, Identity, StewardConfig, address, dump
 from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.identity import certify, read_cluster_keys, read_credentials, read_public_key
 from cluster.local import public
 from cluster.local.hosts import local_nodes_only
+from cluster.node_keys.peer_check import FILE_NAME as REGISTER_FILE
 from cluster.ports import HOST_PORT, HOST_PORTS, is_loopback, join_listen, parse_listen
-from cluster.trust.gate import FILE_NAME as REGISTER_FILE
 from metaraft.members.resize import next_name
 from metaraft.protocol.addresses import remembered, with_members
 from metaraft.protocol.client import MetaClient

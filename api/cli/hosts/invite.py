@@ -39,7 +39,7 @@ from api.cli.options import Duration, config_of, dir_option
 from api.cli.output import command, human_seconds, say
 from api.cli.session import operate
 from api.data.nodes import Nodes
-from api.trust.registration import read_register, require_authority, rotation_advice
+from api.host_sync.registration import read_register, require_authority, rotation_advice
 from cluster.config import Config
 from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable

@@ -27,6 +27,8 @@ import click
 import msgspec
 import trio
 
+from api.cli.disks.add import add_daemon
+from api.cli.disks.remove import remove_daemon
 from api.cli.grammar import Renamed
 from api.cli.hosts.exchange import connected
 from api.cli.hosts.places import MemberPlace, describe_survival, follow_members, read_members
@@ -35,8 +37,6 @@ from api.cli.local.first_start import disk_option, public_endpoint
 from api.cli.local.up import start_detached
 from api.cli.metadata.member import replace_member
 from api.cli.metadata.voters import add_member
-from api.cli.nodes.add import add_daemon
-from api.cli.nodes.remove import remove_daemon
 from api.cli.options import directory_argument
 from api.cli.output import command, say
 from api.cli.session import operate
@@ -52,9 +52,9 @@ from cluster.local.create import ensure_private_folder, require_utf8_path
 from cluster.local.hints import status
 from cluster.local.public import PUBLIC_FILES
 from cluster.local.supervisor import PID_FILE, RUN_NAME
+from cluster.node_keys.peer_check import FILE_NAME as REGISTER_FILE
 from cluster.ports import host_ports, listen_address, require_reachable_name
 from cluster.process import read_pid
-from cluster.trust.gate import FILE_NAME as REGISTER_FILE
 from metaraft.protocol.client import MetaClient
 
 STATE_FILE = "joining.json"

@@ -6,14 +6,14 @@ from collections.abc import Collection, Mapping
 import msgspec
 import trio
 
-from api.cli.nodes.movement import deadline
+from api.cli.disks.movement import deadline
 from api.data.nodes import NodeState
 from api.data.space import disks_in_use, disks_of_node, host_of_disk
 from cluster.config import Address, Config, MemberConfig, TcpAddress, address
 from cluster.errors import Refused, Unavailable
 from cluster.local.sections import move_member, write_members
+from cluster.node_keys.registry import Register
 from cluster.ports import host_of
-from cluster.trust.register import Register
 from metaraft.protocol.addresses import dial_address, remembered, with_members
 from metaraft.protocol.client import MetaClient, Metadata
 from metaraft.protocol.commands.disks import RegisterDisk

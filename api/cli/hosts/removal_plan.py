@@ -9,9 +9,9 @@ from api.data.layout import name_order
 from api.data.space import host_of_disk
 from cluster.config import TcpAddress
 from cluster.errors import Refused
+from cluster.node_keys.registry import Register
 from cluster.ports import HOST_PORT, HOST_PORTS
 from cluster.text import plural
-from cluster.trust.register import Register
 from metaraft.protocol.model import Disk
 from metaraft.protocol.zones import ZONES_MIN, Zones
 

@@ -16,18 +16,18 @@ import click
 import msgspec
 import trio
 
+from api.cli.disks.last_replicas import restore_if_needed
+from api.cli.disks.movement import copies_needed, deadline, leaving, loses_coding
+from api.cli.disks.remove import DiskRemoval, last_replicas
 from api.cli.hosts.places import publish_addresses, read_members
 from api.cli.hosts.removal_plan import RemovalPlan, plan_removal
 from api.cli.local.first_start import stale_url_advice
 from api.cli.metadata.voters import describe_voters
-from api.cli.nodes.last_replicas import restore_if_needed
-from api.cli.nodes.movement import copies_needed, deadline, leaving, loses_coding
-from api.cli.nodes.remove import DiskRemoval, last_replicas
 from api.cli.options import config_of, dir_option, plan_option, yes_option
 from api.cli.output import command, confirm, human_bytes, say
 from api.cli.session import operate
 from api.data.nodes import Nodes, NodeState
-from api.trust.registration import read_register, rotation_advice, withdraw_host
+from api.host_sync.registration import read_register, rotation_advice, withdraw_host
 from cluster.config import Config, TcpAddress
 from cluster.errors import Refused, Unavailable
 from cluster.local.hints import status
@@ -37,7 +37,7 @@ from cluster.text import plural
 from metaraft.members.operator import Operator, member_of
 from metaraft.members.resize import add_learner, next_name, remove_slot, wait_caught_up
 from metaraft.protocol.addresses import added_slot
-from metaraft.protocol.classes.pools import taking_disks
+from metaraft.protocol.classes import taking_disks
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.model import Disk, SpaceInfo

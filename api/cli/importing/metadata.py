@@ -13,7 +13,7 @@ from api.http.storage_classes import STORAGE_CLASS
 from api.s3.formats.headers import CONTENT_HEADERS, METADATA, REDIRECT
 from api.s3.formats.locks import lock_headers
 from cluster.errors import Corrupt, Refused
-from metaraft.protocol.classes.names import STANDARD
+from metaraft.protocol.classes import STANDARD
 
 ENCRYPTION = "x-amz-server-side-encryption"
 

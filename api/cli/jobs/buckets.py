@@ -4,6 +4,7 @@ import shlex
 
 import click
 
+from api.cli.bucket_snapshots.points import resolve
 from api.cli.jobs.following import (
     describe_counts,
     describe_step,
@@ -16,13 +17,12 @@ from api.cli.jobs.following import (
 )
 from api.cli.options import BUCKET, TEXT, client_of, plan_option, reaches_cluster, yes_option
 from api.cli.output import command, confirm, print_json, say
-from api.cli.past.points import resolve
 from api.cli.shell.names import complete_bucket
 from api.client.http import Client
 from api.client.progress import shown
-from api.native.jobs.schema import CloneOrder, PlannedStep, RestoreOrder
+from api.native.jobs_schema import CloneOrder, PlannedStep, RestoreOrder
 from cluster.text import plural
-from metaraft.protocol.jobs.model import Counts
+from metaraft.protocol.jobs import Counts
 
 _STEPS_SHOWN_MAX = 10
 

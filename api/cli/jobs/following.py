@@ -12,11 +12,11 @@ from api.cli.output import human_bytes, meter, print_json, say
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.native.jobs.schema import JobEntry, JobOrder, PlannedStep, PlanPage
+from api.native.jobs_schema import JobEntry, JobOrder, PlannedStep, PlanPage
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import plural
-from metaraft.protocol.jobs.model import Counts
+from metaraft.protocol.jobs import Counts
 
 POLL_S = 0.2
 

@@ -12,7 +12,7 @@ from api.cli.shell.names import complete_name
 from api.client import names
 from api.client.http import Client
 from api.client.progress import shown
-from api.native.jobs.schema import RenameOrder
+from api.native.jobs_schema import RenameOrder
 from cluster.errors import Refused
 
 

@@ -14,7 +14,7 @@ from api.client.progress import shown
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.text import plural
-from metaraft.snapshot.backup_file import Manifest, read_manifest
+from metaraft.backup.backup_file import Manifest, read_manifest
 
 _FILE = click.Path(path_type=Path, dir_okay=False)
 

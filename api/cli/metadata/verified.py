@@ -10,8 +10,8 @@ from cluster.errors import Corrupt
 from cluster.identity import read_cluster_keys
 from cluster.local.restored import OldDisk
 from cluster.sealing import Sealer
+from metaraft.backup.backup_file import Manifest, read_manifest, verify
 from metaraft.protocol.iam.model import AccessKey
-from metaraft.snapshot.backup_file import Manifest, read_manifest, verify
 
 KEYS_SHOWN_MAX = 20
 """The most access keys that the text output lists. The JSON output lists all."""
@@ -45,7 +45,7 @@ class Verified(msgspec.Struct):
 
 
 def verify_backup(file: Path, cluster_key_file: Path | None) -> Verified:
-    """Verify every byte and every row of a file. Raises as `metaraft.snapshot.backup_file.verify`."""
+    """Verify every byte and every row of a file. Raises as `metaraft.backup.backup_file.verify`."""
     sealer = None if cluster_key_file is None else Sealer(*read_cluster_keys(cluster_key_file).all)
     with meter() as progress:
         progress.start(f"verifying {file.name}", read_manifest(file).size)

@@ -6,6 +6,8 @@ from typing import Any
 import click
 import msgspec
 
+from api.cli.bucket_snapshots import settings
+from api.cli.bucket_snapshots.removal import remove_with_past, require_removal
 from api.cli.grammar import variant
 from api.cli.objects.bucket_encryption import describe_encryption, set_encryption, takes_default_encryption
 from api.cli.objects.caching import describe_caching, set_caching, takes_caching
@@ -13,8 +15,6 @@ from api.cli.objects.rewrites import describe_rewriting, encrypt_existing, show_
 from api.cli.objects.watch import describe_feed, switch_feed
 from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster
 from api.cli.output import Skipped, command, human_bytes, print_json
-from api.cli.past import keeping
-from api.cli.past.removal import remove_with_past, require_removal
 from api.cli.quotas import describe_quota, quota_body, takes_quota
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, multipart, names
@@ -22,7 +22,7 @@ from api.client.http import Client, Response, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.client.removal import removing
-from api.native.past.schema import Past
+from api.native.bucket_snapshots_schema import Past
 from api.native.schema import BucketCaching, BucketFeed, ObjectEntry, QuotaEntry, VersionEntry
 from cluster.errors import Refused
 from cluster.text import plural
@@ -241,7 +241,7 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
     _print_quotas(found)
     _print_copies(found)
     click.echo(f"  versioning {shown(found['versioning'])}")
-    for line in keeping.describe_past(msgspec.convert(found["past"], Past)) if "past" in found else ():
+    for line in settings.describe_past(msgspec.convert(found["past"], Past)) if "past" in found else ():
         click.echo(f"  {line}")
     _print_feed(found)
     _print_caching(found)
@@ -287,7 +287,7 @@ def describe_lock(found: dict[str, Any]) -> str:
     help="Keep the old version when an object is replaced or deleted.",
 )
 @click.option("--feed/--no-feed", default=None, help="Record its changes, for `trilith watch` and other readers.")
-@keeping.takes_keeping
+@settings.takes_keeping
 @takes_caching
 @takes_default_encryption
 @takes_rewrite
@@ -322,7 +322,7 @@ def set_bucket(
     stay; the output names those that keep the bucket public.
     """
     limits, scheme = quota_body(quota, quota_objects), _scheme_body(copies, coded)
-    schedules = keeping.schedules_of(every, keep)
+    schedules = settings.schedules_of(every, keep)
     if (key is not None or existing) and not encrypt:
         raise click.UsageError(f"{'--existing' if existing else '--key'} needs --encrypt")
     if plan:
@@ -343,7 +343,7 @@ def set_bucket(
         if versioned is not None:
             state = _STATES["enable" if versioned else "suspend"]
             found |= decode(put_json(client, f"{bucket_path(name)}/versioning", versioning=state), dict[str, Any])
-        found |= keeping.set_keeping(client, name, history, schedules)
+        found |= settings.set_keeping(client, name, history, schedules)
         if caches:
             caching = set_caching(client, name, cache_control, edge_responses=edge_responses)
             found["caching"] = msgspec.to_builtins(caching)
@@ -363,7 +363,7 @@ def _print_changes(name: str, found: dict[str, Any]) -> None:
     _print_quotas(found)
     if "versioning" in found:
         click.echo(f"  versioning {shown(found['versioning'])}")
-    for line in keeping.describe_changes(found):
+    for line in settings.describe_changes(found):
         click.echo(f"  {line}")
     _print_feed(found)
     _print_caching(found)

@@ -24,9 +24,9 @@ from api.cli.session import operate
 from api.cli.sharing import Sharing
 from api.data.space import disks_in_use
 from api.events.registry import reseal_targets
+from api.host_sync.items import CLUSTER_KEY
 from api.iam.sts.credentials import USER_SESSION_S_MAX
 from api.kms.registry import reseal_named_keys
-from api.trust.items import CLUSTER_KEY
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused
 from cluster.identity import read_cluster_keys, write_cluster_keys

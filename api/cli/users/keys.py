@@ -196,7 +196,7 @@ def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None
     if not _ROOT_SECRET.fullmatch(secret):
         raise Refused("BadSecret", "the secret key is not valid: 8 to 128 printable ASCII characters without spaces")
     from api.cli.sharing import Sharing  # 0.1 s, which the other commands on keys do not need
-    from api.trust.items import ROOT_KEY
+    from api.host_sync.items import ROOT_KEY
 
     sharing = Sharing(config)
     until_s = replace_root_secret(config, secret, lambda: sharing.spread(ROOT_KEY), revoke=revoke)

@@ -13,7 +13,7 @@ from collections.abc import Collection, Sequence
 
 from cluster.placement import Placement
 from cluster.text import plural
-from metaraft.protocol.classes.pools import taking_disks
+from metaraft.protocol.classes import taking_disks
 from metaraft.protocol.model import FRAGMENTS_MAX, Coded, Disk, invalid_coding
 from metaraft.protocol.zones import ZONES_MIN, Zones
 

@@ -13,9 +13,9 @@ from api.edge.cache.files import block_set
 from api.edge.cache.fills import Counters, Fills
 from api.edge.cache.fingerprints import Fingerprints
 from api.edge.cache.store import Store
-from api.edge.protocol import References
 from api.edge.upstream.hosts import Upstream
 from api.http.ranges import Span
+from api.origin.protocol import References
 from chunkd.protocol.chunk_format import block_count
 from cluster.limits import BLOCK_BYTES, Limits
 

@@ -21,9 +21,9 @@ from api.edge.cache.files import Read, block_set, read_blocks, read_nowait, run_
 from api.edge.cache.fills import SLICE_BLOCKS, Counters, Fills, slice_end
 from api.edge.cache.fingerprints import Fingerprints
 from api.edge.cache.store import Chunk, Store
-from api.edge.protocol import GetReferences, References, decode, encode
 from api.edge.upstream.hosts import Upstream
 from api.http.ranges import Span
+from api.origin.protocol import GetReferences, References, decode, encode
 from chunkd.protocol.chunk_format import block_count
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BLOCK_BYTES, MIB

@@ -14,8 +14,8 @@ import trio
 from api.edge.cache.files import block_set, run_length, write_blocks
 from api.edge.cache.fingerprints import Fingerprints, fingerprints_of
 from api.edge.cache.store import Chunk, Store
-from api.edge.protocol import GetBlocks, encode
 from api.edge.upstream.hosts import Upstream
+from api.origin.protocol import GetBlocks, encode
 from chunkd.protocol.chunk_format import HASH_BYTES, block_count, first_wrong, invalid
 from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.limits import BLOCK_BYTES, MIB

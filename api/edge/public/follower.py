@@ -4,10 +4,10 @@ import math
 
 import trio
 
-from api.edge.protocol import decode, encode
-from api.edge.public.kept import KeptResponses
-from api.edge.register.calls import EVICTIONS, Evictions
+from api.edge.public.cached import KeptResponses
 from api.edge.upstream.hosts import Upstream
+from api.origin.calls import EVICTIONS, Evictions
+from api.origin.protocol import decode, encode
 from cluster.errors import TrilithError
 
 SILENT_S = 3.0

@@ -13,15 +13,15 @@ import trio
 
 from api.edge.cache.cache import Cache
 from api.edge.cache.forwarder import Answer, Forwarder
-from api.edge.protocol import DOWNLOAD_S, TAGS
+from api.edge.public.cached import Kept, KeptResponses, memory_of
 from api.edge.public.follower import Follower
-from api.edge.public.kept import Kept, KeptResponses, memory_of
 from api.edge.public.warming import WARM_BYTES_MAX, WARM_HEADER
 from api.edge.upstream.hosts import Upstream
 from api.http.cache_control import parse_directives, parse_seconds, shared_lifetime
 from api.http.conditions import CONDITION_HEADERS, decide_read, parse_conditions, parse_date_ms, range_applies
 from api.http.messages import Request, Response
 from api.http.ranges import content_range, parse_range
+from api.origin.protocol import DOWNLOAD_S, TAGS
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import MIB
 

@@ -7,11 +7,11 @@ from msgspec.structs import replace
 
 from api.edge.cache.cache import Cache
 from api.edge.cache.forwarder import Forwarder
-from api.edge.protocol import decode, encode
 from api.edge.public.reads import PublicReads
-from api.edge.register.calls import REPORT
-from api.edge.register.register import IDLE_REPORT_S, REPORT_S
 from api.edge.upstream.hosts import Upstream
+from api.origin.calls import REPORT
+from api.origin.protocol import decode, encode
+from api.origin.registry import IDLE_REPORT_S, REPORT_S
 from cluster.errors import TrilithError
 from metaraft.protocol.commands.edges import EdgeReport
 

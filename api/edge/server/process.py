@@ -22,12 +22,12 @@ from api.edge.cache.store import Store
 from api.edge.public.reads import PublicReads
 from api.edge.public.reports import send_reports
 from api.edge.server.metrics import Metrics
-from api.edge.token import Token
 from api.edge.upstream.hosts import WAIT_S, Upstream
 from api.http.counters import RequestCounters
 from api.http.messages import Handler, Request, Response
 from api.native import errors as native
 from api.operator.health import CHECKS, PATHS
+from api.origin.token import Token
 from api.s3.protocol import errors as s3
 from api.server.connection_limits import Connections, Listener
 from api.server.forwarded import TrustedProxies

@@ -17,9 +17,9 @@ from urllib.parse import unquote, urlsplit
 
 import trio
 
-from api.edge.protocol import BODY, CALL, CALL_PATH, CLIENT, CREDENTIAL, ERROR, MESSAGE_BYTES_MAX, PREFIX, decode
 from api.edge.upstream.connection import Broken, Connection, Reply
 from api.http.messages import Request
+from api.origin.protocol import BODY, CALL, CALL_PATH, CLIENT, CREDENTIAL, ERROR, MESSAGE_BYTES_MAX, PREFIX, decode
 from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable, WireError, from_wire
 from cluster.log import get_logger
 from cluster.ports import join_listen

@@ -19,7 +19,8 @@ from cluster.config import Config
 from cluster.sealing import Sealer
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.feed import Change, Feed, Gap, Subscription
-from metaraft.protocol.targets import GetTarget, Target
+from metaraft.protocol.queries.targets import GetTarget
+from metaraft.protocol.targets import Target
 
 PARALLEL = 32
 """Events of one bucket that are on their way to one target (chosen)."""

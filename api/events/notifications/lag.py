@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from api.events.notifications.schema import Delivery
-from api.feed.news import read_feeds
+from api.feed.watch import read_feeds
 from api.http.timestamps import iso_time
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.feed import Feed

@@ -21,13 +21,15 @@ from cluster.errors import Refused, TrilithError
 from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.feeds import RemoveSubscription, ReplayChanges, SkipChanges
+from metaraft.protocol.commands.targets import RemoveTarget, SetTarget
 from metaraft.protocol.feed import Feed
 from metaraft.protocol.iam.model import Entity
 from metaraft.protocol.iam.queries import ListAccessKeys
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.feeds import OLDEST, ReadChanges, SubscriptionState
+from metaraft.protocol.queries.targets import GetTarget
 from metaraft.protocol.queries.users import GetUser
-from metaraft.protocol.targets import ALL_ACCOUNTS, GetTarget, RemoveTarget, SetTarget, Target
+from metaraft.protocol.targets import ALL_ACCOUNTS, Target
 
 ALLOWED_MAX = 100
 """Users that a target may name (chosen)."""

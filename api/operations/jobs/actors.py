@@ -13,7 +13,7 @@ from api.access.keyring import Keyring
 from api.access.principal import Context, Facts, Principal
 from api.access.sessions import Session
 from api.http.timestamps import iso_second
-from metaraft.protocol.jobs.model import Starter
+from metaraft.protocol.jobs import Starter
 
 _FACTS = ("aws:sourceip", "aws:securetransport", "aws:viaawsservice", "aws:useragent", "aws:referer", "s3:tlsversion")
 """The condition keys of the request that starts a job which also hold for its steps."""

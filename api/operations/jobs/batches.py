@@ -18,13 +18,13 @@ from api.operations.commits import read
 from api.operations.jobs.actors import Acting
 from api.operations.names import decode_key
 from cluster.errors import Refused
+from metaraft.protocol.bucket_snapshots import Point
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.model import Acl
-from metaraft.protocol.jobs.model import Scope, Skip, Step
-from metaraft.protocol.jobs.queries import ListPairs, Pair
+from metaraft.protocol.jobs import Scope, Skip, Step
 from metaraft.protocol.model import Version
-from metaraft.protocol.past.model import Point
+from metaraft.protocol.queries.jobs import ListPairs, Pair
 
 _OF_ONE_KEY = frozenset(
     {"AccessDenied", "InvalidKey", "KeyTooLong", "KeyExists", "NamedKeyDisabled", "NoSuchNamedKey", "NoSuchKey"}

@@ -1,4 +1,4 @@
-"""Plans, starts, finds and cancels jobs for a caller. `api.steward.bucket_jobs` runs them."""
+"""Plans, starts, finds and cancels jobs for a caller. `api.steward.jobs` runs them."""
 
 from dataclasses import replace
 
@@ -14,12 +14,12 @@ from api.operations.jobs.batches import Batch, Batches
 from api.operations.names import check_bucket
 from api.operations.permissions.bucket_access import BucketAccess
 from cluster.errors import Refused, Unavailable
+from metaraft.protocol.bucket_snapshots import parse_alias
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.buckets import CreateBucket
-from metaraft.protocol.jobs.commands import RenamePrefix, SetJobState, StartJob
-from metaraft.protocol.jobs.model import BucketJob, Scope, invalid_scope
-from metaraft.protocol.jobs.queries import ListJobs, ListPairs
-from metaraft.protocol.past.aliases import parse_alias
+from metaraft.protocol.commands.jobs import RenamePrefix, SetJobState, StartJob
+from metaraft.protocol.jobs import BucketJob, Scope, invalid_scope
+from metaraft.protocol.queries.jobs import ListJobs, ListPairs
 
 _ATOMIC_ATTEMPTS = 3
 """How often a small rename is tried at once while its keys change. Then it becomes a job, which refuses such writes."""

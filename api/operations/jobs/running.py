@@ -2,8 +2,8 @@
 
 from cluster.errors import Refused
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.jobs.model import BucketJob
-from metaraft.protocol.jobs.queries import ListJobs
+from metaraft.protocol.jobs import BucketJob
+from metaraft.protocol.queries.jobs import ListJobs
 
 
 async def running_jobs(meta: Metadata, deadline: float) -> tuple[BucketJob, ...]:

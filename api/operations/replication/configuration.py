@@ -15,7 +15,7 @@ from msgspec.structs import astuple, replace
 
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.limits import KEY_BYTES_MAX, MIB
-from metaraft.protocol.replication.model import Route, Rules
+from metaraft.protocol.replication import Route, Rules
 
 RULES_MAX = 1000
 ID_CHARACTERS_MAX = 255

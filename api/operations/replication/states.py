@@ -7,8 +7,8 @@ import msgspec
 from cluster.errors import Refused
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Bucket, Version
-from metaraft.protocol.replication.model import Link
-from metaraft.protocol.replication.queries import LinksFound, ListLinks
+from metaraft.protocol.queries.replication import LinksFound, ListLinks
+from metaraft.protocol.replication import Link
 
 
 class LinkState(msgspec.Struct, frozen=True):

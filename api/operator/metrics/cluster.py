@@ -5,7 +5,6 @@ from typing import get_args
 
 from prometheus_client.core import Metric
 
-from api.edge.register.schema import EdgeFacts
 from api.operations.replication.states import LinkState
 from api.operator.metrics.families import Row, gauges, states
 from api.operator.schema import (
@@ -25,6 +24,7 @@ from api.operator.schema import (
     ServiceFacts,
     StatusFacts,
 )
+from api.origin.schema import EdgeFacts
 from chunkd.protocol.messages import VerifierStatus
 from cluster.volumes import Capacity
 from metaraft.protocol.messages import Role

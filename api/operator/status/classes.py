@@ -8,10 +8,9 @@ from api.operator.schema import ClassFacts
 from chunkd.protocol.messages import NodeStatus
 from cluster.config import Config
 from cluster.text import plural
-from metaraft.protocol.classes.names import STANDARD
-from metaraft.protocol.classes.pools import pool_disks, shortage, taking_disks
+from metaraft.protocol.classes import STANDARD, pool_disks, shortage, taking_disks
 from metaraft.protocol.model import Coded, DefinedClass, Replicated, SpaceInfo, StorageClass, Usage, scheme_for
-from metaraft.protocol.rewriting.goals import file_bytes
+from metaraft.protocol.rewrites import file_bytes
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
 

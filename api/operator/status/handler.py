@@ -14,40 +14,40 @@ from api.data.coding.placement import not_carried
 from api.data.layout import Layout, Site, capacity_of, name_order, usable_bytes
 from api.data.nodes import Nodes, NodeState
 from api.data.space import METADATA_SHARE, disks_in_use, host_of_disk, is_absent
-from api.edge.register.facts import edge_facts, edge_notes
-from api.edge.register.register import read_edges
-from api.feed.news import read_feeds
+from api.feed.watch import read_feeds
+from api.host_sync.registration import read_trust
 from api.kms.problems import KeyProblems
 from api.openapi.operations import described
 from api.operations.quotas import all_quotas
 from api.operator.adapter import NO_STORE
 from api.operator.process import Process
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
+from api.operator.status.bucket_snapshots import past_notes, read_past
 from api.operator.status.classes import class_facts, class_reasons
 from api.operator.status.codings import coding_facts, coding_reasons, codings
 from api.operator.status.encryption import EncryptionStatus, encryption_notes, encryption_reasons
 from api.operator.status.feeds import feed_facts, feed_notes
+from api.operator.status.host_sync import trust_notes
 from api.operator.status.hosts import host_facts, voter_notes
 from api.operator.status.jobs import job_notes, read_jobs
 from api.operator.status.lifecycle import lifecycle_note, read_lifecycle
-from api.operator.status.links import read_link_states, replication_notes
 from api.operator.status.notifications import notification_facts, notification_notes
-from api.operator.status.past import past_notes, read_past
 from api.operator.status.protection import BucketSchemes, Cluster, listed, protection
 from api.operator.status.reasons import learner_reasons, next_steps, node_reasons, replica_reasons, too_few_disks
-from api.operator.status.replication import read_replication
+from api.operator.status.replicas import read_replication
+from api.operator.status.replication import read_link_states, replication_notes
 from api.operator.status.rewrites import read_rewrites, rewrite_notes
 from api.operator.status.services import services
-from api.operator.status.trust import trust_notes
-from api.trust.registration import read_trust
+from api.origin.facts import edge_facts, edge_notes
+from api.origin.registry import read_edges
 from chunkd.protocol.client import NodeStatus
 from cluster.config import Address, Config, TcpAddress, address
 from cluster.errors import TrilithError
 from cluster.local.hints import replace_disk
+from cluster.node_keys.host_keys import reloaded
 from cluster.ports import host_of
 from cluster.rpc.server import Channel
 from cluster.text import plural
-from cluster.trust.host_keys import reloaded
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Disk, RepairProgress, SpaceInfo

@@ -5,7 +5,7 @@ from collections.abc import Container, Iterable, Iterator
 from api.data.space import disks_in_use
 from api.operator.schema import ChunkdFacts, StatusFacts
 from api.operator.status.hosts import host_reasons, nodes_of_down_hosts
-from api.operator.status.replication import Replication
+from api.operator.status.replicas import Replication
 from cluster.local.hints import check
 from cluster.text import plural
 from metaraft.protocol.messages import MemberStatus

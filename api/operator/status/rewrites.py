@@ -8,7 +8,7 @@ from api.operator.schema import RewriteFacts
 from cluster.errors import TrilithError
 from cluster.text import plural
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.rewriting.queries import ListRewrites
+from metaraft.protocol.queries.rewrites import ListRewrites
 
 _NAMED_MAX = 5
 

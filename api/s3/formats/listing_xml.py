@@ -20,7 +20,7 @@ from api.s3.protocol import xml
 from api.s3.protocol.checksums import HEADERS, elements_of
 from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.request import S3Request
-from metaraft.protocol.classes.names import CLASS_NAMES, class_name
+from metaraft.protocol.classes import CLASS_NAMES, class_name
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload
 from metaraft.protocol.queries.objects import ListedObject, ListedVersion, VersionsFound
 from metaraft.protocol.queries.uploads import UploadsFound

@@ -14,7 +14,7 @@ from api.operations.replication.states import replication_status
 from api.s3.formats.structured import Shape
 from api.s3.protocol import xml
 from metaraft.protocol.model import Bucket, Version
-from metaraft.protocol.replication.model import VersionOrigin
+from metaraft.protocol.replication import VersionOrigin
 
 ROOT = "ReplicationConfiguration"
 

@@ -26,7 +26,7 @@ from api.s3.protocol.lookup import find_version
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import xml_response
 from cluster.errors import Refused
-from metaraft.protocol.classes.names import class_name
+from metaraft.protocol.classes import class_name
 
 ATTRIBUTES = ("ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize")
 """The attributes, in the order in which the response has them."""

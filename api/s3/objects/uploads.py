@@ -36,7 +36,7 @@ from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import no_content, xml_response
 from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX, Limits
-from metaraft.protocol.classes.names import class_name
+from metaraft.protocol.classes import class_name
 from metaraft.protocol.model import ChecksumAlgorithm, ChecksumType
 from metaraft.protocol.queries.uploads import PartsListed
 

@@ -7,7 +7,7 @@ from api.http.messages import Request
 from api.http.storage_classes import STORAGE_CLASS
 from api.s3.protocol.operation import Operation
 from cluster.errors import Refused
-from metaraft.protocol.classes.names import CLASS_NAMES, STANDARD
+from metaraft.protocol.classes import CLASS_NAMES, STANDARD
 
 _FEATURES: Mapping[str, str] = {
     "x-amz-object-lock-event-hold": "an event hold",

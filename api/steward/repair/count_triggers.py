@@ -19,7 +19,7 @@ import math
 from collections.abc import Iterable
 
 from api.data.nodes import NodeState
-from api.steward.repair.throttle import SLEEP_PER_STEP
+from api.workers.throttle import SLEEP_PER_STEP
 
 
 class CountTriggers:

@@ -34,14 +34,14 @@ import trio
 from api.data.chunk_rows import batches, read_named, read_rows
 from api.data.layout import Layout
 from api.data.nodes import Nodes
-from api.steward.jobs import Job
 from api.steward.repair.count import Count
 from api.steward.repair.count_triggers import CountTriggers
 from api.steward.repair.repair import Repair
 from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.replicas import Replicas, Work
 from api.steward.repair.short_reports import restore_short
-from api.steward.repair.throttle import throttled
+from api.workers.throttle import throttled
+from api.workers.worker import Job
 from cluster.errors import Refused
 from cluster.limits import Timings
 from cluster.log import get_logger

@@ -27,7 +27,7 @@ from api.steward.repair.located import Located, LocatedFile
 from api.steward.repair.rebuild import rebuild
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet
 from api.steward.repair.stripe_plan import plan_chunk
-from api.steward.repair.throttle import Pace
+from api.workers.throttle import Pace
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import MIB, Timings

@@ -17,7 +17,7 @@ from api.steward.repair.located import Located, LocatedFile
 from api.steward.repair.repair import Repair
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet, ReplicaPlan
 from api.steward.repair.stripe_plan import plan_chunk
-from api.steward.repair.throttle import throttled
+from api.workers.throttle import throttled
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
 from cluster.limits import Timings

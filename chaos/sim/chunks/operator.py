@@ -9,11 +9,11 @@ from typing import Any
 import trio
 from msgspec.structs import replace
 
-from api.cli.nodes.add import register
-from api.cli.nodes.change import find_disk
-from api.cli.nodes.movement import loses_coding
-from api.cli.nodes.remove import DiskRemoval
-from api.cli.nodes.replace import make_plan, take_into_use
+from api.cli.disks.add import register
+from api.cli.disks.change import find_disk
+from api.cli.disks.movement import loses_coding
+from api.cli.disks.remove import DiskRemoval
+from api.cli.disks.replace import make_plan, take_into_use
 from api.data.space import disks_in_use
 from chaos.sim.chunks.cluster import BUCKETS, ZONES, Cluster
 from chaos.sim.chunks.world import TIMINGS, Process
@@ -22,9 +22,9 @@ from cluster.errors import Refused, TrilithError, Unavailable
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket, SetScheme
 from metaraft.protocol.commands.disks import ChangeDisk
+from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo
 from metaraft.protocol.queries.buckets import GetBucket
-from metaraft.protocol.quotas import SetQuota
 
 ACTIVE_MIN = 4
 """Disks that take chunks, at least: one more than a bucket has copies."""

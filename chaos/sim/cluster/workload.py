@@ -11,8 +11,10 @@ from typing import NamedTuple
 
 from chaos.sim.oracle.model import CHUNK_BYTES, SCHEME
 from cluster.errors import OutcomeUnknown
+from metaraft.protocol.bucket_snapshots import Point, alias_of
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot, TendPast
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.chunks import Ack, Dereference, MarkGarbage, StoredChunk
 from metaraft.protocol.commands.disks import RegisterDisk
@@ -21,9 +23,6 @@ from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.commands.transactions import CheckObject, Operation, RenameObject, Transact
 from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.model import Bucket, ChunkRef, Disk, Inline, Part, Parts
-from metaraft.protocol.past.aliases import alias_of
-from metaraft.protocol.past.commands import AddSnapshot, RemoveSnapshot, TendPast
-from metaraft.protocol.past.model import Point
 from metaraft.protocol.queries import AnyQuery
 from metaraft.protocol.queries.buckets import BucketFound, BucketsFound, GetBucket, ListBuckets
 from metaraft.protocol.queries.chunks import GetHolders, GetSpace, SpaceFound

@@ -20,7 +20,7 @@ import msgspec
 
 from chaos.sim.oracle.journal_model import Twin, WatchedJournal
 from chaos.sim.oracle.model import same
-from chaos.sim.oracle.model_past import PastModel
+from chaos.sim.oracle.model_bucket_snapshots import PastModel
 from chaos.sim.oracle.model_queries import agrees, expected_answer
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.queries import AnyQuery, QueryResult

@@ -6,10 +6,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.sim.oracle.model import CHUNK_BYTES, ROWS_MAX, names_of, refused, same
-from chaos.sim.oracle.model_past import PastModel
+from chaos.sim.oracle.model_bucket_snapshots import PastModel
+from metaraft.protocol.bucket_snapshots import Point, alias_of
 from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Parts, SpaceInfo, UploadedPart, Usage, Version
-from metaraft.protocol.past.aliases import alias_of
-from metaraft.protocol.past.model import Point
 from metaraft.protocol.queries import AnyQuery, QueryResult
 from metaraft.protocol.queries.buckets import BucketFound, BucketsFound, GetBucket, ListBuckets
 from metaraft.protocol.queries.chunks import GetHolders, GetSpace, HoldersFound, SpaceFound

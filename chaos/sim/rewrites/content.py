@@ -12,7 +12,7 @@ from api.data.pending_chunks import PendingChunks
 from api.data.writer import Writer
 from api.encryption.cipher import ObjectKey, PartKey, PartSecret
 from api.kms.object_keys import NewKey
-from api.steward.rewriting.content import Paced
+from api.steward.rewrites.content import Paced
 from chaos.sim.chunks.world import World
 from cluster.errors import Unavailable
 from metaraft.protocol.encryption import Encryption
@@ -24,7 +24,7 @@ type Ciphertexts = dict[bytes, tuple[bytes, bytes]]
 
 
 class SimulatedContent:
-    """An `api.steward.rewriting.content.Content` for one process. Rows have object keys unwrapped."""
+    """An `api.steward.rewrites.content.Content` for one process. Rows have object keys unwrapped."""
 
     def __init__(self, world: World, writer: Writer, buffers: BufferPool, ciphertexts: Ciphertexts) -> None:
         self._world = world

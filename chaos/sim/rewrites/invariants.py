@@ -19,12 +19,12 @@ from chaos.sim.chunks.metadata import State
 from chaos.sim.chunks.world import World
 from chaos.sim.rewrites.content import Ciphertexts
 from cluster.errors import Corrupt
+from metaraft.check.references import WrongCounters, compare
 from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands.rewrites import Rewrite, StagePart
 from metaraft.protocol.model import Assembled, Inline, Part, Parts, Version
 from metaraft.protocol.results import Failed, Result
-from metaraft.protocol.rewriting.commands import Rewrite, StagePart
-from metaraft.protocol.rewriting.goals import goal_of
-from metaraft.protocol.rewriting.model import part_sizes
+from metaraft.protocol.rewrites import goal_of, part_sizes
 from metaraft.protocol.zones import Zones
 from metaraft.rows.lookups import chunk_schemes, decode_bucket, decode_chunk, disks_of, find_part
 from metaraft.rows.schema import (
@@ -39,7 +39,6 @@ from metaraft.rows.schema import (
     successor,
     version_key,
 )
-from metaraft.snapshot.references import WrongCounters, compare
 
 _VERSIONS = (Kind.VERSION, Kind.PAST)
 _UNTOUCHED = (Kind.BUCKET_USAGE, Kind.OWNER_USAGE, Kind.QUOTA, Kind.FEED)

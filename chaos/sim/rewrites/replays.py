@@ -11,7 +11,7 @@ from chaos.sim.chunks.metadata import MetadataClient, State
 from chaos.sim.chunks.world import Process, World
 from cluster.errors import OutcomeUnknown, TrilithError
 from metaraft.protocol.command_and_query import Command
-from metaraft.protocol.rewriting.commands import Rewrite, StagePart
+from metaraft.protocol.commands.rewrites import Rewrite, StagePart
 
 
 class ReplayingClient(MetadataClient):

@@ -14,21 +14,21 @@ from chaos.sim.chunks.world import TIMINGS, World
 from chaos.sim.rewrites.content import SimulatedContent
 from cluster.errors import TrilithError
 from cluster.limits import KIB, MIB
-from metaraft.protocol.classes.commands import AddClass, RemoveClass, SetClassDisks
-from metaraft.protocol.classes.names import CLASS_NAMES
+from metaraft.protocol.classes import CLASS_NAMES
 from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketEncryption, SetScheme, SetVersioning
+from metaraft.protocol.commands.classes import AddClass, RemoveClass, SetClassDisks
 from metaraft.protocol.commands.feeds import SwitchFeed
 from metaraft.protocol.commands.lifecycle import Expire, Expiry, SetLifecycle
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, PutObject, SetTags
+from metaraft.protocol.commands.quotas import SetQuota
+from metaraft.protocol.commands.rewrites import EncryptExisting
 from metaraft.protocol.commands.uploads import CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.model import ChunkRef, Coded, Inline, Part, Parts, Replicated, Scheme, Which, scheme_for
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.objects import GetObject
-from metaraft.protocol.quotas import SetQuota
-from metaraft.protocol.rewriting.commands import EncryptExisting
 
 BUCKETS = ("plain", "versioned")
 KEYS = tuple("abcdef")

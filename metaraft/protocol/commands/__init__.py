@@ -12,27 +12,27 @@ The field `epoch` of a command is the epoch of the steward's lease. The command 
 steward has acquired the lease since. The epoch 0 marks a command that does not come from a steward.
 """
 
-from metaraft.protocol.classes.commands import ClassCommand
+from metaraft.protocol.commands.bucket_snapshots import PastCommand
 from metaraft.protocol.commands.buckets import BucketCommand
 from metaraft.protocol.commands.chunks import ChunkCommand
+from metaraft.protocol.commands.classes import ClassCommand
 from metaraft.protocol.commands.disks import DiskCommand
 from metaraft.protocol.commands.edges import EdgeCommand
 from metaraft.protocol.commands.feeds import FeedCommand
+from metaraft.protocol.commands.jobs import JobCommand
 from metaraft.protocol.commands.lifecycle import LifecycleCommand
 from metaraft.protocol.commands.locks import LockCommand
 from metaraft.protocol.commands.named_keys import NamedKeyCommand
+from metaraft.protocol.commands.node_keys import TrustCommand
 from metaraft.protocol.commands.objects import ObjectCommand
+from metaraft.protocol.commands.quotas import SetQuota
+from metaraft.protocol.commands.replication import ReplicationCommand
+from metaraft.protocol.commands.rewrites import RewriteCommand
 from metaraft.protocol.commands.steward import StewardCommand
+from metaraft.protocol.commands.targets import TargetCommand
 from metaraft.protocol.commands.transactions import TransactionCommand
 from metaraft.protocol.commands.uploads import UploadCommand
 from metaraft.protocol.iam.commands import AccessCommand
-from metaraft.protocol.jobs.commands import JobCommand
-from metaraft.protocol.past.commands import PastCommand
-from metaraft.protocol.quotas import SetQuota
-from metaraft.protocol.replication.commands import ReplicationCommand
-from metaraft.protocol.rewriting.commands import RewriteCommand
-from metaraft.protocol.targets import TargetCommand
-from metaraft.protocol.trust.messages import TrustCommand
 
 type AnyCommand = (
     BucketCommand

@@ -10,7 +10,7 @@ from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Body, Checksum, ChecksumAlgorithm, Which
-from metaraft.protocol.replication.model import VersionOrigin
+from metaraft.protocol.replication import VersionOrigin
 from metaraft.protocol.results import ObjectDone, ObjectsDeleted
 
 DELETIONS_MAX = 250

@@ -9,7 +9,7 @@ from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Part, Which
-from metaraft.protocol.replication.model import VersionOrigin
+from metaraft.protocol.replication import VersionOrigin
 from metaraft.protocol.results import ObjectDone, PartDone, UploadDone
 
 

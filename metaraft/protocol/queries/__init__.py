@@ -7,25 +7,24 @@ most `limit` entries, read a bounded number of rows, and say where to continue.
 import msgspec
 
 from metaraft.protocol.iam.queries import AccessQuery, AccessQueryResult
-from metaraft.protocol.jobs.queries import JobQuery, JobResult
-from metaraft.protocol.past.queries import PastQuery, PastResult
+from metaraft.protocol.queries.bucket_snapshots import DiffBucket, DiffFound, PastQuery, PastResult
 from metaraft.protocol.queries.buckets import BucketQuery, BucketResult
 from metaraft.protocol.queries.chunks import ChunkQuery, ChunkResult
-from metaraft.protocol.queries.diff import DiffBucket, DiffFound
 from metaraft.protocol.queries.edges import EdgeQuery, EdgeResult
 from metaraft.protocol.queries.feeds import FeedQuery, FeedResult
+from metaraft.protocol.queries.jobs import JobQuery, JobResult
 from metaraft.protocol.queries.lifecycle import LifecycleQuery, LifecycleResult
 from metaraft.protocol.queries.named_keys import NamedKeyQuery, NamedKeyResult
+from metaraft.protocol.queries.node_keys import GetTrust, TrustFound
 from metaraft.protocol.queries.objects import ObjectQuery, ObjectResult
+from metaraft.protocol.queries.quotas import QuotaQuery, QuotasFound
+from metaraft.protocol.queries.replication import ReplicationQuery, ReplicationResult
+from metaraft.protocol.queries.rewrites import RewriteQuery, RewriteResult
 from metaraft.protocol.queries.stripes import StripeQuery, StripeResult
+from metaraft.protocol.queries.targets import TargetQuery, TargetsFound
 from metaraft.protocol.queries.uploads import UploadQuery, UploadResult
 from metaraft.protocol.queries.users import UserQuery, UserResult
-from metaraft.protocol.quotas import QuotaQuery, QuotasFound
-from metaraft.protocol.replication.queries import ReplicationQuery, ReplicationResult
 from metaraft.protocol.results import Failed
-from metaraft.protocol.rewriting.queries import RewriteQuery, RewriteResult
-from metaraft.protocol.targets import TargetQuery, TargetsFound
-from metaraft.protocol.trust.messages import GetTrust, TrustFound
 
 type AnyQuery = (
     BucketQuery

@@ -4,7 +4,7 @@ import msgspec
 
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import Bucket, Usage
-from metaraft.protocol.rewriting.model import RewriteProgress
+from metaraft.protocol.rewrites import RewriteProgress
 
 
 class BucketFound(msgspec.Struct, frozen=True, tag="bucket_found"):

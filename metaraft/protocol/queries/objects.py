@@ -1,11 +1,11 @@
 """Queries on objects and their versions, and the results of these queries.
 
-The `bucket` of a query may be an alias (`metaraft.protocol.past.aliases`). The result has the bucket itself.
+The `bucket` of a query may be an alias (`metaraft.protocol.bucket_snapshots`). The result has the bucket itself.
 """
 
 import msgspec
 
-from metaraft.protocol.classes.names import STANDARD
+from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, UploadedPart, Version, Which

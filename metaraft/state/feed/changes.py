@@ -2,13 +2,13 @@
 
 from msgspec.structs import replace
 
+from metaraft.protocol.commands.jobs import AdvanceJob, RenamePrefix
 from metaraft.protocol.commands.lifecycle import Expire
 from metaraft.protocol.commands.locks import SetLegalHold, SetRetention
 from metaraft.protocol.commands.objects import CopyObject, PutObject, SetAcl, SetTags
 from metaraft.protocol.commands.transactions import RenameObject
 from metaraft.protocol.commands.uploads import CompleteUpload
 from metaraft.protocol.feed import Change, ChangeKind, Feed, Origin
-from metaraft.protocol.jobs.commands import AdvanceJob, RenamePrefix
 from metaraft.protocol.model import Bucket, DeleteMarker, Version
 from metaraft.protocol.results import Failed
 from metaraft.rows.encoding import encode_row

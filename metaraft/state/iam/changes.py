@@ -9,6 +9,7 @@ from metaraft.protocol.commands import AnyCommand, named_keys
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting
 from metaraft.protocol.commands.edges import RemoveEdge, SetCaching
 from metaraft.protocol.commands.feeds import SetSubscriptions, SwitchFeed
+from metaraft.protocol.commands.jobs import StartJob
 from metaraft.protocol.iam import commands as access
 from metaraft.protocol.iam.changes import (
     Subjects,
@@ -20,7 +21,6 @@ from metaraft.protocol.iam.changes import (
     user_subject,
 )
 from metaraft.protocol.iam.model import AccessKey, Entity
-from metaraft.protocol.jobs.commands import StartJob
 from metaraft.protocol.named_keys import NamedKey
 from metaraft.rows.access import entity_of
 

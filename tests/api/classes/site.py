@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import trio
 
 from api.steward.repair.replicas import find_replicas
-from metaraft.protocol.classes.commands import AddClass
+from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Coded
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.objects import GetObject

@@ -5,7 +5,7 @@ import json
 import trio
 
 from api.steward import replication
-from metaraft.protocol.classes.commands import AddClass
+from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
 from tests.api.cli.importing.test_s3 import run
 from tests.api.cli.importing.test_settings import _environment  # noqa: F401 - a fixture

@@ -6,12 +6,12 @@ import re
 import trio
 from msgspec import convert
 
-from api.cli.nodes import classes
-from api.cli.nodes.movement import why_needed
-from api.cli.nodes.node import _outage
+from api.cli.disks import classes
+from api.cli.disks.movement import why_needed
+from api.cli.local.process import _outage
 from api.operator.schema import StatusFacts
 from cluster.exit_codes import CommandExit
-from metaraft.protocol.classes.commands import SetClassDisks
+from metaraft.protocol.commands.classes import SetClassDisks
 from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.classes.site import ids, running_site
 from tests.api.cli.served import NO_KEYS, Trilith

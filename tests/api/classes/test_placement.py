@@ -4,8 +4,8 @@ import pytest
 
 from cluster.errors import Refused
 from cluster.limits import KIB, MIB
-from metaraft.protocol.classes.commands import RemoveClass, SetClassDisks
 from metaraft.protocol.commands.buckets import SetScheme
+from metaraft.protocol.commands.classes import RemoveClass, SetClassDisks
 from metaraft.protocol.commands.disks import RemoveDisk
 from metaraft.protocol.model import Coded
 from tests.api.classes.site import COLD, FAST, IA, ids, running_site

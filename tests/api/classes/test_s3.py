@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from metaraft.protocol.classes.commands import AddClass
+from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
 from tests.api.classes.site import COLD, IA, running_site
 from tests.api.s3.browser_forms import CONTENT_TYPE, body, signed

@@ -9,7 +9,7 @@ import trio
 
 from api.edge.cache.store import Store
 from api.edge.server.process import Settings, run_edge
-from api.edge.token import Token, digest_of, new_secret
+from api.origin.token import Token, digest_of, new_secret
 from api.server.exchanges import asgi_send
 from api.server.server import serve
 from api.server.sockets import BatchListener, bind

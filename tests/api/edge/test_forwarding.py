@@ -11,7 +11,7 @@ import trio
 from botocore.config import Config
 from botocore.session import Session
 
-from api.edge.protocol import CALL, CLIENT, CREDENTIAL, GetBlocks, GetReferences, References, decode, encode
+from api.origin.protocol import CALL, CLIENT, CREDENTIAL, GetBlocks, GetReferences, References, decode, encode
 from api.s3.protocol import long_responses
 from api.server.connection_limits import tls_context
 from api.server.sockets import address_of, bind

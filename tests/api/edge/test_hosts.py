@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from api.edge.public import reports
-from api.edge.register import calls
 from api.edge.upstream.hosts import Upstream
+from api.origin import calls
 from cluster.local.public import AUTHORITY_PATH
 from tests.api.edge.running_edge import OriginHost, running_edge
 from tests.api.s3.signed_client import Client

@@ -6,16 +6,18 @@ import pytest
 import trio
 
 from api.feed import follower
-from api.feed.news import News
+from api.feed.watch import News
 from api.steward.feed_trimming import FeedTrimming, _shares
-from api.steward.jobs import run_jobs
 from api.steward.subscriptions import Subscriptions
+from api.workers.worker import run_jobs
 from cluster.errors import Unavailable
 from cluster.limits import Limits, Timings
 from metaraft.protocol.commands.feeds import ReplayChanges, SetSubscriptions, SkipChanges, SwitchFeed
+from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.feed import Subscriber, SubscriptionId
 from metaraft.protocol.queries.feeds import ListFeeds, ReadChanges
-from metaraft.protocol.targets import GetTarget, SetTarget, Target
+from metaraft.protocol.queries.targets import GetTarget
+from metaraft.protocol.targets import Target
 from tests.api.whole_cluster import refused, running_cluster
 from tests.polling import PATIENCE_S, until
 

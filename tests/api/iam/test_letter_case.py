@@ -2,8 +2,8 @@
 
 import pytest
 
+from metaraft.check.iam import wrong_access_rows
 from metaraft.protocol.commands.steward import RaiseLevel
-from metaraft.snapshot.access_references import wrong_access_rows
 from tests.api.iam.local_iam import LocalIam
 from tests.api.iam.sdk import document, trust
 

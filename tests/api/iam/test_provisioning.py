@@ -5,7 +5,7 @@ import pytest
 
 from api.iam.entities import absent
 from cluster.oidc import OidcConfig
-from metaraft.snapshot.access_references import wrong_access_rows
+from metaraft.check.iam import wrong_access_rows
 from tests.api.iam.local_iam import LocalIam
 from tests.api.iam.sdk import document, running_sdk, trust
 

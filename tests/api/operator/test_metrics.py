@@ -18,10 +18,11 @@ from cluster.config import MetricsConfig
 from cluster.identity import NodeIdentity, make_ca, make_token, write_cluster_keys
 from cluster.sealing import ClusterKeys
 from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.replication import SetReplication
+from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.model import Coded
-from metaraft.protocol.replication.commands import SetReplication
-from metaraft.protocol.replication.model import Rules
-from metaraft.protocol.targets import SetTarget, Target
+from metaraft.protocol.replication import Rules
+from metaraft.protocol.targets import Target
 from tests.api.native.test_native import LARGE, SMALL
 from tests.api.operations.test_users import ANN, add_ann_and_bob, operator
 from tests.api.whole_cluster import WholeCluster, refused, running_cluster

@@ -11,7 +11,9 @@ import trio
 from api.events.targets import seal_credentials
 from api.s3.protocol import xml
 from cluster.sealing import ClusterKeys
-from metaraft.protocol.targets import GetTarget, SetTarget, Target
+from metaraft.protocol.commands.targets import SetTarget
+from metaraft.protocol.queries.targets import GetTarget
+from metaraft.protocol.targets import Target
 from tests.api.s3.local_dialect import completion
 from tests.api.s3.signed_client import Client
 from tests.api.served_cluster import served

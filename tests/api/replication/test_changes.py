@@ -9,9 +9,10 @@ from msgspec.structs import replace
 
 from api.replication.link import LinkSender
 from api.steward import replication
-from metaraft.protocol.classes.commands import AddClass
+from metaraft.protocol.commands.classes import AddClass
+from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.model import Replicated
-from metaraft.protocol.targets import GetTarget, SetTarget
+from metaraft.protocol.queries.targets import GetTarget
 from tests.api.replication.sites import ENABLED, document, rule, two_sites
 from tests.polling import PATIENCE_S
 

@@ -28,7 +28,8 @@ from cluster.errors import Refused
 from cluster.identity import Credentials
 from cluster.limits import Limits
 from cluster.sealing import Sealer
-from metaraft.protocol.targets import SetTarget, Target
+from metaraft.protocol.commands.targets import SetTarget
+from metaraft.protocol.targets import Target
 from tests.api.local_metadata import LaggingMetadata
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.s3.example_requests import LIMITS, Example, configure, prepare

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field, replace
 
 from api.s3.protocol.operations import OPERATIONS, Operation
 from cluster.limits import Limits
-from metaraft.protocol.classes.commands import AddClass
+from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
 from tests.api.s3.browser_forms import CONTENT_TYPE, body, signed
 from tests.api.s3.local_dialect import Caller, completion, md5

@@ -10,9 +10,9 @@ import trio
 
 from api.steward import conversion
 from api.steward.conversion import BucketConversion
-from api.steward.jobs import run_jobs
 from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
+from api.workers.worker import run_jobs
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.commands.chunks import Convert
 from metaraft.protocol.model import Replicated

@@ -17,6 +17,7 @@ from api.steward.garbage_collector import Tally
 from api.steward.lifecycle import Expiration
 from cluster.errors import Unavailable
 from cluster.limits import Timings
+from metaraft.check.references import compare
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.lifecycle import Expire, SetLifecycle
 from metaraft.protocol.commands.locks import SetBucketLock
@@ -28,7 +29,6 @@ from metaraft.protocol.queries.lifecycle import GetLifecycle, ListScans
 from metaraft.protocol.queries.objects import GetObject, ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 from metaraft.rows.schema import Kind, bucket_key
-from metaraft.snapshot.references import compare
 from tests.api.local_metadata import FakeMetadata
 from tests.api.steward.local_steward import steward
 from tests.metaraft.metadata import COPIES, put

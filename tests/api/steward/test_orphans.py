@@ -9,10 +9,10 @@ import pytest
 import trio
 
 from api.steward import orphans
-from api.steward.jobs import run_jobs
 from api.steward.orphans import OrphanSweep
 from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
+from api.workers.worker import run_jobs
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.identity import NodeIdentity

@@ -12,7 +12,7 @@ from api.access.principal import Principal
 from api.http.conditions import NO_CONDITION
 from api.http.digests import ExpectedDigests
 from api.steward import horizon, lease, orphans
-from api.steward.repair import throttle
+from api.workers import throttle
 from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.commands.steward import AcquireLease

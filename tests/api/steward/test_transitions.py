@@ -5,8 +5,8 @@ from msgspec.structs import replace
 
 from api.operations.lifecycle import stored
 from api.operations.lifecycle.rules import MOVED_BYTES_MIN, Rules
-from metaraft.protocol.classes.commands import AddClass, RemoveClass
 from metaraft.protocol.command_and_query import Done
+from metaraft.protocol.commands.classes import AddClass, RemoveClass
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.lifecycle import Expire, Expiry, SetLifecycle
 from metaraft.protocol.commands.locks import SetBucketLock

@@ -10,15 +10,15 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.sim import mutation_test
 from chaos.sim.campaign import run_each
-from chaos.sim.chunk_mutants import CHUNK_MUTANTS
 from chaos.sim.chunks.daemon import Daemon
 from chaos.sim.cluster.transcript import Transcript
-from chaos.sim.mutants import Mutant
+from chaos.sim.mutants import search
+from chaos.sim.mutants.chunks import CHUNK_MUTANTS
+from chaos.sim.mutants.mutant import Mutant
+from chaos.sim.mutants.stripes import STRIPE_MUTANTS
 from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_chunks import simulate
-from chaos.sim.stripe_mutants import STRIPE_MUTANTS
 from tests.conftest import SIM_SEED
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -55,7 +55,7 @@ def test_no_chunk_is_lost_or_leaked_by_many_fresh_seeds() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", [*CHUNK_MUTANTS, *STRIPE_MUTANTS], ids=lambda mutant: mutant.name)
 def test_a_planted_fault_of_a_rule_for_chunks_is_found(mutant: Mutant) -> None:
-    assert mutation_test.run(mutant, range(mutation_test.SEEDS)).invariant
+    assert search.run(mutant, range(search.SEEDS)).invariant
 
 
 @pytest.mark.exhaustive

@@ -7,9 +7,9 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.sim import mutation_test
 from chaos.sim.campaign import run_each
-from chaos.sim.feed_mutants import FEED_MUTANTS
+from chaos.sim.mutants import search
+from chaos.sim.mutants.feeds import FEED_MUTANTS
 from chaos.sim.simulate_feeds import simulate
 from tests.conftest import SIM_SEED
 
@@ -33,4 +33,4 @@ def test_feed_and_state_agree_and_all_changes_arrive_in_many_fresh_seeds():
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", FEED_MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_planted_fault_of_a_feed_is_found(mutant):
-    assert mutation_test.run(mutant, range(20)).invariant in ("feed", "order", "delivery")
+    assert search.run(mutant, range(20)).invariant in ("feed", "order", "delivery")

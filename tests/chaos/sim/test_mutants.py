@@ -6,12 +6,13 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.sim import mutation_test, report
+from chaos.sim import report
 from chaos.sim.faults.figure_eight import FigureEight
 from chaos.sim.faults.late_answers import LateAnswers
 from chaos.sim.faults.reelection import Reelection
 from chaos.sim.faults.slow_leader import SlowLeader
-from chaos.sim.mutants import MUTANTS, Mutant
+from chaos.sim.mutants import search
+from chaos.sim.mutants.mutant import MUTANTS, Mutant
 from chaos.sim.oracle.invariants import Violation
 from chaos.sim.unguarded import cluster
 from tests.chaos.sim.scripted import Restart, StaleReader, play
@@ -54,7 +55,7 @@ def test_mutants_have_unique_names_and_restore_the_code() -> None:
 @pytest.mark.parametrize(("name", "scenario", "timeout_s", "invariant"), FOUND_BY_SCENARIO)
 def test_a_planted_fault_is_found_by_its_scenario(name: str, scenario: type, timeout_s: float, invariant: str) -> None:
     assert play(scenario, 1, timeout_s)[scenario.succeeded] == 1
-    (mutant,) = mutation_test.named([name])
+    (mutant,) = search.named([name])
     with mutant.planted(), pytest.raises(Violation, match=f"^{invariant}: "):
         play(scenario, 1, timeout_s)
 
@@ -62,14 +63,14 @@ def test_a_planted_fault_is_found_by_its_scenario(name: str, scenario: type, tim
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("name", FOUND_FAST)
 def test_a_planted_fault_is_found_within_20_seeds(name: str) -> None:
-    (mutant,) = mutation_test.named([name])
-    assert mutation_test.run(mutant, range(20)).invariant
+    (mutant,) = search.named([name])
+    assert search.run(mutant, range(20)).invariant
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_each_planted_fault_is_found_within_200_seeds(mutant: Mutant) -> None:
-    assert mutation_test.run(mutant, range(mutation_test.SEEDS)).invariant
+    assert search.run(mutant, range(search.SEEDS)).invariant
 
 
 @pytest.mark.exhaustive

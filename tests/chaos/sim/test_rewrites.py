@@ -7,9 +7,9 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.sim import mutation_test
 from chaos.sim.campaign import run_each
-from chaos.sim.rewrite_mutants import REWRITE_MUTANTS
+from chaos.sim.mutants import search
+from chaos.sim.mutants.rewrites import REWRITE_MUTANTS
 from chaos.sim.simulate_rewrites import simulate
 from tests.conftest import SIM_SEED
 
@@ -35,4 +35,4 @@ def test_no_object_changes_and_no_space_leaks_in_many_fresh_seeds():
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", REWRITE_MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_planted_fault_of_a_rewrite_is_found(mutant):
-    assert mutation_test.run(mutant, range(mutation_test.SEEDS)).invariant
+    assert search.run(mutant, range(search.SEEDS)).invariant

@@ -13,13 +13,13 @@ from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import OPERATOR_NAME
 from cluster.rpc.frames import Frame, Kind
 from cluster.rpc.server import Channel, Peer, Request, TransferPool
+from metaraft.backup.save import Watcher, fetch
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.commands.steward import ConfirmClock, RaiseLevel, Touch
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.messages import SERVICE, Method, MoveLeader, encode
 from metaraft.raft.membership import Change, PromoteLearner, ReplaceVoter
 from metaraft.rows.schema import LEVEL
-from metaraft.snapshot.save import Watcher, fetch
 from tests.metaraft.cluster import cluster_folder, identity, members_of, soon
 
 UNIX, TCP = UnixAddress("/s"), TcpAddress("127.0.0.1", 1)

@@ -40,7 +40,7 @@ from metaraft.protocol.iam.model import (
 )
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import Checksum, Coded, Disk, Inline, Part, Parts, RepairProgress, Replicated
-from metaraft.protocol.replication.model import Route
+from metaraft.protocol.replication import Route
 from metaraft.protocol.targets import Target
 from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import put

@@ -8,6 +8,7 @@ import pytest
 from msgspec.msgpack import decode, encode
 from msgspec.structs import astuple
 
+from metaraft.protocol.bucket_snapshots import Snapshot
 from metaraft.protocol.commands.edges import Edge
 from metaraft.protocol.feed import Change, Feed, FeedNews, Subscription
 from metaraft.protocol.iam.model import AccessKey, Group, InstanceProfile, ManagedPolicy, Role, User
@@ -30,10 +31,9 @@ from metaraft.protocol.model import (
     Usage,
     Version,
 )
-from metaraft.protocol.past.model import Snapshot
 from metaraft.protocol.queries.lifecycle import LifecycleScan, LifecycleTotals
 from metaraft.protocol.quotas import Quota
-from metaraft.protocol.replication.model import Link, Rules, Waiting
+from metaraft.protocol.replication import Link, Rules, Waiting
 from metaraft.protocol.results import (
     BucketDone,
     Failed,
@@ -45,14 +45,13 @@ from metaraft.protocol.results import (
     Transacted,
     UploadDone,
 )
-from metaraft.protocol.rewriting.goals import Goal
-from metaraft.protocol.rewriting.model import Queued, RewriteProgress
+from metaraft.protocol.rewrites import Goal, Queued, RewriteProgress
 from metaraft.protocol.targets import Target
 from metaraft.raft.membership import Membership, SlotAssignment
 from metaraft.rows.access import AccountCounts
+from metaraft.rows.bucket_snapshots.timeline import Timeline
+from metaraft.rows.bucket_snapshots.versions import Former, Heads
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.past.timeline import Timeline
-from metaraft.rows.past.versions import Former, Heads
 from metaraft.rows.schema import Assembly, Conversion, LeaseRow, Name, Space, State, Trash
 from tests.metaraft.structs import drawn, structs_in
 

@@ -9,7 +9,7 @@ from cluster.errors import TrilithError
 from cluster.rpc.server import Channel, Request, Service, serve
 from metaraft.protocol.addresses import LISTEN_FILE, listen_address, write_listen
 from metaraft.protocol.authorization import PeerAuthorizer
-from metaraft.protocol.members.channels import MemberChannels
+from metaraft.protocol.channels import MemberChannels
 from metaraft.protocol.messages import SERVICE, Method
 from metaraft.server.membership_sync import MembershipSync
 from metaraft.storage.applier import DiskFailed

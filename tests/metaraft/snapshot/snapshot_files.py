@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from itertools import islice
 from pathlib import Path
 
+from metaraft.backup.backup_file import finish
 from metaraft.protocol.command_and_query import Command
 from metaraft.raft.membership import Membership, SlotAssignment
-from metaraft.snapshot.backup_file import finish
 from metaraft.snapshot.snapshot_file import create_snapshot
 from metaraft.storage.database import Store
 from tests.metaraft.databases import CLUSTER, SMALL, open_store, run

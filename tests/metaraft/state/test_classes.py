@@ -3,7 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from metaraft.protocol.classes.commands import AddClass, RemoveClass, SetClassDisks
+from metaraft.check.references import WrongCounters, compare
+from metaraft.protocol.commands.classes import AddClass, RemoveClass, SetClassDisks
 from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
@@ -13,7 +14,6 @@ from metaraft.protocol.zones import Zones
 from metaraft.rows.classes import class_key
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import parse_scheme, scheme_bytes
-from metaraft.snapshot.references import WrongCounters, compare
 from tests.metaraft.metadata import disk_id, put, with_bucket
 
 COLD = tuple(map(disk_id, range(10, 16)))

@@ -2,6 +2,7 @@
 
 import pytest
 
+from metaraft.check.feeds import wrong_feed_rows
 from metaraft.protocol.commands.buckets import (
     CreateBucket,
     DeleteBucket,
@@ -13,14 +14,13 @@ from metaraft.protocol.commands.edges import EDGES_MAX, AddEdge, EdgeReport, Rem
 from metaraft.protocol.commands.feeds import SwitchFeed, TrimFeed
 from metaraft.protocol.commands.lifecycle import SetLifecycle
 from metaraft.protocol.commands.objects import DeleteObject, SetAcl, SetTags
+from metaraft.protocol.commands.rewrites import EncryptExisting
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.model import DEFAULT_SPACE, Replicated
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.edges import ListEdges, ReadEvictions, cache_tag
-from metaraft.protocol.rewriting.commands import EncryptExisting
 from metaraft.query import edges
 from metaraft.rows.feeds import NEWS_MAX
-from metaraft.snapshot.feeds import wrong_feed_rows
 from tests.metaraft.metadata import put, with_bucket
 
 BUCKET, KEY = cache_tag("b"), cache_tag("b", "k")

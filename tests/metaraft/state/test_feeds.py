@@ -3,6 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
+from metaraft.backup.restore import reset
+from metaraft.check.feeds import wrong_feed_rows
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.feeds import (
@@ -16,14 +18,13 @@ from metaraft.protocol.commands.feeds import (
     TrimFeed,
 )
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, DeleteObjects, Deletion, SetAcl, SetTags
+from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.feed import Gap, Origin, Progress, Subscriber, SubscriptionId
 from metaraft.protocol.model import DEFAULT_SPACE, Replicated, Which
 from metaraft.protocol.queries.feeds import OLDEST, AwaitNews, GetFeed, ListFeeds, ReadChanges
-from metaraft.protocol.targets import SetTarget, Target
+from metaraft.protocol.targets import Target
 from metaraft.rows.feeds import NEWS_MAX, change_key
 from metaraft.rows.schema import Kind
-from metaraft.snapshot.feeds import wrong_feed_rows
-from metaraft.snapshot.restore import reset
 from tests.metaraft.metadata import Metadata, envelope, put
 
 HOOK = SubscriptionId(1, "hook")

@@ -4,26 +4,33 @@ from random import Random
 
 import pytest
 
+from metaraft.check.references import WrongCounters, compare
+from metaraft.protocol.bucket_snapshots import Point, Schedule
+from metaraft.protocol.commands.bucket_snapshots import (
+    AddSnapshot,
+    EraseKey,
+    RemoveSnapshot,
+    SetHistory,
+    SetSchedules,
+    TendPast,
+)
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketEncryption, SetVersioning
 from metaraft.protocol.commands.feeds import SwitchFeed
+from metaraft.protocol.commands.jobs import STEPS_MAX, AdvanceJob, RenamePrefix, SetJobState, StartJob
 from metaraft.protocol.commands.locks import SetBucketLock, SetLegalHold
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetAcl, SetTags
+from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.transactions import RenameObject
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.iam.model import ALL_USERS, Grant
-from metaraft.protocol.jobs.commands import STEPS_MAX, AdvanceJob, RenamePrefix, SetJobState, StartJob
-from metaraft.protocol.jobs.model import ENDED_MAX, RUNNING_PER_BUCKET_MAX, Counts, Scope, Skip, Starter
-from metaraft.protocol.jobs.queries import ListJobs, ListPairs
+from metaraft.protocol.jobs import ENDED_MAX, RUNNING_PER_BUCKET_MAX, Counts, Scope, Skip, Starter
 from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Which
-from metaraft.protocol.past.commands import AddSnapshot, EraseKey, RemoveSnapshot, SetHistory, SetSchedules, TendPast
-from metaraft.protocol.past.model import Point, Schedule
-from metaraft.protocol.past.queries import GetPast
+from metaraft.protocol.queries.bucket_snapshots import GetPast
 from metaraft.protocol.queries.feeds import OLDEST, ReadChanges
+from metaraft.protocol.queries.jobs import ListJobs, ListPairs
 from metaraft.protocol.queries.objects import GetObject, ListObjects
-from metaraft.protocol.quotas import SetQuota
 from metaraft.rows import jobs as job_rows
-from metaraft.snapshot.references import WrongCounters, compare
 from tests.metaraft.metadata import COPIES, acks, put, put_chunks, with_bucket
 from tests.metaraft.state.test_transactions import staged
 

@@ -4,6 +4,7 @@ from random import Random
 
 from msgspec.structs import replace
 
+from metaraft.check.named_keys import KeyFindings, Keyless, compare_key_uses
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.locks import SetLegalHold, SetRetention
 from metaraft.protocol.commands.named_keys import (
@@ -28,7 +29,6 @@ from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.results import Failed, ObjectDone, UploadDone
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.named_keys import key_use_key
-from metaraft.snapshot.key_references import KeyFindings, Keyless, compare_key_uses
 from tests.metaraft.metadata import COPIES, START_MS, Metadata, put
 
 ID, OTHER_ID = "a" * 32, "b" * 32

@@ -6,12 +6,13 @@ import pytest
 
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
+from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.iam.commands import AddUser, RemoveUser
 from metaraft.protocol.iam.model import AccessKey, User
 from metaraft.protocol.model import Replicated, Usage, Which
+from metaraft.protocol.queries.quotas import CheckRoom, GetQuotas, ListQuotas
 from metaraft.protocol.queries.uploads import ListParts, ListUploads
-from metaraft.protocol.quotas import CheckRoom, GetQuotas, ListQuotas, SetQuota
 from metaraft.protocol.results import Failed
 from metaraft.rows.quotas import wrong_quotas
 from metaraft.state import quotas

@@ -5,19 +5,20 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from metaraft.check.replication import wrong_backlogs
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.lifecycle import Expire, Expiry, SetLifecycle
 from metaraft.protocol.commands.objects import DeleteObject, SetTags
+from metaraft.protocol.commands.replication import AdvanceLink, NoteDelivery, RecheckKey, SetReplication
+from metaraft.protocol.commands.targets import RemoveTarget, SetTarget
 from metaraft.protocol.model import DEFAULT_SPACE, Which
 from metaraft.protocol.queries.objects import GetObject, ListVersions
-from metaraft.protocol.replication.commands import AdvanceLink, NoteDelivery, RecheckKey, SetReplication
-from metaraft.protocol.replication.model import Delivery, Route, Rules, VersionOrigin
-from metaraft.protocol.replication.queries import ListBacklog, ListLinks
-from metaraft.protocol.targets import RemoveTarget, SetTarget, Target
+from metaraft.protocol.queries.replication import ListBacklog, ListLinks
+from metaraft.protocol.replication import Delivery, Route, Rules, VersionOrigin
+from metaraft.protocol.targets import Target
 from metaraft.rows.replication import date_key, waiting_key
 from metaraft.rows.schema import Kind, prefix, successor
-from metaraft.snapshot.backlogs import wrong_backlogs
-from metaraft.state.replication import links
+from metaraft.state import replication
 from tests.metaraft.metadata import COPIES, Metadata, put
 
 
@@ -60,7 +61,7 @@ class Replicated(Metadata):
 
 @pytest.fixture(autouse=True)
 def _short_steps(monkeypatch):
-    monkeypatch.setattr(links, "ROWS_MAX", 2)
+    monkeypatch.setattr(replication, "ROWS_MAX", 2)
 
 
 def test_the_first_matching_route_decides_at_the_time_of_the_write():

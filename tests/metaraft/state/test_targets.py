@@ -3,9 +3,11 @@
 from msgspec.structs import replace
 
 from metaraft.protocol.commands.feeds import SetSubscriptions
+from metaraft.protocol.commands.targets import RemoveTarget, SetTarget
 from metaraft.protocol.feed import Subscriber
 from metaraft.protocol.queries.feeds import GetFeed
-from metaraft.protocol.targets import TARGETS_MAX, GetTarget, ListTargets, RemoveTarget, SetTarget, Target
+from metaraft.protocol.queries.targets import GetTarget, ListTargets
+from metaraft.protocol.targets import TARGETS_MAX, Target
 from tests.metaraft.metadata import put, with_bucket
 
 HOOK = Target("hook", "webhook", "http://a/")

@@ -4,11 +4,13 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.limits import CHUNK_BYTES
+from metaraft.check.feeds import wrong_feed_rows
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.chunks import Dereference, StoredChunk
 from metaraft.protocol.commands.feeds import SwitchFeed
 from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, SetTags
+from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.transactions import OPERATIONS_MAX, CheckObject, RenameObject, Transact
 from metaraft.protocol.commands.uploads import CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.iam.model import Grant
@@ -16,10 +18,8 @@ from metaraft.protocol.locks import BucketLock, Lock
 from metaraft.protocol.model import DEFAULT_SPACE, ChunkRef, Part, Parts, Which
 from metaraft.protocol.queries.feeds import OLDEST, ReadChanges
 from metaraft.protocol.queries.objects import GetObject, ListObjects
-from metaraft.protocol.quotas import SetQuota
 from metaraft.protocol.results import Transacted
 from metaraft.rows.schema import Kind
-from metaraft.snapshot.feeds import wrong_feed_rows
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, envelope, etag, put, put_chunks, with_bucket
 
 DISKS = acks(1, 2, 3)

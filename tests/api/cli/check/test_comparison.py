@@ -18,6 +18,8 @@ from api.steward.orphans import HORIZONS
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BLOCK_BYTES
+from metaraft.check.references import ChunkCount, UsageCount, WrongCounters
+from metaraft.protocol.commands.bucket_snapshots import AddSnapshot
 from metaraft.protocol.commands.buckets import SetVersioning
 from metaraft.protocol.commands.chunks import Ack, AddHolders, DropHolder, DropSurplus, StoredChunk, SurplusReplica
 from metaraft.protocol.commands.disks import ChangeDisk, RegisterDisk
@@ -25,10 +27,8 @@ from metaraft.protocol.commands.locks import SetBucketLock, SetLegalHold
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Replicated, UnderReplicated, Usage
-from metaraft.protocol.past.commands import AddSnapshot
-from metaraft.protocol.past.queries import GetPast
+from metaraft.protocol.queries.bucket_snapshots import GetPast
 from metaraft.protocol.queries.chunks import GetHolders, GetSpace, SpaceFound
-from metaraft.snapshot.references import ChunkCount, UsageCount, WrongCounters
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.steward.local_steward import delete, once, rows, settled, stop_daemon, stored
 from tests.seeded import random_bytes

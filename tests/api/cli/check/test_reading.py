@@ -12,7 +12,7 @@ from api.client.names import Name
 from api.client.progress import Meter
 from chunkd.protocol.messages import Method
 from cluster.errors import Refused, Unavailable
-from metaraft.snapshot.references import WrongCounters
+from metaraft.check.references import WrongCounters
 from tests.api.cli.check.test_comparison import chunk_of
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.steward.local_steward import DATA_BYTES, stop_daemon, stored

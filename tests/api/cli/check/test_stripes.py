@@ -10,10 +10,10 @@ from api.cli.check.lost import delete_lost
 from api.client.names import Name
 from api.data.coding import fragments
 from cluster.limits import BLOCK_BYTES
+from metaraft.check.references import WrongCounters, compare
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_stripe
 from metaraft.rows.schema import Kind
-from metaraft.snapshot.references import WrongCounters, compare
 from tests.api.cli.check import test_comparison, test_consistency, test_reading
 from tests.api.steward.local_steward import delete
 from tests.api.steward.local_stripes import coded

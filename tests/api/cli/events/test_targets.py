@@ -4,7 +4,7 @@ import base64
 
 import trio
 
-from metaraft.protocol.targets import ListTargets
+from metaraft.protocol.queries.targets import ListTargets
 from tests.api.events.notifications.site import running_site
 
 HOOK = "http://127.0.0.1:1/"

@@ -5,11 +5,11 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from api.cli.disks.remove import remove_daemon
 from api.cli.hosts import join as module
 from api.cli.hosts.invite import invite
 from api.cli.hosts.join import STATE_FILE, _read_state, _retried, _run, join
 from api.cli.hosts.protocol import Token, encode_token
-from api.cli.nodes.remove import remove_daemon
 from cluster.config import FILE_NAME, Config, MemberConfig, dump
 from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import CommandExit

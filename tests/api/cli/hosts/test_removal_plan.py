@@ -7,7 +7,7 @@ from api.cli.hosts.places import MemberPlace
 from api.cli.hosts.removal_plan import plan_removal
 from cluster.config import TcpAddress
 from cluster.errors import Refused
-from cluster.trust.register import KeyEntry, NodeKey, Register
+from cluster.node_keys.registry import KeyEntry, NodeKey, Register
 from metaraft.protocol.model import Disk
 
 

@@ -16,8 +16,8 @@ from api.cli.hosts.protocol import Joined, Noted, Request, Response, Token
 from api.cli.hosts.shared_secret import PORT, read_secret, shared_token
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
+from cluster.node_keys.registry import KeyEntry, NodeKey, Register
 from cluster.ports import HOST_PORT, require_reachable_name
-from cluster.trust.register import KeyEntry, NodeKey, Register
 from metaraft.protocol.model import Disk, SpaceInfo
 from tests.ports import own_address
 

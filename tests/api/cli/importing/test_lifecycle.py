@@ -7,7 +7,7 @@ import trio
 from api.cli.importing.lifecycle import copyable
 from api.client.s3 import S3Client
 from api.s3.protocol import xml
-from metaraft.protocol.classes.commands import AddClass
+from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
 from tests.api.cli.importing.buckets import put
 from tests.api.cli.importing.test_s3 import in_thread, run, two_clusters

@@ -19,9 +19,9 @@ from cluster.local.create import Shape, create
 from cluster.local.restored import RESTORED_FILE
 from cluster.local.supervisor import locked
 from cluster.sealing import Sealer
+from metaraft.backup.backup_file import read_manifest
 from metaraft.protocol.iam.commands import AddAccessKey, AddUser
 from metaraft.protocol.iam.model import AccessKey, User
-from metaraft.snapshot.backup_file import read_manifest
 from tests.metaraft.metadata import disk_id
 from tests.metaraft.snapshot.snapshot_files import some_snapshot
 

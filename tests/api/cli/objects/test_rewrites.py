@@ -7,7 +7,7 @@ import trio
 from api.operations import rewrites
 from cluster.limits import MIB
 from metaraft.protocol.commands.chunks import Convert
-from metaraft.protocol.rewriting.commands import NoteRewriteError
+from metaraft.protocol.commands.rewrites import NoteRewriteError
 from metaraft.query import rewrites as queries
 from tests.api.kms.keyed_cluster import Keyed
 from tests.api.whole_cluster import CLUSTER_KEY, refused, running_cluster

@@ -10,9 +10,9 @@ import pytest
 import trio
 
 from api.edge.cache import files, fills, fingerprints
-from api.edge.origin import chunks
-from api.edge.protocol import CLIENT, CREDENTIAL, TICKET_S, References, decode
 from api.http.ranges import Span
+from api.origin import chunks
+from api.origin.protocol import CLIENT, CREDENTIAL, TICKET_S, References, decode
 from chunkd.protocol.chunk_format import DATA_OFFSET, hash_blocks
 from cluster.disk import Disk
 from cluster.errors import Unavailable

@@ -10,8 +10,8 @@ import trio
 from api.edge.public import follower, reads
 from metaraft.protocol.commands.buckets import SetBucketEncryption
 from metaraft.protocol.commands.edges import RemoveEdge
+from metaraft.protocol.commands.rewrites import EncryptExisting
 from metaraft.protocol.encryption import BucketEncryption
-from metaraft.protocol.rewriting.commands import EncryptExisting
 from tests.api.cli.served import commands
 from tests.api.edge.running_edge import running_edge
 from tests.api.whole_cluster import running_cluster

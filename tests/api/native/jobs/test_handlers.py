@@ -6,11 +6,11 @@ import hashlib
 import trio
 
 from cluster.limits import MIB
-from metaraft.protocol.classes.commands import AddClass
+from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
 from tests.api.kms import keyed_cluster
+from tests.api.native.bucket_snapshots.test_snapshots import now
 from tests.api.native.jobs.site import RENAME, RESTORE, B, counted, running_site
-from tests.api.native.past.test_snapshots import now
 from tests.api.whole_cluster import refused
 from tests.polling import PATIENCE_S, until
 from tests.seeded import random_bytes

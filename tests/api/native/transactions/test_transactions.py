@@ -7,8 +7,8 @@ from random import Random
 
 import trio
 
-from metaraft.protocol.classes.commands import AddClass
 from metaraft.protocol.commands.chunks import MarkGarbage
+from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
 from tests.api.encryption.modes import CUSTOMER, KMS, MODES, PLAIN, S3, by_default, running_store
 from tests.api.native.transactions.calls import PATH, before_commit, body, committed, contents, failure, op, transact

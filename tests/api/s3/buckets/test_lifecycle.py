@@ -5,7 +5,7 @@ import pytest
 
 from api.s3.formats.lifecycle import MINIMUM_SIZE
 from api.s3.protocol import xml
-from metaraft.protocol.classes.commands import AddClass
+from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.lifecycle import GetLifecycle
 from tests.api.s3.local_dialect import running_dialect

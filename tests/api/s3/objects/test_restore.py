@@ -6,8 +6,8 @@ from dataclasses import replace
 import trio
 from aws_lambda_powertools.utilities.data_classes import S3Event
 
-from metaraft.protocol.classes.commands import AddClass
 from metaraft.protocol.commands.buckets import DeleteBucket
+from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
 from tests.api.events.notifications.site import configuration, rule, running_site
 from tests.api.s3.local_dialect import running_dialect

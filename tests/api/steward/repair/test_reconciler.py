@@ -9,12 +9,12 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from api.steward.jobs import run_jobs
 from api.steward.orphans import OrphanSweep
 from api.steward.repair import reconciler
 from api.steward.repair import repair as repair_module
 from api.steward.repair.reconciler import Reconciler
 from api.steward.repair.repair import CopyJob
+from api.workers.worker import run_jobs
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Timings

@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from api.data import late_acks
-from api.steward.jobs import run_jobs
 from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
+from api.workers.worker import run_jobs
 from chunkd.store import short_chunks
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from metaraft.protocol.commands.steward import CountUnderReplicated

@@ -11,7 +11,7 @@ from api.data.coding.placement import homes
 from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.stripe_plan import plan_stripe
 from cluster.placement import Placement
-from metaraft.protocol.classes.pools import taking_disks
+from metaraft.protocol.classes import taking_disks
 from metaraft.protocol.model import Coded, Disk
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.redundancy import redundancy

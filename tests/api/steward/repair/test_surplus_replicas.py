@@ -8,10 +8,10 @@ import pytest
 import trio
 
 from api.steward.down_disks import DownDisks
-from api.steward.jobs import run_jobs
 from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
 from api.steward.repair.replicas import Replicas
+from api.workers.worker import run_jobs
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.placement import place

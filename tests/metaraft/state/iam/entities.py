@@ -1,9 +1,9 @@
 """An account with users, groups, roles and policies, for tests."""
 
+from metaraft.check.iam import wrong_access_rows
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.iam.commands import AddAccessKey, AddUser, CreateGroup, CreatePolicy, CreateRole, CreateUser
 from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, ManagedPolicy, Role, User
-from metaraft.snapshot.access_references import wrong_access_rows
 from tests.metaraft.metadata import Metadata
 
 ACCOUNT = "id-ann"

@@ -10,6 +10,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
+from metaraft.check.iam import wrong_access_rows
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.iam.commands import (
     AddAccessKey,
@@ -27,7 +28,6 @@ from metaraft.protocol.iam.commands import (
 )
 from metaraft.protocol.iam.model import AccessKey, EntityKind, Group, User
 from metaraft.protocol.iam.queries import GetIdentity, IdentityFound
-from metaraft.snapshot.access_references import wrong_access_rows
 from tests.examples import examples
 from tests.metaraft.metadata import Metadata
 from tests.metaraft.state.iam.entities import ACCOUNT, entity, policy

@@ -1,0 +1,49 @@
+"""`trilith bucket diff`: what differs between two points of a bucket."""
+
+from collections import Counter
+
+import click
+
+from api.cli.bucket_snapshots.points import resolve
+from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster
+from api.cli.output import command, print_json
+from api.cli.shell.names import complete_bucket
+from api.client.listings import LIST_PAGE, pages
+from api.client.paths import bucket_path
+from api.client.progress import shown
+from api.native.bucket_snapshots_schema import DifferencePage
+
+
+@click.command(short_help="Show what has changed since a snapshot or a time.")
+@click.argument("name", type=BUCKET, shell_complete=complete_bucket)
+@click.argument("old", metavar="FROM", type=TEXT)
+@click.argument("new", metavar="[TO]", type=TEXT, required=False)
+@click.option("--prefix", type=TEXT, default="", help="Only keys that begin with this.")
+@reaches_cluster
+@command
+def diff(
+    name: str, old: str, new: str | None, prefix: str, directory: str | None, endpoint: str | None, as_json: bool
+) -> None:
+    """List the keys of bucket NAME that were added, changed or deleted between FROM and TO.
+
+    Each is the label of a snapshot, or a time in the bucket's history. TO is the present by default.
+
+    \b
+    trilith bucket diff photos monday
+    trilith bucket diff photos monday tuesday --prefix 2026/
+    trilith bucket diff photos "2h ago"
+    """
+    counts: Counter[str] = Counter()
+    with client_of(directory, endpoint) as client:
+        start, end = resolve(client, name, old), None if new is None else resolve(client, name, new)
+        query = {"from": start, "to": end or "", "prefix": prefix, "limit": str(LIST_PAGE)}
+        found = pages(client, f"{bucket_path(name)}/diff", DifferencePage, query)
+        differences = (one for page in found for one in page.differences)
+        if as_json:
+            print_json({"bucket": name, "from": start, "to": end, "differences": list(differences)})
+            return
+        for one in differences:
+            counts[one.change] += 1
+            click.echo(f"{one.change:<7}  {shown(one.key)}")
+    summary = ", ".join(f"{counts[change]:,} {change}" for change in ("added", "changed", "deleted") if counts[change])
+    click.echo(summary or "no differences")

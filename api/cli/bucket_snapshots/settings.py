@@ -1,0 +1,106 @@
+"""The options of `trilith bucket set` for the history and the schedules, and the lines that show a bucket's past."""
+
+from collections.abc import Callable
+from typing import Any
+
+import click
+import msgspec
+
+from api.cli.options import Duration
+from api.cli.output import human_bytes
+from api.client.http import Client
+from api.client.paths import bucket_path
+from api.client.progress import shown
+from api.native.bucket_snapshots_schema import NewHistory, NewSchedules, Past, Schedule
+from cluster.errors import Refused
+from cluster.text import plural
+from metaraft.protocol.bucket_snapshots import LABEL
+
+_UNITS = (("day", 86_400), ("hour", 3600), ("minute", 60), ("second", 1))
+
+
+class _DurationOrNone(Duration):
+    """A duration in seconds, or 0 for the word `none`."""
+
+    def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Parse the value."""
+        return 0 if str(value).strip().lower() in ("none", "off", "0") else super().convert(value, param, ctx)
+
+
+def takes_keeping[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    """The options `history`, `every` and `keep`. The command passes the last two to `schedules_of`."""
+    span = _DurationOrNone()
+    history = click.option("--history", type=span, help="Keep every state for this long, such as 7d, or none.")
+    text = "Take snapshots this often, or none. Repeat it for several schedules."
+    every = click.option("--snapshot-every", "every", type=span, multiple=True, help=text)
+    text = "How many snapshots each --snapshot-every keeps."
+    keep = click.option("--keep", type=click.IntRange(min=1), multiple=True, help=text)
+    return history(every(keep(function)))
+
+
+def schedules_of(every: tuple[int, ...], keep: tuple[int, ...]) -> list[Schedule] | None:
+    """The schedules that the options name, or None if none of them was given."""
+    if (every, keep) == ((0,), ()):
+        return []
+    if len(every) != len(keep) or 0 in every:
+        raise click.UsageError("give a --keep for each --snapshot-every, as in --snapshot-every 1h --keep 24")
+    return list(map(Schedule, every, keep)) or None
+
+
+def set_keeping(client: Client, bucket: str, history_s: int | None, schedules: list[Schedule] | None) -> dict[str, Any]:
+    """Set the history and the schedules, each unless it is None. A history of 0 turns the history off. Returns the
+    changes for `describe_changes`."""
+    path = bucket_path(bucket)
+    if schedules is not None:
+        client.send_json("PUT", f"{path}/schedules", msgspec.json.encode(NewSchedules(schedules))).body()
+    if history_s:
+        client.send_json("PUT", f"{path}/history", msgspec.json.encode(NewHistory(history_s))).body()
+    elif history_s is not None:
+        client.call("DELETE", f"{path}/history").body()
+    given = {"history_s": history_s, "schedules": schedules}
+    return {name: value for name, value in given.items() if value is not None}
+
+
+def remove_snapshot(client: Client, bucket: str, label: str) -> None:
+    """Remove one snapshot. Raises Refused (NoSuchSnapshot)."""
+    if not LABEL.fullmatch(label):  # a proxy may turn a path that ends in `..` into the path of the bucket
+        raise Refused(
+            "NoSuchSnapshot", f"the bucket {bucket!r} has no snapshot {label[:100]!r}", detail={"status": "404"}
+        )
+    client.call("DELETE", f"{bucket_path(bucket)}/snapshots/{label}").body()
+
+
+def describe_past(past: Past) -> list[str]:
+    """One line for each schedule, one for the history, and one for the former objects. A bucket without a past has no
+    lines."""
+    lines = [_schedule(one) for one in past.schedules]
+    if past.history is not None:
+        lines.append(f"{_history(past.history.window_s)}, since {shown(past.history.since)}")
+    if past.snapshots or past.history or past.kept_objects:
+        keepers = [plural(len(past.snapshots), "snapshot")] * bool(past.snapshots) + ["history"] * bool(past.history)
+        kept = f"{plural(past.kept_objects, 'former object')}, {human_bytes(past.kept_bytes)}"
+        freeing = "; space is being freed" if past.freeing else ""
+        lines.append(f"kept by {' and '.join(keepers) or 'nothing'}: {kept}{freeing}")
+    return lines
+
+
+def describe_changes(changes: dict[str, Any]) -> list[str]:
+    """The lines for what `set_keeping` has changed."""
+    lines: list[str] = []
+    if "schedules" in changes:
+        lines += [*map(_schedule, changes["schedules"])] or ["no schedule"]
+    if "history_s" in changes:
+        lines.append(_history(changes["history_s"]))
+    return lines
+
+
+def _schedule(schedule: Schedule) -> str:
+    return f"a snapshot every {_span(schedule.every_s).removeprefix('1 ')}, keeping {schedule.keep}"
+
+
+def _history(window_s: int) -> str:
+    return f"history {_span(window_s) if window_s else 'off'}"
+
+
+def _span(seconds: int) -> str:
+    return next(plural(seconds // length, unit) for unit, length in _UNITS if seconds % length == 0)

@@ -1,0 +1,127 @@
+"""`trilith bucket snapshot`, `snapshots`, `alias` and `erase`."""
+
+import click
+import msgspec
+
+from api.cli.bucket_snapshots.points import past_of, resolve
+from api.cli.bucket_snapshots.settings import describe_past, remove_snapshot
+from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster, yes_option
+from api.cli.output import command, confirm, human_bytes, print_json, say
+from api.cli.shell.names import complete_bucket
+from api.client.http import decode
+from api.client.paths import bucket_path
+from api.client.progress import shown
+from api.native.bucket_snapshots_schema import Alias, KeyErased, NewSnapshot, SnapshotEntry
+from cluster.errors import Refused
+from cluster.text import plural
+
+_name = click.argument("name", type=BUCKET, shell_complete=complete_bucket)
+
+
+@click.command(short_help="Take or remove a snapshot of a bucket.")
+@_name
+@click.argument("label", type=TEXT)
+@click.option("--remove", is_flag=True, help="Remove the snapshot, and free what only it keeps.")
+@reaches_cluster
+@command
+def snapshot(name: str, label: str, remove: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Take the snapshot LABEL of bucket NAME.
+
+    It is taken at once, and needs space only for what is replaced or deleted later. Any S3 client reads it as a bucket
+    under its alias.
+
+    \b
+    trilith bucket snapshot photos monday
+    trilith bucket snapshots photos                 list them
+    trilith bucket restore photos --to monday       go back to it
+    trilith bucket snapshot photos monday --remove
+    """
+    path = f"{bucket_path(name)}/snapshots"
+    with client_of(directory, endpoint) as client:
+        if remove:
+            remove_snapshot(client, name, label)
+            removed = f"removed the snapshot {shown(label)} of {shown(name)}"
+            print_json({"bucket": name, "label": label, "removed": True}) if as_json else click.echo(removed)
+            return
+        try:
+            taken = decode(client.send_json("POST", path, msgspec.json.encode(NewSnapshot(label))), SnapshotEntry)
+        except Refused as error:
+            if error.code == "NoSuchBucket" and name in ("list", "ls", "show"):
+                raise click.UsageError("`trilith bucket snapshots NAME` lists the snapshots of a bucket") from None
+            raise
+    if as_json:
+        print_json({"bucket": name, **msgspec.to_builtins(taken)})
+        return
+    size = f"{plural(taken.objects, 'object')}, {human_bytes(taken.bytes)}"
+    click.echo(f"took the snapshot {shown(label)} of {shown(name)}: {size}\nalias {shown(taken.alias)}")
+
+
+@click.command(short_help="List the snapshots of a bucket, with the space that each holds.")
+@_name
+@reaches_cluster
+@command
+def snapshots(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """List the snapshots of bucket NAME, the oldest first, and show its schedules and its history.
+
+    A snapshot holds the replaced and deleted objects that no other snapshot has.
+    """
+    with client_of(directory, endpoint) as client:
+        past = past_of(client, name)
+    if as_json:
+        print_json({"bucket": name, **msgspec.to_builtins(past)})
+        return
+    rows = [["label", "taken", "objects", "size", "holds", "alias"]] if past.snapshots else []
+    for one in past.snapshots:
+        sizes = map(human_bytes, (one.bytes, one.held_bytes))
+        rows.append([shown(one.label), shown(one.created), str(one.objects), *sizes, shown(one.alias)])
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        click.echo("  ".join(map(str.ljust, row, widths)).rstrip())
+    for line in describe_past(past) or ["no snapshots"]:
+        click.echo(line)
+
+
+@click.command(short_help="Print the name under which S3 clients read a snapshot or a time.")
+@_name
+@click.argument("point", metavar="LABEL|TIME", type=TEXT)
+@reaches_cluster
+@command
+def alias(name: str, point: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Print the alias of bucket NAME at a snapshot, or at a time in its history.
+
+    The alias is the name of a read-only bucket.
+
+    \b
+    trilith ls "$(trilith bucket alias photos '2h ago')"
+    """
+    with client_of(directory, endpoint) as client:
+        query = {"at": resolve(client, name, point)}
+        found = decode(client.call("GET", f"{bucket_path(name)}/alias", query=query), Alias)
+    print_json({"bucket": name, **msgspec.to_builtins(found)}) if as_json else click.echo(shown(found.alias))
+
+
+@click.command(short_help="Erase one key from all snapshots and from the history.")
+@_name
+@click.argument("key", type=TEXT)
+@yes_option
+@reaches_cluster
+@command
+def erase(name: str, key: str, yes: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Erase KEY from all snapshots of bucket NAME and from its history, for good.
+
+    Delete the object and its versions first, with `trilith rm`.
+    """
+    if not yes:
+        say(f"This erases {shown(key)} from all snapshots and the history of {shown(name)}. It cannot be undone.")
+        confirm()
+    versions, more = 0, True
+    with client_of(directory, endpoint) as client:
+        while more:
+            done = decode(client.call("POST", f"{bucket_path(name)}/erase", query={"key": key}), KeyErased)
+            versions, more = versions + done.versions, done.more
+    if as_json:
+        print_json({"bucket": name, "key": key, "versions": versions})
+    elif versions:
+        click.echo(f"erased {plural(versions, 'former version')} of {shown(key)}")
+    else:
+        click.echo(f"nothing to erase: the past of {shown(name)} does not have {shown(key)}")

@@ -1,0 +1,303 @@
+"""`trilith disk add`: a new chunk daemon on this host joins the running cluster.
+
+The command first runs the steps of `api.cli.local.new_node`. Then the supervisor starts the process, and the command
+registers the disk with its daemon's address, by which APIs and stewards find the disk. If the command is interrupted at
+any point, repeating it completes the node.
+
+On a host without the keys of a member, API or steward, the command only sets up the daemon. `--remote` then registers
+the daemon from another host.
+"""
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+import click
+import msgspec
+import trio
+
+from api.cli.disks.change import WEIGHT
+from api.cli.disks.movement import deadline, rebalancing, warn_of_zones
+from api.cli.disks.replace import pid_file, wait_started
+from api.cli.grammar import Renamed, variant
+from api.cli.local.new_node import add_node, has_disk, plan_node
+from api.cli.options import config_of, dir_option, plan_option
+from api.cli.output import command, meter, say
+from api.cli.session import operate
+from api.data.nodes import Nodes
+from api.data.space import disks_in_use
+from chunkd.protocol.client import ChunkClient
+from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, address
+from cluster.errors import Refused, Unavailable
+from cluster.identity import operator_identity, speaks_tcp
+from cluster.local.hints import replace_disk
+from cluster.local.hosts import local_nodes_only
+from cluster.local.role_logs import last_reason
+from cluster.local.supervisor import PID_FILE, RUN_NAME, ask_to_start
+from cluster.ports import is_taken
+from cluster.process import read_pid
+from metaraft.protocol.client import MetaClient, Metadata
+from metaraft.protocol.commands.disks import RegisterDisk, RemoveDisk
+from metaraft.protocol.model import Disk, SpaceInfo
+
+_LEVEL = 2
+"""Feature level at which the metadata knows the addresses of disks."""
+
+
+@click.command(short_help="Add a chunk daemon on this host.")
+@click.argument("name", required=False)
+@click.option("--directory", help="Folder of its disk (default: NAME, beside cluster.toml).")
+@click.option("--zone", help="Its failure zone (default: that of this host; on a single machine, a new one).")
+@click.option("--weight", type=WEIGHT, default=100, help="Its share of the chunks (default 100).")
+@click.option(
+    "--socket",
+    "listen",
+    cls=Renamed,
+    formerly="--listen",
+    metavar="SOCKET",
+    help="Where its process listens: tcp:HOST:PORT or unix:PATH (default: like the others here).",
+)
+@click.option(
+    "--remote", metavar="SOCKET", help="Only register the named disk, which is at this socket of another host."
+)
+@plan_option
+@dir_option(name="directory_option")
+@command
+def add(
+    name: str | None,
+    directory: str | None,
+    zone: str | None,
+    weight: int,
+    listen: str | None,
+    remote: str | None,
+    plan: bool,
+    directory_option: str | None,
+) -> None:
+    """Add chunk daemon NAME (default: the next free chunk-N) on this host, while the cluster runs.
+
+    If no cluster runs here, the node joins at the next start. If the command was interrupted, run it again.
+    """
+    config = config_of(directory_option)
+    if remote is not None:
+        if name is None:
+            raise click.UsageError("--remote needs the name of the disk")
+        zone = zone or _zone_at(config, remote) or name
+        _register(config, ChunkdConfig(name=name, disk_id="", listen=remote, directory="", zone=zone, weight=weight))
+    else:
+        add_daemon(config, name, listen, zone, directory=directory, weight=weight, plan=plan)
+
+
+def _disk_folder(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
+    if text is not None and "/" not in text and not Path(text).is_dir():
+        raise click.BadParameter(f"there is no folder {text!r}; write ./{text} to create it, or --name {text}")
+    return text and os.path.abspath(text)
+
+
+add_disk = variant(
+    add,
+    """Add a disk of this host, while the cluster runs.
+
+    FOLDER is an empty folder on the disk, such as /mnt/disk-2; by default a new one in the cluster's folder. The data
+    spreads to the disk by itself. If the command was interrupted, run it again.
+    """,
+    click.Argument(["directory"], required=False, metavar="[FOLDER]", callback=_disk_folder),
+    click.Option(["--name"], help="Name of the disk (default: the next free chunk-N)."),
+    *("zone", "weight", "listen", "remote", "plan"),
+)
+
+
+def add_daemon(
+    config: Config,
+    name: str | None,
+    listen: str | None,
+    zone: str | None,
+    *,
+    directory: str | None = None,
+    weight: int = 100,
+    plan: bool = False,
+) -> None:
+    """Add a chunk daemon on this host, as `trilith disk add` does."""
+    may_register = _may_register(config)
+    info = _read_space(config) if may_register else None
+    node = None if info is None else find_unfinished(config, info, name, directory)
+    is_planned = node is not None
+    if node is None:
+        taken = None if info is None else _taken(info, name)
+        zones = None if info is None else {disk.node: disk.zone for disk in disks_in_use(info)}
+        node = plan_node(
+            config, name, directory=directory, zone=zone, weight=weight, listen=listen, taken=taken, zones=zones
+        )
+        if info is None and may_register and has_disk(config, node):
+            raise Refused(
+                "NotRunning",
+                f"{config.path(node.directory)} is a disk already, which the running cluster must take back; start it, "
+                "and run this again",
+            )
+    if plan or info is None:  # otherwise the registration warns
+        warn_of_zones(config, map(_disk, config.chunkd) if info is None else info.disks, _disk(node))
+    if plan:
+        click.echo(_describe_plan(config, info, node))
+        return
+    if not is_planned:
+        in_use = {} if info is None else {disk.disk_id.hex(): disk.node for disk in disks_in_use(info)}
+        config, node = add_node(config, node, in_use)
+    if info is None:
+        joins = "it joins when the cluster starts" if may_register else "start it, if no supervisor runs here"
+        click.echo(f"{node.name} was added to {config.base}/{FILE_NAME}; {joins}")
+        if not may_register:
+            ask_to_start(Path(config.base, RUN_NAME), node.name)
+            click.echo(
+                "then register it on a host with the keys of a member: "
+                f"trilith disk add --name {node.name} --remote {node.dial or node.listen} "
+                f"--zone {node.zone or node.host} --weight {node.weight}"
+            )
+        return
+    if read_pid(pid_file(config, node)) is None and not ask_to_start(Path(config.base, RUN_NAME), node.name):
+        program = f"`python -P -m chunkd --config {config.base}/{FILE_NAME} --node {node.name}`"
+        say(f"no supervisor runs here; start {program}")
+    _register(config, node)
+
+
+def _zone_at(config: Config, remote: str) -> str | None:
+    """The zone of the other disks at this address, or the host's name if it has none. None for a Unix socket."""
+    place = address(remote, config.base)
+    if not isinstance(place, TcpAddress):
+        return None
+    info = _read_space(config)
+    for disk in () if info is None else disks_in_use(info):
+        other = address(disk.address, config.base) if disk.address else None
+        if isinstance(other, TcpAddress) and other.host == place.host:
+            return disk.zone
+    return place.host
+
+
+def _may_register(config: Config) -> bool:
+    """Whether this host has a key that gives access to the metadata."""
+    folder = config.path(config.identity.tls)
+    others = [node.name for node in config.nodes if not isinstance(node, ChunkdConfig)]
+    return not speaks_tcp(config) or any((folder / f"{name}.key").exists() for name in others)
+
+
+def _read_space(config: Config) -> SpaceInfo | None:
+    """Read the cluster's disks, or return None if the cluster is not running. Raises Refused (LevelTooLow),
+    Unavailable."""
+
+    async def act(meta: MetaClient, nodes: Nodes) -> SpaceInfo:
+        info = await nodes.space.read(since=trio.current_time())
+        if max(member.level for member in await meta.status()) < _LEVEL:
+            raise Refused(
+                "LevelTooLow", f"nodes can be added from feature level {_LEVEL} on; `trilith level --raise` raises it"
+            )
+        return info
+
+    is_supervised = read_pid(Path(config.base, RUN_NAME, PID_FILE)) is not None
+    all_here = local_nodes_only(config).member == config.member
+    listening = any(is_taken(address(member.listen, config.base)) for member in config.member)
+    if all_here and not is_supervised and not listening:
+        return None  # the cluster is certainly down, so do not wait for timeouts
+    try:
+        # Connect without the configured chunk daemons, because unfinished daemons must not be registered yet.
+        return operate(msgspec.structs.replace(config, chunkd=()), act)
+    except Unavailable:
+        if is_supervised:
+            raise
+        return None
+
+
+def _taken(info: SpaceInfo, name: str | None) -> list[str]:
+    """The names that a new node may not have. The name of a removed node is allowed only if it is given explicitly."""
+    return [disk.node for disk in info.disks if disk.state != "removed" or name is None]
+
+
+def find_unfinished(
+    config: Config, info: SpaceInfo, name: str | None, directory: str | None = None
+) -> ChunkdConfig | None:
+    """Find this host's node with the given name or folder. If neither is given, find a node that an interrupted command
+    left unregistered."""
+    if name is None and directory is not None:
+        here = local_nodes_only(config).chunkd
+        return next((node for node in here if config.path(node.directory) == config.path(directory)), None)
+    names = {disk.node for disk in disks_in_use(info)}
+    first = {disk.disk_id.hex() for disk in info.disks}
+    for node in local_nodes_only(config).chunkd:
+        if node.name == name or (name is None and node.name not in names and node.disk_id not in first):
+            return node
+    return None
+
+
+def _describe_plan(config: Config, info: SpaceInfo | None, node: ChunkdConfig) -> str:
+    text = (
+        f"{node.name} would use {config.path(node.directory)} in zone {node.zone or node.host}, with weight "
+        f"{node.weight}, at {node.dial or node.listen}"
+    )
+    if info is None:
+        return f"{text}; no cluster runs here, so it would join at the next start"
+    with meter(in_bytes=False) as progress:
+        progress.start("chunks", None)
+        after = [*info.disks, _disk(node)]
+
+        async def act(meta: MetaClient, _nodes: Nodes) -> str:
+            return (await rebalancing(meta, config, info.disks, after, progress.add)).describe(config)
+
+        return f"{text}; {operate(config, act)}"
+
+
+def _disk(node: ChunkdConfig) -> Disk:
+    return Disk(
+        disk_id=bytes.fromhex(node.disk_id),
+        node=node.name,
+        zone=node.zone or node.host,
+        weight=node.weight,
+        address=node.dial or node.listen,
+    )
+
+
+def _register(config: Config, node: ChunkdConfig) -> None:
+    """Wait until the daemon responds, and register its disk."""
+
+    async def act(meta: MetaClient, nodes: Nodes) -> bytes:
+        disk = msgspec.structs.replace(_disk(node), disk_id=await _wait_for_disk(config, node))
+        info = await nodes.space.read(since=trio.current_time())
+        if any(other.node == node.name and other.disk_id != disk.disk_id for other in disks_in_use(info)):
+            raise Refused("DiskExists", f"{node.name} has a new disk; {replace_disk(node.name, config.base)} uses it")
+        if all(other.disk_id != disk.disk_id for other in disks_in_use(info)):  # a known disk keeps its zone
+            warn_of_zones(config, info.disks, disk)
+        await register(meta, config, info, disk)
+        return disk.disk_id
+
+    try:
+        disk_id = operate(msgspec.structs.replace(config, chunkd=()), act)
+    except Unavailable as error:
+        if error.code != "NotStarted":
+            raise
+        reason = last_reason(config.path(config.run) / f"{node.name}.log")
+        raise Unavailable(error.code, f"{error.message}{': ' + reason if reason else ''}") from None
+    click.echo(f"{node.name} is part of the cluster, with disk {disk_id.hex()}")
+
+
+async def register(meta: Metadata, config: Config, info: SpaceInfo, disk: Disk) -> None:
+    """Register a new disk, or restore a removed one. The call can be repeated after an interruption at any point."""
+    known = next((other for other in info.disks if other.disk_id == disk.disk_id), None)
+    returns = known is not None and known.state == "removed"
+    if known is not None and not returns:  # keep the zone and weight that an operator has set
+        disk = msgspec.structs.replace(disk, zone=known.zone, weight=known.weight)
+    await meta.commit(RegisterDisk(disk), deadline=deadline(config))
+    if returns:  # last, because a repeated command recognizes unfinished work by the state "removed"
+        await meta.commit(RemoveDisk(disk.disk_id, restore=True, active=True), deadline=deadline(config))
+
+
+async def _wait_for_disk(config: Config, node: ChunkdConfig) -> bytes:
+    """The id of the daemon's disk, once it responds. Raises Unavailable (NotStarted)."""
+    client = ChunkClient(node, config, operator_identity(config))
+    found: bytes | None = None
+    async with trio.open_nursery() as nursery:
+        await nursery.start(client.run)
+        await wait_started(client.wait_connected, pid_file(config, node))
+        with suppress(Unavailable):
+            found = (await client.status(deadline=deadline(config))).disk_id
+        nursery.cancel_scope.cancel()
+    if found is None:
+        raise Unavailable(
+            "NotStarted", f"{node.name} does not respond at {client.address}; run this again when it does"
+        )
+    return found

@@ -1,0 +1,116 @@
+"""`trilith class`: defines storage classes, and gives them disks."""
+
+from collections.abc import Callable, Iterator, Sequence
+
+import click
+import trio
+
+from api.cli.class_table import class_table
+from api.cli.disks.change import find_disk
+from api.cli.disks.movement import deadline
+from api.cli.grammar import Verbs
+from api.cli.options import config_of, dir_option, operator_client, reaches_operator
+from api.cli.output import command, print_json
+from api.cli.session import operate
+from api.client.http import decode
+from api.data.nodes import Nodes
+from api.operator.schema import StatusFacts
+from cluster.config import CODING
+from cluster.errors import Unavailable
+from metaraft.protocol.classes import CLASS_NAMES
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.commands.classes import AddClass, ClassCommand, RemoveClass, SetClassDisks
+from metaraft.protocol.model import COPIES_MAX, Coded, Replicated, Scheme
+
+_name = click.argument("name", type=click.Choice(CLASS_NAMES[1:]), metavar="NAME")
+
+
+def _disks_option[F: Callable[..., None]](*, required: bool) -> Callable[[F], F]:
+    text = "Its disks, as `trilith disk list` names them, with commas. With none, it shares those of STANDARD."
+    return click.option("--disks", metavar="DISKS", multiple=True, required=required, help=text)
+
+
+@click.group("class", cls=Verbs)
+def main() -> None:
+    """Define storage classes: sets of disks with a scheme."""
+
+
+@main.command(epilog=f"NAME is one of {', '.join(CLASS_NAMES[1:])}.")
+@_name
+@_disks_option(required=False)
+@click.option("--coded", metavar="K+M", help="Store its objects in K data and M parity fragments, such as 4+2.")
+@click.option("--copies", type=click.IntRange(2, COPIES_MAX), help="Store so many replicas (default: as new buckets).")
+@click.option("--archive", is_flag=True, help="Its objects must be restored before they can be read.")
+@dir_option()
+@command
+def add(
+    name: str, disks: Sequence[str], coded: str | None, copies: int | None, archive: bool, directory: str | None
+) -> None:
+    """Add the storage class NAME.
+
+    Its disks stop taking the data of STANDARD, and the steward moves away what they have. Its scheme cannot be changed
+    later.
+    """
+    scheme: Scheme = Replicated(copies or config_of(directory).copies)
+    if coded is not None:
+        if copies is not None:
+            raise click.UsageError("give --coded or --copies, not both")
+        if (match := CODING.fullmatch(coded)) is None or coded == "auto":
+            raise click.UsageError("--coded must be like 4+2")
+        scheme = Coded(int(match[1]), int(match[2]))
+    _commit(directory, disks, lambda disk_ids: AddClass(name, scheme, disk_ids, archive))
+    click.echo(f"added the class {name}")
+
+
+@main.command("set")
+@_name
+@_disks_option(required=True)
+@dir_option()
+@command
+def set_disks(name: str, disks: Sequence[str], directory: str | None) -> None:
+    """Replace the disks of the storage class NAME.
+
+    Name all of its disks. Those that you leave out return to STANDARD. The steward moves the data.
+    """
+    _commit(directory, disks, lambda disk_ids: SetClassDisks(name, disk_ids))
+    click.echo(f"set the disks of the class {name}; `trilith status` shows how its data moves")
+
+
+@main.command()
+@_name
+@dir_option()
+@command
+def remove(name: str, directory: str | None) -> None:
+    """Remove the storage class NAME, which has no objects. Its disks return to STANDARD."""
+    _commit(directory, (), lambda _: RemoveClass(name))
+    click.echo(f"removed the class {name}")
+
+
+@main.command("list")
+@reaches_operator
+@command
+def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """List the storage classes with their disks and space."""
+    with operator_client(directory, endpoint) as client:
+        classes = decode(client.call("GET", "/status"), StatusFacts).classes
+    if not classes:
+        raise Unavailable("NoQuorum", "the cluster reports no classes: it has no quorum, or runs an older release")
+    if as_json:
+        print_json(classes)
+    else:
+        click.echo("\n".join(class_table(classes)))
+
+
+def _commit(directory: str | None, disks: Sequence[str], build: Callable[[tuple[bytes, ...]], ClassCommand]) -> None:
+    config = config_of(directory)
+
+    async def act(meta: MetaClient, nodes: Nodes) -> None:
+        info = await nodes.space.read(since=trio.current_time())
+        disk_ids = tuple(find_disk(info, name, config).disk_id for name in _names(disks))
+        await meta.commit(build(disk_ids), deadline=deadline(config))
+
+    operate(config, act)
+
+
+def _names(disks: Sequence[str]) -> Iterator[str]:
+    return (name for some in disks for name in some.replace(",", " ").split())

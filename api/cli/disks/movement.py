@@ -1,0 +1,181 @@
+"""Estimates how much data a change of disks moves, by comparing each chunk's placement before and after the change."""
+
+import math
+from collections.abc import Callable, Collection, Iterable
+from typing import Any
+
+import msgspec
+import trio
+
+from api.cli.output import human_bytes, human_seconds, say
+from api.data.coding.bucket_schemes import buckets_by_scheme, schemes_in_use
+from api.data.coding.placement import not_carried
+from api.data.layout import Layout, Site
+from api.data.nodes import Nodes
+from api.steward.repair.replica_plan import DiskSet
+from api.workers.throttle import throttled
+from cluster.config import Config, address
+from cluster.ports import host_of
+from metaraft.protocol.classes import CLASS_NAMES, new_shortage, taking_disks
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.model import Coded, Disk, Replicated, SpaceInfo, scheme_for
+from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk
+from metaraft.protocol.zones import ZONES_MIN, Zones
+
+
+class Movement(msgspec.Struct):
+    """Replicas to be made on other disks, and their bytes."""
+
+    replicas: int = 0
+    bytes: int = 0
+
+    def describe(self, config: Config) -> str:
+        """The movement as text, with the expected time."""
+        if not self.replicas:
+            return "no replicas are copied"
+        seconds = max(60, self.bytes / max(1, config.limits.repair_bytes_per_s))
+        return (
+            f"{self.replicas} replicas with {human_bytes(self.bytes)} are copied, in about {human_seconds(seconds)} at "
+            "limits.repair_bytes_per_s"
+        )
+
+
+async def leaving(meta: Metadata, config: Config, disk_id: bytes, on_chunks: Callable[[int], Any]) -> Movement:
+    """The replicas that must be copied before a disk can be removed, which are all replicas on that disk."""
+    return await _sum(meta, config, lambda chunk: sum(disk_id in file.holders for file in chunk.files), on_chunks)
+
+
+async def rebalancing(
+    meta: Metadata, config: Config, before: Iterable[Disk], after: Iterable[Disk], on_chunks: Callable[[int], Any]
+) -> Movement:
+    """The replicas that must be made when the disks change from `before` to `after`."""
+    old, new = (DiskSet.of(disks, 0, math.inf) for disks in (before, after))
+
+    def moves(chunk: ListedChunk) -> int:
+        now, then = ({*disks.order(chunk, disks.zones.by_disk.keys())[: chunk.scheme.disks]} for disks in (old, new))
+        return len(then - now - {*chunk.holders})
+
+    return await _sum(meta, config, moves, on_chunks)
+
+
+async def _sum(
+    meta: Metadata, config: Config, moves: Callable[[ListedChunk], int], on_chunks: Callable[[int], Any]
+) -> Movement:
+    found = Movement()
+    cursor: bytes | None = b""
+    while cursor is not None:
+        async with throttled():
+            page = await meta.read(ListChunks(cursor), deadline=deadline(config))
+            for chunk in page.chunks:
+                replicas = moves(chunk)
+                found.replicas += replicas
+                found.bytes += replicas * chunk.files[0].size
+        on_chunks(len(page.chunks))
+        cursor = page.cursor
+    return found
+
+
+async def why_needed(meta: Metadata, nodes: Nodes, config: Config, disk: Disk, size: int) -> str | None:
+    """Why the other disks cannot take over from this one, which has `size` bytes; None if they can."""
+    info = await nodes.space.read(since=trio.current_time())
+    others = {each.disk_id: each.node for each in taking_disks(info.disks, disk.pool)}
+    others.pop(disk.disk_id, None)
+    copies, bucket = (0, "") if disk.pool else await copies_needed(meta, config)
+    if len(others) < copies:
+        return f"{len(others)} other disks take chunks, and bucket {bucket} has {copies} copies of each"
+    if copies > 1 and (reason := loses_zone(info, disk)):
+        return reason
+    if reason := await loses_coding(meta, config, info.disks, msgspec.structs.replace(disk, weight=0)):
+        return reason
+    working = {
+        state.disk_id: state.status.bytes_free
+        for state in nodes.status()
+        if state.connected and state.status is not None and state.status.state == "ok"
+    }
+    free = [max(0, working[other] - config.limits.disk_reserve_bytes) for other in others if other in working]
+    if sum(free) < size:
+        return f"the other disks have {human_bytes(sum(free))} free, and {human_bytes(size)} must be moved"
+    scheme, subject = Replicated(max(1, copies)), f"bucket {bucket}"
+    if disk.pool:
+        own = info.classes[CLASS_NAMES[disk.pool]].storage_class
+        scheme, subject = Replicated(scheme_for(own.scheme, 0).disks), f"the class {own.name}"
+    if disk.disk_id in working and not Zones.of(info.disks).is_durable(scheme, others.keys() & working):
+        idle = ", ".join(sorted(name for other, name in others.items() if other not in working))
+        needs = f"{scheme.write_quorum} disks, and {len(free)} others work"
+        if len(free) >= scheme.write_quorum:
+            needs = "disks in more than one zone"
+        return f"a write to {subject} needs {needs}: {idle} take no chunks"
+    return None
+
+
+def loses_zone(info: SpaceInfo, disk: Disk) -> str | None:
+    """Why a write would no longer survive the loss of a zone once the disk and all drained disks are removed, or None.
+
+    Nothing is lost if each remaining zone has a single disk, because any two disks are then in different zones.
+    """
+    left = Zones.of(
+        each for each in info.disks if each.state == "active" and each.weight and each.disk_id != disk.disk_id
+    )
+    if Zones.of(info.disks).count < ZONES_MIN or disk.zone in left.by_disk.values():
+        return None
+    if left.count >= min(ZONES_MIN, len(left.by_disk)):
+        return None
+    return (
+        f"no other disk of zone {disk.zone} takes chunks, and with fewer than {ZONES_MIN} zones a write may be "
+        "stored in one zone alone"
+    )
+
+
+def warn_of_zones(config: Config, disks: Iterable[Disk], changed: Disk) -> None:
+    """Print what the zone of a new or changed disk costs in protection. `disks` are those before the change."""
+    before = [disk for disk in disks if disk.state != "removed"]
+    after = [*(disk for disk in before if disk.disk_id != changed.disk_id), changed]
+    configured = {node.name: node.dial or node.listen for node in config.chunkd}
+    sites = []
+    for disk in after:
+        place = configured.get(disk.node, disk.address)
+        sites.append(Site(disk.node, disk.disk_id, disk.zone, place and host_of(address(place, config.base))))
+    for wrong in Layout(sites).wrong_zones(config.copies):
+        if changed.node in (wrong.name, wrong.beside):
+            say(f"warning: {wrong.describe(config.base)}")
+    if Zones.of(after).count < ZONES_MIN <= Zones.of(before).count:
+        say(
+            f"warning: this leaves fewer than {ZONES_MIN} zones, so a write may be stored in one zone alone and be "
+            "lost with it"
+        )
+
+
+async def copies_needed(meta: Metadata, config: Config) -> tuple[int, str]:
+    """The largest number of copies that a bucket has, and the name of that bucket. Coded buckets have copies of their
+    small objects."""
+    buckets = await buckets_by_scheme(meta, deadline(config))
+    return max(((scheme_for(scheme, 0).disks, names[-1]) for scheme, names in buckets.items()), default=(0, ""))
+
+
+async def loses_coding(meta: Metadata, config: Config, disks: Collection[Disk], changed: Disk) -> str | None:
+    """Why the disks would not carry the coding of a bucket or the scheme of a class after the change of one of them,
+    or None. A change that leaves as much room is harmless, so a layout that is too small can be corrected in steps."""
+    after = [changed if disk.disk_id == changed.disk_id else disk for disk in disks]
+
+    def room(scheme: Coded, some: Collection[Disk]) -> int:
+        return Zones.of(some).fragments_max(scheme, [disk.disk_id for disk in taking_disks(some, 0)])
+
+    for scheme, names in (await schemes_in_use(meta, deadline(config))).items():
+        if (
+            isinstance(scheme, Coded)
+            and (reason := not_carried(scheme, after))
+            and room(scheme, after) < room(scheme, disks)
+        ):
+            if not names:
+                return f"objects that await their rewrite would lose their protection: {reason}"
+            return f"bucket {names[0]} would lose its protection: {reason}"
+    classes = (await meta.read(GetSpace(), deadline=deadline(config))).space.classes.values()
+    schemes = [one.storage_class.scheme for one in classes]
+    # Without classes STANDARD has all zones of the cluster, and `loses_zone` checks them.
+    reason = new_shortage([*schemes, Replicated(config.copies)], disks, after) if schemes else None
+    return reason and f"a class would lose its protection: {reason}"
+
+
+def deadline(config: Config) -> float:
+    """The deadline of a call to the metadata."""
+    return trio.current_time() + config.timings.metadata_deadline_s

@@ -1,0 +1,87 @@
+"""`trilith edge add`, `list` and `remove`: the register of edges at the origin."""
+
+from urllib.parse import quote, urlsplit
+
+import click
+import msgspec
+
+from api.cli.options import TEXT, operator_client, reaches_operator
+from api.cli.output import command, human_bytes, human_seconds, print_json, say
+from api.client.http import decode
+from api.client.progress import shown
+from api.origin.schema import EdgeAdded, EdgeFacts, EdgeList, NewEdge
+
+_COLUMNS = ("NAME", "STATE", "ADDRESS", "HIT RATE", "SERVED", "FETCHED", "CACHE", "LAST SEEN")
+
+
+@click.command()
+@click.argument("name", type=TEXT)
+@click.option(
+    "--origin",
+    "origins",
+    metavar="URL",
+    type=TEXT,
+    multiple=True,
+    help="Where the edge reaches the object port; repeatable (default: each host, or a public URL with a name).",
+)
+@reaches_operator
+@command
+def add(name: str, origins: tuple[str, ...], directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Register an edge, and print its token.
+
+    The token has the addresses of the cluster, and is shown only once. Give it to `trilith edge run` on the other host.
+    """
+    with operator_client(directory, endpoint) as client:
+        added = decode(client.send_json("POST", "/edges", msgspec.json.encode(NewEdge(name, origins))), EdgeAdded)
+    if as_json:
+        print_json(added)
+        return
+    click.echo(added.token)
+    say(shown(f"this token is shown only now; it leads to {', '.join(added.origins)}. On the host of the edge, run:"))
+    say("  TRILITH_EDGE_TOKEN=... trilith edge run DIR --port 9000 --size 100GiB")
+    if all(urlsplit(url).hostname in ("localhost", "127.0.0.1", "::1") for url in added.origins):
+        say("warning: only an edge on this machine can reach that address; --origin URL names another")
+
+
+@click.command("list")
+@reaches_operator
+@command
+def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """List the edges, with their hit rates."""
+    with operator_client(directory, endpoint) as client:
+        found = decode(client.call("GET", "/edges"), EdgeList)
+    if as_json:
+        print_json(found)
+    elif not found.edges:
+        say("there is no edge; `trilith edge add NAME` adds one")
+    else:
+        rows = [_COLUMNS, *map(_row, found.edges)]
+        widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+        for row in rows:
+            click.echo(shown("  ".join(map(str.ljust, row, widths)).rstrip()))
+
+
+@click.command()
+@click.argument("name", type=TEXT)
+@reaches_operator
+@command
+def remove(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Withdraw the token of an edge, at once."""
+    with operator_client(directory, endpoint) as client:
+        client.call("DELETE", f"/edges/{quote(name, safe='')}").body()
+    print_json({"removed": name}) if as_json else say(shown(f"removed the edge {name}"))
+
+
+def _row(edge: EdgeFacts) -> tuple[str, ...]:
+    if edge.silent_s is None:
+        return edge.name, edge.state, *["-"] * 5, "never"
+    return (
+        edge.name,
+        edge.state,
+        edge.address,
+        "-" if edge.hit_rate is None else f"{edge.hit_rate:.1%}",
+        human_bytes(edge.served_bytes),
+        human_bytes(edge.fetched_bytes),
+        f"{human_bytes(edge.cached_bytes)} of {human_bytes(edge.size_bytes)}",
+        f"{human_seconds(edge.silent_s)} ago",
+    )

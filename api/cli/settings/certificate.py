@@ -1,0 +1,114 @@
+"""`trilith certificate`: shows and replaces the certificate that all hosts show to clients."""
+
+from pathlib import Path
+
+import click
+import msgspec
+from cryptography import x509
+
+from api.cli.grammar import Verbs
+from api.cli.local.first_start import advice_for_clients
+from api.cli.options import config_of, dir_option
+from api.cli.output import command, say
+from api.cli.sharing import Sharing
+from api.host_sync.items import CERTIFICATE, CERTIFICATE_USE, SETTING, read_item
+from cluster.config import Config
+from cluster.errors import Refused
+from cluster.local import public
+from cluster.local.hosts import local_nodes_only, own_host
+from cluster.ports import all_addresses
+
+_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+
+
+@click.group(cls=Verbs)
+def certificate() -> None:
+    """Show and replace the certificate that clients see, on all hosts."""
+
+
+@certificate.command("list")
+@dir_option("the cluster")
+@command
+def list_certificate(directory: str | None) -> None:
+    """Show the names, the issuer and the expiry of this host's certificate."""
+    _show(config_of(directory))
+
+
+@certificate.command("set")
+@click.argument("chain", metavar="CERTIFICATE", type=_FILE)
+@click.argument("key", type=_FILE)
+@dir_option("the cluster")
+@command
+def set_certificate(chain: Path, key: Path, directory: str | None) -> None:
+    """Give all hosts a CERTIFICATE of your own and its private KEY, both PEM files.
+
+    New connections use it at once. If the cluster had no certificate, this opens the S3 port to other machines.
+    """
+    config = config_of(directory)
+    sharing = Sharing(config)
+    public.install(_folder(config), chain, key)
+    _spread(config, sharing)
+
+
+@certificate.command()
+@click.argument("names", metavar="[NAME]...", nargs=-1)
+@click.option("--new-authority", is_flag=True, help="Also replace the authority; clients must then trust the new one.")
+@dir_option("the cluster")
+@command
+def renew(names: tuple[str, ...], new_authority: bool, directory: str | None) -> None:
+    """Let the cluster issue the certificate, valid for its present names and each NAME or address."""
+    config = config_of(directory)
+    sharing, folder = Sharing(config), _folder(config)
+    is_own = public.has_authority(folder)
+    if not is_own and _present_file(config) is not None and not (new_authority and names):
+        message = "another authority has issued the certificate: use `trilith certificate set`, or --new-authority NAME"
+        raise Refused("NoAuthority", message)
+    if not names and not (is_own and new_authority):
+        other = ", or --new-authority" if is_own else ""
+        raise click.UsageError(f"give a NAME for the certificate, such as s3.example.com{other}")
+    if new_authority:
+        public.renew(folder, [*(public.names_of(folder) if is_own else ()), *names])
+    else:
+        public.issue(folder, names)
+    _spread(config, sharing)
+    if new_authority:
+        say("Clients and edges that trust only the former authority fail at their next connection.")
+        say("Give each edge a new token: `trilith edge remove NAME`, then `trilith edge add NAME`.")
+
+
+def _folder(config: Config) -> Path:
+    folder = config.path(config.identity.tls)
+    folder.mkdir(mode=0o700, exist_ok=True)
+    return folder
+
+
+def _present_file(config: Config) -> Path | None:
+    files = [config.path(api.tls_cert) for api in local_nodes_only(config).api if api.tls_cert]
+    files.append(config.path(config.identity.tls) / public.CERTIFICATE)
+    return next((file for file in files if file.exists()), None)
+
+
+def _spread(config: Config, sharing: Sharing) -> None:
+    sharing.publish({CERTIFICATE: read_item(config, CERTIFICATE), CERTIFICATE_USE: b""})
+    is_open = any(api.tls_cert or api.insecure_listen for api in config.api)
+    if not config.s3.public_listen and not is_open:
+        sharing.publish({f"{SETTING}s3.public_listen": msgspec.json.encode(all_addresses(own_host(config)))})
+        say("the S3 port opens to other machines, with TLS")
+    _show(config_of(config.base))
+    sharing.report()
+
+
+def _show(config: Config) -> None:
+    if (file := _present_file(config)) is None:
+        say("the cluster has no certificate for clients; `trilith certificate set` or `renew NAME` gives it one")
+        return
+    try:
+        found = x509.load_pem_x509_certificates(file.read_bytes())[0]
+    except ValueError as error:
+        raise Refused("BadKeys", f"{file} has no certificate: {error}") from error
+    alternatives = [one.value for one in found.extensions if isinstance(one.value, x509.SubjectAlternativeName)]
+    click.echo(f"names    {', '.join(str(name.value) for names in alternatives for name in names)}")
+    click.echo(f"issuer   {found.issuer.rfc4514_string()}")
+    click.echo(f"expires  {found.not_valid_after_utc:%Y-%m-%d}")
+    if advice := advice_for_clients(config, own_host(config)):
+        say(advice)

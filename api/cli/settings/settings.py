@@ -1,0 +1,132 @@
+"""`trilith settings`: shows and changes the settings of `cluster.toml` that all hosts share."""
+
+import difflib
+import re
+import tomllib
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+
+from api.cli.grammar import Verbs
+from api.cli.options import config_of, dir_option, json_option
+from api.cli.output import command, print_json, say
+from api.cli.sharing import Sharing
+from api.host_sync.items import SETTING
+from cluster.config import Config
+from cluster.errors import Refused
+from cluster.limits import RENAMED
+from cluster.local.settings import change_settings, read_sections, setting_keys, setting_value, toml_value
+
+_NAMED_MAX = 3
+_PASSWORD = re.compile(r"(?<=://)([^/:@]*):[^/]*@")
+
+
+@click.group(cls=Verbs)
+def settings() -> None:
+    """Change settings of cluster.toml on all hosts, such as s3.region."""
+
+
+@settings.command("list")
+@click.option("--all", "with_defaults", is_flag=True, help="Also the settings that have their default.")
+@dir_option("the cluster")
+@json_option
+@command
+def list_settings(with_defaults: bool, directory: str | None, as_json: bool) -> None:
+    """List the shared settings as this host has them. `trilith status` names a host that differs."""
+    config, defaults = config_of(directory), Config(format=1, cluster_id="")
+    values = {key: setting_value(config, key) for key in setting_keys(config)}
+    shown = {key: value for key, value in values.items() if with_defaults or value != setting_value(defaults, key)}
+    if shown.get("audit.webhook"):
+        shown["audit.webhook"] = _PASSWORD.sub(r"\1:[hidden]@", shown["audit.webhook"])
+    if as_json:
+        print_json(shown)
+        return
+    for key, value in shown.items():
+        click.echo(f"{key} is not set" if value is None else f"{key} = {toml_value(value)}")
+    if not shown:
+        say("all settings have their defaults; --all lists them")
+
+
+@settings.command("set")
+@click.argument("assignments", metavar="[KEY=VALUE]...", nargs=-1)
+@click.option(
+    "--file",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="File with sections of cluster.toml, such as [[oidc]]. Each replaces the whole section.",
+)
+@dir_option("the cluster")
+@command
+def set_settings(assignments: tuple[str, ...], file: Path | None, directory: str | None) -> None:
+    """Change settings on all hosts, for example s3.region=eu-west-1 or s3.domains=a.example,b.example.
+
+    The API processes then restart one after another.
+    """
+    if not assignments and file is None:
+        raise click.UsageError("give KEY=VALUE or --file; `trilith settings list --all` shows the keys")
+    config, values = config_of(directory), dict[str, Any]()
+    for name, section in ({} if file is None else read_sections(file.read_bytes(), file)).items():
+        if isinstance(section, dict):
+            values |= dict.fromkeys(key for key in setting_keys(config) if key.startswith(f"{name}."))
+            values |= {_known(config, f"{name}.{key}"): value for key, value in section.items()}
+        else:
+            values[_known(config, name)] = section
+    for assignment in assignments:
+        key, is_pair, text = assignment.partition("=")
+        if not is_pair:
+            raise click.UsageError(f"{assignment!r} is not KEY=VALUE, such as s3.region=eu-west-1")
+        key = _known(config, key.strip())
+        values[key] = parse_value(text, setting_value(config, key))
+    _change(config, values)
+
+
+@settings.command("remove")
+@click.argument("keys", metavar="KEY...", nargs=-1, required=True)
+@dir_option("the cluster")
+@command
+def remove_settings(keys: tuple[str, ...], directory: str | None) -> None:
+    """Return settings to their defaults on all hosts."""
+    config = config_of(directory)
+    _change(config, dict.fromkeys(_known(config, key) for key in keys))
+
+
+def parse_value(text: str, present: object) -> Any:
+    """A value from the command line, where text needs no quotes and a list no brackets. `present` shows the type."""
+    is_text, is_list = present is None or isinstance(present, str), isinstance(present, list | tuple)
+    try:
+        value = tomllib.loads(f"value = {text}")["value"]
+    except tomllib.TOMLDecodeError:
+        value = text
+    if is_list and not isinstance(value, list):
+        return [part.strip() for part in (value if isinstance(value, str) else text).split(",") if part.strip()]
+    return text if is_text and not isinstance(value, str) else value
+
+
+def _known(config: Config, key: str) -> str:
+    """The present name of a key. Raises Refused (BadConfig)."""
+    section, _, name = key.rpartition(".")
+    if name in RENAMED.get(section, {}):
+        return f"{section}.{RENAMED[section][name]}"
+    if key not in (known := setting_keys(config)):
+        near = [one for one in known if one.endswith(f".{key}")] or difflib.get_close_matches(key, known, n=1)
+        hint = f"did you mean {near[0]}?" if near else "`trilith settings list --all` shows the keys"
+        raise Refused("BadConfig", f"there is no shared setting {key!r}; {hint}")
+    return key
+
+
+def _change(config: Config, values: dict[str, Any]) -> None:
+    change_settings(config, values, write=False)  # refuse a bad value before anything is connected
+    sharing = Sharing(config)
+    wanted = change_settings(config, values, write=False)
+    sharing.publish({SETTING + key: msgspec.json.encode(value) for key, value in values.items()})
+    click.echo(f"changed {_names(values)}; the API processes restart one after another")
+    if (wanted.limits, wanted.timings) != (config.limits, config.timings):
+        say("members and disks use limits and timings from their next start on: restart one host at a time")
+    sharing.report()
+
+
+def _names(keys: Iterable[str]) -> str:
+    keys = list(keys)
+    return ", ".join(keys if len(keys) <= _NAMED_MAX else dict.fromkeys(key.partition(".")[0] for key in keys))

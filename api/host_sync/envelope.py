@@ -1,0 +1,97 @@
+"""Seals the shared files for the hosts of the register, and opens them on a host.
+
+Each host has an X25519 key, `recipient.secret`, which never leaves it. Each revision of the files is encrypted with
+a new random key (AES-256-GCM). That key is wrapped for each recipient, under a key that HKDF-SHA256 derives from an
+exchange with an ephemeral key. So nothing that a host had before it was withdrawn helps it to open a later revision,
+and the log and backups open with no file but a host's own key.
+"""
+
+import os
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from cluster import import_lazily
+from cluster.disk import write_file
+from cluster.errors import Corrupt, Refused
+from cluster.limits import SHARED_BYTES_MAX
+from cluster.node_keys.registry import public_bytes
+from metaraft.protocol.node_keys import SharedFiles
+
+if TYPE_CHECKING:
+    from cryptography import exceptions
+    from cryptography.hazmat.primitives import hashes, serialization
+    from cryptography.hazmat.primitives.asymmetric import x25519
+    from cryptography.hazmat.primitives.ciphers import aead
+    from cryptography.hazmat.primitives.kdf import hkdf
+else:  # a cluster on one machine shares nothing
+    exceptions = import_lazily("cryptography.exceptions")
+    hashes = import_lazily("cryptography.hazmat.primitives.hashes")
+    serialization = import_lazily("cryptography.hazmat.primitives.serialization")
+    x25519 = import_lazily("cryptography.hazmat.primitives.asymmetric.x25519")
+    aead = import_lazily("cryptography.hazmat.primitives.ciphers.aead")
+    hkdf = import_lazily("cryptography.hazmat.primitives.kdf.hkdf")
+
+KEY_FILE = "recipient.secret"
+
+_KEY_BYTES = 32
+_NONCE = bytes(12)  # each key encrypts one message
+
+
+class Recipient:
+    """The key of this host, which is created if it is missing. Blocking. Raises OSError, Refused (BadKeys)."""
+
+    def __init__(self, folder: Path) -> None:
+        file = folder / KEY_FILE
+        if not file.exists():
+            write_file(file, os.urandom(_KEY_BYTES), 0o600)
+        try:
+            self._key = x25519.X25519PrivateKey.from_private_bytes(file.read_bytes())
+        except ValueError:
+            raise Refused("BadKeys", f"{file} is corrupt; delete it, and this host creates a new one") from None
+        self.public = public_bytes(self._key.public_key())
+
+    def open(self, files: SharedFiles) -> dict[str, bytes] | None:
+        """The items by name. None if the files are not sealed for this host. Raises Corrupt (BadSeal)."""
+        wrapped = files.wrapped.get(self.public)
+        if wrapped is None:
+            return None
+        ephemeral = wrapped[:_KEY_BYTES]
+        try:
+            secret = self._key.exchange(x25519.X25519PublicKey.from_public_bytes(ephemeral))
+            key = _wrapping(secret, ephemeral, self.public).decrypt(_NONCE, wrapped[_KEY_BYTES:], None)
+            plain = aead.AESGCM(key).decrypt(_NONCE, files.sealed, _associated(files.revision, files.versions))
+        except (ValueError, exceptions.InvalidTag):
+            raise Corrupt("BadSeal", f"revision {files.revision} of the shared files cannot be decrypted") from None
+        return msgspec.msgpack.decode(plain, type=dict[str, bytes])
+
+
+def seal(
+    items: Mapping[str, bytes], revision: int, versions: dict[str, int], recipients: Iterable[bytes]
+) -> SharedFiles:
+    """Seal the items for these public keys. Raises Refused (TooLarge)."""
+    key, plain = os.urandom(_KEY_BYTES), msgspec.msgpack.encode(items)
+    if len(plain) > SHARED_BYTES_MAX:
+        message = f"the shared keys and settings would have {len(plain)} bytes; at most {SHARED_BYTES_MAX} are allowed"
+        raise Refused("TooLarge", message)
+    sealed = aead.AESGCM(key).encrypt(_NONCE, plain, _associated(revision, versions))
+    return SharedFiles(revision, versions, sealed, {public: _wrap(key, public) for public in recipients})
+
+
+def _wrap(key: bytes, public: bytes) -> bytes:
+    theirs, own = serialization.load_der_public_key(public), x25519.X25519PrivateKey.generate()
+    if not isinstance(theirs, x25519.X25519PublicKey):
+        raise Refused("BadKeys", "the register has a recipient whose key is not one of X25519")
+    ephemeral = own.public_key().public_bytes_raw()
+    return ephemeral + _wrapping(own.exchange(theirs), ephemeral, public).encrypt(_NONCE, key, None)
+
+
+def _wrapping(secret: bytes, ephemeral: bytes, public: bytes) -> "aead.AESGCM":
+    info = b"trilith 1 shared files" + ephemeral + public
+    return aead.AESGCM(hkdf.HKDF(hashes.SHA256(), _KEY_BYTES, None, info).derive(secret))
+
+
+def _associated(revision: int, versions: dict[str, int]) -> bytes:
+    return msgspec.msgpack.encode((revision, sorted(versions.items())))

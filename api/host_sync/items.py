@@ -1,0 +1,98 @@
+"""The items that hosts share, and where a host keeps each. Blocking.
+
+An item is a group of files, or one setting. Its content is the contents of the files, or the setting's value as JSON.
+Processes read the files, as they do on a single machine.
+"""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from api.host_sync.restarts import note_change
+from cluster.config import Config
+from cluster.disk import write_file
+from cluster.errors import Refused
+from cluster.identity import read_cluster_keys
+from cluster.local.key_files import accepted_file
+from cluster.local.public import PUBLIC_FILES
+from cluster.local.settings import change_settings, setting_value, use_certificate
+from cluster.sealing import ClusterKeys, key_id
+
+ROOT_KEY = "root key"
+CLUSTER_KEY = "cluster key"
+CERTIFICATE = "certificate"
+CERTIFICATE_USE = "choice of the certificate"
+"""An item without content. Each version points the API processes that have a certificate of their own to the shared
+one. It is apart from `CERTIFICATE`, which also changes when a host joins."""
+AUTHORITY = "key of the CA"
+SETTING = "setting "
+"""Begins the name of a setting's item, as in `setting s3.region`."""
+
+type Contents = tuple[bytes | None, ...]
+"""The contents of an item's files. None stands for a file that does not exist."""
+
+encode_contents = msgspec.msgpack.Encoder().encode
+decode_contents = msgspec.msgpack.Decoder(Contents).decode
+
+
+def files_of(config: Config, name: str) -> tuple[Path, ...]:
+    """The files of an item, in the order in which they are written. An item of a later release has none."""
+    tls = config.path(config.identity.tls)
+    return {
+        ROOT_KEY: (accepted_file(config), config.path(config.identity.credentials)),
+        CLUSTER_KEY: (config.path(config.identity.cluster_key),),
+        CERTIFICATE: tuple(tls / file for file in PUBLIC_FILES),
+        AUTHORITY: (tls / "ca.key",),
+    }.get(name, ())
+
+
+def read_item(config: Config, name: str) -> bytes:
+    """The content of an item of files, as this host has it. Raises OSError."""
+    return encode_contents([file.read_bytes() if file.exists() else None for file in files_of(config, name)])
+
+
+def has_item(config: Config, name: str, content: bytes) -> bool:
+    """Whether this host has exactly this content. Raises OSError, Refused (BadConfig)."""
+    if name.startswith(SETTING):
+        key = name.removeprefix(SETTING)
+        wanted = change_settings(config, {key: msgspec.json.decode(content)}, write=False)
+        return bool(setting_value(wanted, key) == setting_value(config, key))
+    return not files_of(config, name) or read_item(config, name) == content
+
+
+def write_items(config: Config, items: Mapping[str, bytes]) -> None:
+    """Give this host these contents. Raises OSError, Refused (BadConfig), Unavailable (ConfigInUse)."""
+    for name, content in items.items():
+        if files_of(config, name):
+            _write_files(config, name, decode_contents(content))
+    values = {
+        name.removeprefix(SETTING): msgspec.json.decode(content)
+        for name, content in items.items()
+        if name.startswith(SETTING)
+    }
+    if values:
+        note_change(config, change_settings(config, values, write=True))
+    if CERTIFICATE_USE in items:
+        files_of(config, CERTIFICATE)[-1].stat()  # raises if the certificate could not be written
+        note_change(config, use_certificate(config))
+
+
+def _write_files(config: Config, name: str, contents: Contents) -> None:
+    for file, content in zip(files_of(config, name), contents, strict=True):
+        if content is None:
+            file.unlink(missing_ok=True)
+        elif not file.exists() or file.read_bytes() != content:
+            if name == CLUSTER_KEY:
+                _keep_unknown_key(file, ClusterKeys.decode(content.decode()))
+            file.parent.mkdir(mode=0o700, exist_ok=True)
+            write_file(file, content, 0o644 if file.suffix == ".pem" else 0o600)
+
+
+def _keep_unknown_key(file: Path, wanted: ClusterKeys) -> None:
+    """Keep a copy of the file if the new keys lack its current key, because what that key encrypted is lost with it."""
+    with suppress(Refused):  # the file has no key
+        present = read_cluster_keys(file)
+        if present.current not in wanted.all:
+            write_file(file.with_name(f"{file.name}.{key_id(present.current).hex()}"), present.encode(), 0o600)

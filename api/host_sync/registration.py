@@ -1,0 +1,158 @@
+"""Changes of the register (`cluster.node_keys.registry`). They do nothing below level 3, and can be repeated."""
+
+import ssl
+import time
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass
+
+import trio
+from msgspec.structs import replace
+
+from cluster.config import CHUNK_DAEMON, Config
+from cluster.errors import Refused
+from cluster.identity import operator_name, speaks_tcp
+from cluster.node_keys.peer_check import Gate, encode_register, gate_in, stored_key
+from cluster.node_keys.registry import Register, Sponsor, key_in, with_keys, without_hosts
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.node_keys import SetRegister
+from metaraft.protocol.node_keys import TRUST_LEVEL, HostState, SharedFiles
+from metaraft.protocol.queries.node_keys import GetTrust
+
+ATTEMPTS = 20
+"""How often a change is tried while other hosts commit theirs first (chosen)."""
+
+_AUTHORITY_S = 10.0
+"""How long a command waits for the CA's key, on a host that has just joined (chosen)."""
+
+
+@dataclass(frozen=True, slots=True)
+class Trust:
+    """What the log has."""
+
+    register: Register
+    files: SharedFiles
+    hosts: tuple[HostState, ...]
+    version: int = 0
+
+
+def deadline(config: Config) -> float:
+    return trio.current_time() + config.timings.metadata_deadline_s
+
+
+def own_gate(config: Config) -> Gate:
+    return gate_in(config.path(config.identity.tls), config.cluster_id)
+
+
+def own_sponsor(config: Config) -> Sponsor:
+    """A sponsor of this host; if possible one that the other hosts know. Raises Refused (BadKeys)."""
+    folder = config.path(config.identity.tls)
+    keys = [entry.key for entry in own_gate(config).current().active if entry.key.role != CHUNK_DAEMON]
+    name = next((key.name for key in keys if key == stored_key(folder, key.name)), None)
+    file = folder / f"{name or operator_name(config)}.key"
+    try:
+        return Sponsor(file.read_bytes())
+    except OSError as error:
+        raise Refused("BadKeys", f"{file} cannot be used: {error}") from error
+
+
+async def read_trust(config: Config, meta: Metadata, last: Trust | None = None) -> Trust | None:
+    """Read from the log, and update this host's copy of the register. None if the cluster has no register, because it
+    is below level 3 or uses Unix sockets only. The result is `last` itself if nothing has changed since.
+    Raises Unavailable."""
+    if not speaks_tcp(config):
+        return None
+    gate = own_gate(config)
+    known = gate.current()
+    version = last.version if last is not None and last.register == known else 0
+    try:
+        found = await meta.read(GetTrust(known.signature, version), deadline=deadline(config))
+    except Refused as error:
+        if error.code != "BadQuery":  # the leader runs an earlier release
+            raise
+        return None
+    if found.level < TRUST_LEVEL:
+        return None
+    if version and found.version == version:
+        return last
+    register = known if found.register is None else replace(found.register, cluster_id=config.cluster_id)
+    # The read began after this host had `known`. So if the log's revision is not higher, the two must be equal.
+    await gate.adopt(register, forged=known if known != register and known.revision >= register.revision > 0 else None)
+    return Trust(register, found.files, found.hosts, found.version)
+
+
+async def read_register(config: Config, meta: Metadata) -> Register:
+    """The register in the log; an empty one if the cluster has none. Raises Unavailable."""
+    trust = await read_trust(config, meta)
+    return Register(config.cluster_id) if trust is None else trust.register
+
+
+async def change_register(config: Config, meta: Metadata, change: Callable[[Register], Register]) -> Register | None:
+    """Commit a change, and return the new register. None as for `read_trust`. Raises TrilithError."""
+    attempts = 0
+    while (trust := await read_trust(config, meta)) is not None:
+        changed = change(trust.register)
+        if changed == trust.register:
+            return changed
+        changed = own_sponsor(config).next_revision(changed)
+        try:
+            await meta.commit(SetRegister(changed), deadline=deadline(config))
+        except Refused as error:
+            if error.code != "TrustChanged" or (attempts := attempts + 1) == ATTEMPTS:
+                raise
+        else:
+            await own_gate(config).adopt(changed)
+            return changed
+    return None
+
+
+async def register_keys(config: Config, meta: Metadata, host: str, certificates: Iterable[bytes]) -> bytes:
+    """Register the keys in certificates (PEM) for the host with this address, which is empty if it is not known.
+
+    Returns the content of `tls/register` for that host. Raises TrilithError.
+    """
+    keys = [key_in(ssl.PEM_cert_to_DER_cert(certificate.decode())) for certificate in certificates]
+
+    def add(register: Register) -> Register:
+        if any(register.is_withdrawn(key) for key in keys):
+            raise Refused("LockedOut", f"these keys of {host} were withdrawn; join again with an empty folder")
+        return with_keys(register, host, keys, own_sponsor(config))
+
+    return encode_register(await change_register(config, meta, add) or Register(config.cluster_id))
+
+
+async def withdraw_host(config: Config, meta: Metadata, addresses: Collection[str], chunkds: Collection[str]) -> bool:
+    """Withdraw all keys of the host that has these addresses and chunk daemons. Returns whether that locks the host
+    out, which needs an enforced register. Raises TrilithError."""
+    register = await change_register(config, meta, lambda before: without_hosts(before, addresses, chunkds))
+    return register is not None and register.enforced
+
+
+def rotation_advice() -> str:
+    """What the operator should do after a host's keys were withdrawn."""
+    return (
+        "The host still has the secrets that it was given. Unless you erase its drives, replace them, on any host:\n"
+        "  the root key:     trilith key rotate-root --revoke\n"
+        "  the cluster key:  trilith cluster-key rotate\n"
+        "  then the old one: trilith cluster-key remove --end-sessions\n"
+        "  then named keys:  trilith kms rotate NAME\n"
+        "  then users' keys: trilith key add USER, and trilith key remove ACCESS_KEY\n"
+        "  the certificate:  trilith certificate renew --new-authority, or trilith certificate set for your own\n"
+        "After a new authority, each client must fetch it, and each edge needs a new token.\n"
+        "If the hosts run trilith autojoin, also put a new secret into its file on each remaining host."
+    )
+
+
+def require_authority(config: Config) -> None:
+    """Wait until this host has the CA's key. Blocking. Raises Refused (NoAuthority)."""
+    folder = config.path(config.identity.tls)
+    is_expected = (folder / "register").exists() and bool(config.api or config.steward)
+    until = time.monotonic() + (_AUTHORITY_S if is_expected else 0)
+    while not (folder / "ca.key").exists():
+        if time.monotonic() >= until:
+            raise Refused(
+                "NoAuthority",
+                f"{folder} has no ca.key, which certifies new hosts and disks. Each running host with an API process "
+                "or a steward gets it from the others, from feature level 3 on (`trilith level`). If no host has it, "
+                "copy it from your backup into that folder",
+            )
+        time.sleep(0.1)

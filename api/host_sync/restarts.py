@@ -1,0 +1,63 @@
+"""Brings changed settings into use: API processes and stewards exit, and their supervisor starts them again.
+
+A change leaves a marker in the folder `run`. A process is out of date if it started before the marker was written. The
+API processes of all hosts restart one after another, so that clients can use the others. Members and chunk daemons are
+not restarted: they only read limits and timings, and the status names each host that needs a restart for those.
+"""
+
+import os
+import time
+from pathlib import Path
+
+import trio
+
+from cluster.config import Config
+from cluster.local.supervisor import PID_FILE, RUN_NAME
+from cluster.node_keys.peer_check import gate_in
+from cluster.process import read_pid
+
+TURN_S = 6.0
+"""Time between the restarts of two API processes. A start takes about a second (chosen)."""
+
+_CHECK_S = 1.0
+_SERVICES = "settings.changed"
+_ALL = "limits.changed"
+
+_STARTED = time.time()  # a process imports this module before it reads its configuration
+
+
+def note_change(before: Config, after: Config) -> None:
+    """Mark the processes of this host as out of date, if the change concerns them. Raises OSError."""
+    run = Path(after.base, RUN_NAME)
+    if after != before:
+        run.mkdir(mode=0o700, exist_ok=True)
+        if (after.limits, after.timings) != (before.limits, before.timings):
+            (run / _ALL).touch()
+        (run / _SERVICES).touch()
+
+
+def needs_restart(config: Config) -> bool:
+    """Whether processes of this host use earlier settings, and will not restart by themselves."""
+    run = Path(config.base, RUN_NAME)
+    if read_pid(run / PID_FILE) is None:
+        return _written(run / _SERVICES) > _STARTED
+    return _written(run / _ALL) > _written(run / PID_FILE)
+
+
+async def wait_for_restart(config: Config, name: str) -> None:
+    """Return when this process should exit, to be started with new settings. Without a supervisor that is never."""
+    run = Path(config.base, RUN_NAME)
+    while True:
+        await trio.sleep(_CHECK_S)
+        if _STARTED < _written(run / _SERVICES) <= time.time() and read_pid(run / PID_FILE) == os.getppid():
+            break
+    register = gate_in(config.path(config.identity.tls), config.cluster_id).current()
+    names = {entry.key.name for entry in register.active if entry.key.role == "api"} | {api.name for api in config.api}
+    await trio.sleep(TURN_S * sorted(names).index(name) if name in names else 0)
+
+
+def _written(file: Path) -> float:
+    try:
+        return file.stat().st_mtime
+    except OSError:
+        return 0.0

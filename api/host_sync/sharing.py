@@ -1,0 +1,142 @@
+"""Puts items (`api.host_sync.items`) into the log, and applies those of the log to this host.
+
+A host applies each version of an item once, and records that in `shared.json`. So an edit of its own files stays until
+the item changes again, and the status reports the difference.
+"""
+
+import fcntl
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+
+import msgspec
+
+from api.host_sync.envelope import KEY_FILE, Recipient, seal
+from api.host_sync.items import AUTHORITY, SETTING, files_of, has_item, write_items
+from api.host_sync.registration import ATTEMPTS, Trust, deadline, read_trust
+from api.host_sync.restarts import needs_restart
+from cluster.config import Config
+from cluster.disk import write_file
+from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
+from cluster.node_keys.host_keys import reloaded
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.node_keys import SetSharedFiles
+from metaraft.protocol.node_keys import HostState, SharedFiles
+
+APPLIED_FILE = "shared.json"
+
+
+class _Applied(msgspec.Struct, frozen=True):
+    cluster_id: str
+    versions: dict[str, int]
+
+
+@contextmanager
+def _locked(config: Config) -> Iterator[None]:
+    """Wait until no other process of this host changes the shared files."""
+    with open(Path(config.base, f"{APPLIED_FILE}.lock"), "a") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def own_recipient(config: Config) -> Recipient:
+    """The key with which this host opens the shared files. Blocking. Raises OSError, Refused (BadKeys).
+
+    It lies beside the cluster key if it can. With the members' database it yields that key, which an operator may keep
+    off the drives of the data.
+    """
+    beside = config.path(config.identity.cluster_key).parent
+    with _locked(config):
+        is_usable = (beside / KEY_FILE).exists() or os.access(beside, os.W_OK)
+        return Recipient(beside if is_usable else config.path(config.identity.tls))
+
+
+def opened(trust: Trust, recipient: Recipient) -> dict[str, bytes] | None:
+    """The items by name. None while this host waits for another to seal them for it. Raises Corrupt (BadSeal)."""
+    recipients = {entry.key.public for entry in trust.register.recipients}
+    if recipient.public not in recipients:
+        return None
+    if recipients.isdisjoint(trust.files.wrapped):  # nothing was shared yet, or all hosts that could open it are gone
+        return {}
+    return recipient.open(trust.files)
+
+
+async def share(
+    config: Config,
+    meta: Metadata,
+    recipient: Recipient,
+    changes: Mapping[str, bytes],
+    known: Mapping[str, int] | None = None,
+) -> SharedFiles:
+    """Commit new contents of items, and seal all items for the present hosts. `known` has the versions on which the
+    changes rest. Raises Unavailable (ChangedElsewhere, NotShared), TrilithError."""
+    for _ in range(ATTEMPTS):
+        trust = await read_trust(config, meta)
+        if trust is None or (items := opened(trust, recipient)) is None:
+            raise Unavailable("NotShared", "this host has not received the shared keys and settings; try again")
+        before, revision = trust.files.versions, trust.files.revision + 1
+        for name in changes:
+            if known is not None and name in items and before[name] != known.get(name):
+                raise Unavailable("ChangedElsewhere", f"another host has just changed the {name}; run this again")
+        versions = {name: before[name] for name in items} | dict.fromkeys(changes, revision)
+        files = seal({**items, **changes}, revision, versions, [one.key.public for one in trust.register.recipients])
+        try:
+            await meta.commit(SetSharedFiles(files), deadline=deadline(config))
+        except Refused as error:
+            if error.code != "TrustChanged":
+                raise
+        else:
+            return files
+    raise Unavailable("ChangedElsewhere", "other hosts keep changing the shared keys and settings; run this again")
+
+
+def apply_shared(config: Config, files: SharedFiles, recipient: Recipient) -> HostState:
+    """Write the items that have a new version, and compare the others. Blocking. Raises OSError, Corrupt (BadSeal),
+    Refused (BadConfig)."""
+    items, file, problems = recipient.open(files) or {}, Path(config.base, APPLIED_FILE), []
+    with _locked(config):
+        applied = _applied(config, file)
+        new = [name for name in items if files.versions[name] > applied.get(name, 0)]
+        if AUTHORITY in items and AUTHORITY not in new and not files_of(config, AUTHORITY)[0].exists():
+            new.append(AUTHORITY)
+        settings = [name for name in new if name.startswith(SETTING)]  # only valid together
+        for names in filter(None, [*([name] for name in new if name not in settings), settings]):
+            try:
+                write_items(reloaded(config), {name: items[name] for name in names})
+            except (OSError, TrilithError) as error:
+                problems.append(f"{', '.join(names)}: {error}")
+            else:
+                applied |= {name: files.versions[name] for name in names}
+                write_file(file, msgspec.json.encode(_Applied(config.cluster_id, applied)))
+        config = reloaded(config) if new else config
+        present = [name for name in items if applied.get(name) == files.versions[name]]
+        differing = tuple(sorted(name for name in present if not _has(config, name, items[name])))
+    return HostState(recipient.public, applied, differing, "; ".join(problems)[:1000], needs_restart(config))
+
+
+def late_hosts(trust: Trust, versions: Mapping[str, int]) -> list[str]:
+    """The addresses of the hosts that have not reported these versions."""
+    applied = {state.recipient: state.versions for state in trust.hosts}
+    return sorted(
+        {
+            entry.host
+            for entry in trust.register.recipients
+            if any(applied.get(entry.key.public, {}).get(name, 0) < version for name, version in versions.items())
+        }
+    )
+
+
+def _has(config: Config, name: str, content: bytes) -> bool:
+    try:
+        return has_item(config, name, content)
+    except (OSError, Refused):
+        return False
+
+
+def _applied(config: Config, file: Path) -> dict[str, int]:
+    try:
+        found = msgspec.json.decode(file.read_bytes(), type=_Applied)
+    except (FileNotFoundError, *UNDECODABLE):
+        return {}
+    return found.versions if found.cluster_id == config.cluster_id else {}

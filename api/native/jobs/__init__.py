@@ -1,1 +1,0 @@
-"""The routes of jobs, which restore, clone and rename many keys."""

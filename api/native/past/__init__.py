@@ -1,1 +1,0 @@
-"""The routes for the past of a bucket."""

@@ -1,1 +1,0 @@
-"""`POST /_trilith/transactions`: its JSON, and its handler."""

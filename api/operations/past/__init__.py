@@ -1,1 +1,0 @@
-"""Operations on the past of a bucket."""

@@ -1,0 +1,70 @@
+"""The steward's job for the past of buckets: scheduled snapshots, and freeing what nothing covers.
+
+The state machine decides what is due and keeps the cursor, so the job has no state, and another steward neither repeats
+nor misses a snapshot. Buckets take turns, one command each.
+"""
+
+from functools import partial
+
+import trio
+
+from api.steward.lifecycle import SLEEP_PER_COMMAND
+from api.workers.throttle import throttled
+from api.workers.worker import Job
+from cluster.errors import Refused
+from cluster.limits import Timings
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.bucket_snapshots import TendPast
+from metaraft.protocol.queries.bucket_snapshots import ListPasts
+
+POLL_S = 2.0
+"""How often the steward looks for buckets with work that is due (chosen)."""
+
+
+class PastTending:
+    """The job of one steward."""
+
+    def __init__(self, meta: Metadata, timings: Timings) -> None:
+        self._meta = meta
+        self._timings = timings
+
+    def job(self, epoch: int) -> Job:
+        """The job for the steward of that epoch."""
+        return Job("past", partial(self.step, epoch), POLL_S)
+
+    async def step(self, epoch: int) -> float:
+        """Work for about `POLL_S`, or until nothing is due. Raises the errors of the metadata client."""
+        began = trio.current_time()
+        due = await self._due()
+        pause_s = max(POLL_S, 10 * (trio.current_time() - began))  # thousands of buckets take long to list
+        until = trio.current_time() + pause_s
+        while due:
+            due = [bucket for bucket in due if await self._tend(bucket, epoch)]
+            if trio.current_time() >= until:
+                return 0.0
+        return until - trio.current_time()
+
+    async def _due(self) -> list[str]:
+        due: list[str] = []
+        after: int | None = 0
+        while after is not None:
+            try:
+                page = await self._meta.read(ListPasts(after), deadline=self._deadline())
+            except Refused:  # by a member of a release without snapshots
+                break
+            due += [past.bucket.name for past in page.pasts if past.due]
+            after = page.next_after
+        return due
+
+    async def _tend(self, bucket: str, epoch: int) -> bool:
+        """Send one command, and return whether the bucket has more to free."""
+        try:
+            async with throttled(SLEEP_PER_COMMAND):
+                return (await self._meta.commit(TendPast(bucket, epoch), deadline=self._deadline())).more
+        except Refused as error:
+            if error.code != "NoSuchBucket":
+                raise
+            return False
+
+    def _deadline(self) -> float:
+        return trio.current_time() + self._timings.metadata_deadline_s

@@ -1,0 +1,170 @@
+"""Rewrites one queued version: stages its parts one after the other, and swaps the draft in.
+
+* A part that only changes its scheme is stored chunk by chunk, and needs no key. A part that has its scheme already is
+  staged without moving a byte.
+* A part that is encrypted gets new chunks. They are staged in batches once the part is complete, because its seal
+  covers them all.
+* A draft of an earlier attempt is continued after its last complete part, if its chunks are still on the disks. They
+  may not be after the metadata was restored from a backup.
+"""
+
+import hashlib
+import os
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import batched
+
+import trio
+from msgspec.structs import replace
+
+from api.data.pending_chunks import PendingChunks
+from api.encryption.cipher import PartAttempt
+from api.kms.object_keys import NewKey
+from api.steward.rewrites.content import Content
+from api.steward.rewrites.room import Room
+from cluster.errors import Corrupt, Unavailable
+from cluster.limits import LIST_LIMIT_MAX, Timings
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Command, Query
+from metaraft.protocol.commands.rewrites import ATTEMPT_BYTES, Rewrite, StagePart, staged_references_max
+from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Inline, Part, Parts, Version
+from metaraft.protocol.queries.objects import GetParts
+from metaraft.protocol.queries.rewrites import GetQueued, ListedQueued
+from metaraft.protocol.rewrites import Draft, part_sizes
+
+type _Visit = Callable[[int, Part], Awaitable[None]]
+
+
+@dataclass(frozen=True, slots=True)
+class Rewriter:
+    """What the rewrites of the steward of `epoch` share. Its methods raise the errors of the metadata client."""
+
+    meta: Metadata
+    content: Content
+    room: Room
+    timings: Timings
+    epoch: int
+
+    async def read[A](self, query: Query[A]) -> A:
+        return await self.meta.read(query, deadline=trio.current_time() + self.timings.metadata_deadline_s)
+
+    async def commit[R](self, command: Command[R]) -> R:
+        return await self.meta.commit(command, deadline=trio.current_time() + self.timings.metadata_deadline_s)
+
+    async def rewrite(self, bucket: str, listed: ListedQueued) -> None:
+        """Rewrite a version. Raises also the errors of `Content` and `Room`, and Refused (NotQueued)."""
+        found = await self.read(GetQueued(bucket, listed.key, listed.revision))
+        await _Attempt(self, found.bucket, found.version, listed).run()
+
+
+class _Attempt:
+    """One attempt on one version."""
+
+    def __init__(self, rewriter: Rewriter, bucket: Bucket, version: Version, listed: ListedQueued) -> None:
+        self._rewriter = rewriter
+        self._content = rewriter.content
+        self._bucket = bucket
+        self._version = version
+        self._listed = listed
+        self._goal = listed.queued.goal
+        self._name = os.urandom(ATTEMPT_BYTES)
+        self._key: NewKey | None = None
+
+    async def run(self) -> None:
+        version, draft, sizes = self._version, self._listed.queued.draft, part_sizes(self._version.body)
+        if self._goal.encrypt:
+            drafted = None if draft is None else draft.encryption
+            self._key, is_kept = await self._content.key(self._bucket, self._listed.key, drafted)
+            draft = draft if is_kept else None
+        left = [number for number, _ in sizes]
+        if draft is not None and await self._is_intact(draft, left[: draft.parts]):
+            self._name, left = draft.attempt, left[draft.parts :]
+        if isinstance(version.body, Inline):
+            await self._swap(((1, version.size),), self._encrypted_inline(version.body))
+            return
+        if left:
+            left_bytes = sum(size for _, size in sizes[-len(left) :])
+            await self._rewriter.room.check(self._goal.scheme_of(version.size), left_bytes)
+        for number, part in enumerate(version.body.parts, 1) if isinstance(version.body, Parts) else ():
+            if number in left:
+                await self._stage_part(number, part)
+        if isinstance(version.body, Assembled):
+            await self._each_part(version.body.upload_id, left, self._stage_part)
+        await self._rewriter.room.check(self._goal.scheme_of(version.size), 0)  # disks may have failed meanwhile
+        await self._swap(sizes, None)
+
+    async def _each_part(self, upload_id: bytes, numbers: Sequence[int], visit: _Visit) -> None:
+        """Visit parts that have rows of their own, in order."""
+        while numbers:
+            query = GetParts(upload_id, tuple(numbers[:LIST_LIMIT_MAX]), with_holders=False)
+            parts = (await self._rewriter.read(query)).parts
+            for one in parts:
+                await visit(one.head.number, Part(one.head.size, one.head.md5, one.chunks, one.head.scheme))
+            numbers = numbers[len(parts) :]
+
+    async def _is_intact(self, draft: Draft, numbers: Sequence[int]) -> bool:
+        """Whether the chunks of a draft's complete parts can be read."""
+
+        async def probe(_number: int, part: Part) -> None:
+            for ref in part.chunks:
+                await self._content.probe(self._bucket, part.scheme, ref)
+
+        try:
+            await self._each_part(draft.upload_id, numbers, probe)
+        except Corrupt:
+            return False
+        return True
+
+    # ---- staging
+
+    async def _stage_part(self, number: int, source: Part) -> None:
+        scheme, listed, room = self._goal.scheme_of(source.size), self._listed, self._rewriter.room
+        encryption = None if self._key is None else self._key.encryption
+        names = (self._bucket.name, listed.key, listed.revision, self._name, number)
+        command = StagePart(*names, scheme, 0, (), (), b"", encryption, self._rewriter.epoch)
+        if self._key is not None:
+            paced = partial(room.wait, scheme)
+            storing = self._content.encrypt(self._bucket, source, number, scheme, self._key.key, paced)
+            async with storing as (part, pending):
+                await self._stage(replace(command, seal=part.seal), part.chunks, pending)
+        elif source.scheme == scheme or not source.chunks:
+            await self._stage(command, source.chunks, None)
+        else:
+            for start, ref in enumerate(source.chunks):
+                await room.wait(scheme, ref.chunk_bytes)
+                async with self._content.recode(self._bucket, source.scheme, ref, scheme) as pending:
+                    await self._stage(replace(command, start=start), (ref,), pending)
+
+    async def _stage(self, command: StagePart, references: Sequence[ChunkRef], pending: PendingChunks | None) -> None:
+        """Stage references from `command.start` on. Acknowledgements that have become void are renewed once."""
+        try:
+            await self._stage_batches(command, references, pending)
+        except Unavailable as error:
+            if error.code != "PutAgain" or pending is None:
+                raise
+            await pending.put_again()
+            await self._stage_batches(command, references, pending)
+
+    async def _stage_batches(
+        self, command: StagePart, references: Sequence[ChunkRef], pending: PendingChunks | None
+    ) -> None:
+        stored = {} if pending is None else {chunk.chunk_id: chunk for chunk in pending.for_commit()}
+        for batch in [*batched(references, staged_references_max(command.scheme), strict=False)] or [()]:
+            chunks = tuple(stored[ref.chunk_id] for ref in batch) if stored else ()
+            await self._rewriter.commit(replace(command, references=batch, chunks=chunks))
+            command = replace(command, start=command.start + len(batch))
+
+    # ---- swapping
+
+    def _encrypted_inline(self, body: Inline) -> Inline:
+        assert self._key is not None, "an inline body is rewritten only to encrypt it"
+        attempt = PartAttempt(self._key.key, 1)
+        data = attempt.key.apply(0, body.data)
+        _, _, seal = attempt.finish(len(data), data, hashlib.md5(body.data, usedforsecurity=False).digest(), {})
+        return Inline(data, seal)
+
+    async def _swap(self, sizes: Sequence[tuple[int, int]], inline: Inline | None) -> None:
+        encryption = None if self._key is None else self._key.of_object(sizes, {})
+        names = (self._bucket.name, self._listed.key, self._listed.revision, self._name)
+        await self._rewriter.commit(Rewrite(*names, encryption, inline, self._rewriter.epoch))

@@ -1,0 +1,183 @@
+"""Works through the versions that wait for a rewrite. `metaraft.state.rewrites` has the rules.
+
+The queue is in the metadata, and a version leaves it with its swap. So another steward continues without a cursor.
+Buckets take turns, a page of versions each.
+
+A version that cannot be rewritten, because a chunk is lost for example, is marked and retried ever more rarely. Any
+other error is an obstacle for the whole bucket, such as a key that cannot be reached. Both are stored for the operator.
+"""
+
+from collections.abc import Iterator
+from contextlib import nullcontext
+from dataclasses import dataclass
+
+import trio
+
+from api.data.nodes import Nodes
+from api.steward.rewrites.content import Content
+from api.steward.rewrites.room import Room
+from api.steward.rewrites.version import Rewriter
+from api.workers.throttle import throttled
+from api.workers.worker import Job
+from cluster.config import Config
+from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError
+from cluster.limits import MIB
+from cluster.log import get_logger
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.rewrites import NoteRewriteError
+from metaraft.protocol.queries.rewrites import ListedQueued, ListQueued, ListRewrites
+from metaraft.protocol.rewrites import RewriteProgress
+
+POLL_S = 2.0
+"""How often the steward looks for queued versions (chosen)."""
+
+OBSTACLE_S_MAX = 30.0
+"""The longest pause of a bucket after an obstacle (chosen)."""
+
+FAILED_S_MAX = 600.0
+"""The longest time between two attempts on a failed version (chosen: an attempt may read gigabytes in vain)."""
+
+SMALL_BYTES = MIB
+SMALL_AT_ONCE = 16
+LARGE_AT_ONCE = 2
+"""Versions in progress (chosen). Small ones cost mostly commits, and large ones take buffers."""
+
+_OVERTAKEN = frozenset(
+    {
+        *("NoSuchBucket", "NoSuchUpload", "ObjectGone", "NotQueued", "DraftChanged"),
+        *("PutAgain", "NamedKeyChanged"),
+    }
+)
+"""Something has changed during the attempt. The next pass finds the version again if it is still queued."""
+
+_OF_ONE_VERSION = frozenset({"NoCopyReached", "NoRoom", "NotDurable", "BadBody", "EntityTooLarge"})
+
+_log = get_logger("steward")
+
+
+def rewriting_job(meta: Metadata, nodes: Nodes, content: Content, config: Config, epoch: int) -> Job:
+    """The job for the steward of that epoch."""
+    rewriter = Rewriter(meta, content, Room(nodes, config), config.timings, epoch)
+    return Job("rewriting", _Rewriting(rewriter).step, OBSTACLE_S_MAX)
+
+
+@dataclass(slots=True)
+class _Backoff:
+    """When something is due again. The pause doubles each time."""
+
+    pause_s_max: float
+    due: float = 0.0
+    pause_s: float = 0.0
+
+    @property
+    def is_due(self) -> bool:
+        return trio.current_time() >= self.due
+
+    def postpone(self) -> None:
+        self.pause_s = min(max(2 * self.pause_s, POLL_S), self.pause_s_max)
+        self.due = trio.current_time() + self.pause_s
+
+
+class _Pass:
+    """The position in a bucket's queue. `with_failed` says whether this pass includes the versions that have failed."""
+
+    def __init__(self) -> None:
+        self.cursor = b""
+        self.with_failed = False
+        self.obstacle: TrilithError | None = None
+        self.after_obstacle = _Backoff(OBSTACLE_S_MAX)
+        self.failed = _Backoff(FAILED_S_MAX)
+
+
+class _Rewriting:
+    def __init__(self, rewriter: Rewriter) -> None:
+        self._rewriter = rewriter
+        self._passes: dict[str, _Pass] = {}
+        self._done = 0
+
+    async def step(self) -> float:
+        """Give each bucket one turn. Raises the errors of the metadata client."""
+        try:
+            buckets = (await self._rewriter.read(ListRewrites())).buckets
+        except Refused:  # by a member of a release without rewrites
+            return OBSTACLE_S_MAX
+        if self._done and not buckets:
+            _log.info("versions_rewritten", versions=self._done)
+            self._done = 0
+        self._passes = {name: self._passes.get(name) or _Pass() for name in buckets}
+        done, goes_on = self._done, False
+        for name, progress in buckets.items():
+            try:
+                goes_on |= await self._turn(name, progress, self._passes[name])
+            except Refused as error:
+                if error.code != "NoSuchBucket":
+                    raise
+        return 0.0 if goes_on or self._done > done else POLL_S
+
+    async def _turn(self, bucket: str, progress: RewriteProgress, this: _Pass) -> bool:
+        """Attempt the next page of a bucket's queue. Returns whether the pass goes on at once."""
+        if not this.after_obstacle.is_due:
+            return False
+        if not this.cursor:
+            this.with_failed = progress.failed > 0 and this.failed.is_due
+            if progress.left == progress.failed and not this.with_failed:
+                return False
+        async with throttled():
+            page = await self._rewriter.read(ListQueued(bucket, this.cursor))
+        due = [one for one in page.versions if this.with_failed or not one.queued.error]
+        this.obstacle = None
+        await self._attempt_all(bucket, due, this)
+        this.cursor = page.cursor or b""
+        if this.with_failed and not this.cursor:
+            this.failed.postpone()
+        if this.obstacle is None:
+            this.after_obstacle.pause_s = 0.0
+            if progress.obstacle and due:  # only a success would clear it otherwise
+                await self._rewriter.commit(NoteRewriteError(bucket, "", 0, "", "", self._rewriter.epoch))
+            return bool(this.cursor)
+        await self._note_obstacle(bucket, progress, this.obstacle)
+        this.after_obstacle.postpone()
+        return False
+
+    async def _attempt_all(self, bucket: str, versions: list[ListedQueued], this: _Pass) -> None:
+        """Attempt the versions, until one meets an obstacle."""
+
+        async def work(waiting: Iterator[ListedQueued]) -> None:
+            while this.obstacle is None and (listed := next(waiting, None)) is not None:
+                try:
+                    async with throttled() if listed.queued.size <= SMALL_BYTES else nullcontext():
+                        await self._attempt(bucket, listed)
+                except TrilithError as error:
+                    if error.code not in _OVERTAKEN and not isinstance(error, OutcomeUnknown):
+                        this.obstacle = error
+
+        small = [one for one in versions if one.queued.size <= SMALL_BYTES]
+        large = [one for one in versions if one.queued.size > SMALL_BYTES]
+        async with trio.open_nursery() as nursery:
+            for some, at_once in ((small, SMALL_AT_ONCE), (large, LARGE_AT_ONCE)):
+                waiting = iter(some)
+                for _ in range(min(at_once, len(some))):
+                    nursery.start_soon(work, waiting)
+
+    async def _attempt(self, bucket: str, listed: ListedQueued) -> None:
+        try:
+            await self._rewriter.rewrite(bucket, listed)
+        except TrilithError as error:
+            if not isinstance(error, Corrupt) and error.code not in _OF_ONE_VERSION:
+                raise
+            if error.code != listed.queued.error:
+                _log.warning("rewrite_failed", bucket=bucket, key=listed.key, code=error.code, reason=error.message)
+                await self._note(bucket, listed.key, listed.revision, error)
+        else:
+            self._done += 1
+
+    async def _note_obstacle(self, bucket: str, progress: RewriteProgress, error: TrilithError) -> None:
+        if error.code == "StaleSteward":
+            raise error
+        if error.message != progress.obstacle:
+            _log.warning("rewriting_waits", bucket=bucket, code=error.code, reason=error.message)
+            await self._note(bucket, "", 0, error)
+
+    async def _note(self, bucket: str, key: str, revision: int, error: TrilithError) -> None:
+        epoch = self._rewriter.epoch
+        await self._rewriter.commit(NoteRewriteError(bucket, key, revision, error.code, error.message, epoch))

@@ -1,0 +1,156 @@
+"""Adds transactions and renames to the clients of rewrites, and an operator who keeps, restores and erases the past."""
+
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack, suppress
+
+from msgspec.structs import replace
+
+from chaos.sim.rewrites.workload import BUCKETS, KEYS, SCHEMES, Act, Workload
+from cluster.errors import TrilithError
+from metaraft.protocol.bucket_snapshots import Point, Schedule, alias_of
+from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, EraseKey, RemoveSnapshot, SetHistory, SetSchedules
+from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
+from metaraft.protocol.commands.jobs import AdvanceJob, StartJob
+from metaraft.protocol.commands.objects import Condition, DeleteObject, PutObject, SetTags
+from metaraft.protocol.commands.transactions import CheckObject, Operation, RenameObject, Transact
+from metaraft.protocol.jobs import BucketJob, Scope, Starter
+from metaraft.protocol.model import Parts
+from metaraft.protocol.queries.bucket_snapshots import GetPast, PastFound
+from metaraft.protocol.queries.jobs import ListJobs, ListPairs
+from metaraft.protocol.queries.objects import ListObjects
+
+SNAPSHOTS = 4
+"""The approximate limit of snapshots in one bucket."""
+
+WINDOWS_MS = (0, 0, 5000, 20_000, 60_000)
+CLONES = ("clone-1", "clone-2")
+
+
+class PastWorkload(Workload):
+    """The clients of one process."""
+
+    def acts(self) -> list[Act]:
+        """What a client does with a key."""
+        return [*super().acts(), *3 * [self._transact], self._rename, self._hide, self._tag, self._copy_back]
+
+    def operators(self) -> list[Callable[[], Awaitable[None]]]:
+        """What runs beside the clients."""
+        return [*super().operators(), self._run_keeper, self._run_jobs]
+
+    async def finish(self) -> None:
+        """End the jobs and the schedules, and remove about half of the snapshots."""
+        while jobs := (await self._read(ListJobs())).jobs:
+            await self._advance(jobs[0])
+        for name in BUCKETS:
+            await self._commit(SetSchedules(name, ()))
+            for listed in (await self._read(GetPast(name))).snapshots:
+                if self._world.chance(0.5):
+                    await self._commit(RemoveSnapshot(name, listed.snapshot.label))
+
+    # ---- clients
+
+    async def _transact(self, _name: str, _key: str) -> None:
+        """Operations on few keys of both buckets, so that they often depend on each other."""
+        random, operations = self._random, []
+        places = [(random.choice(BUCKETS), random.choice(KEYS)) for _ in range(3)]
+        async with AsyncExitStack() as stack:
+            for _ in range(random.randint(2, 4)):
+                name, key = random.choice(places)
+                operation = await self._operation(name, key, stack)
+                if random.random() < 0.4:
+                    found = (await self._read(ListObjects(name, key))).objects
+                    condition = Condition(if_match=(found[0].etag,)) if found else Condition(if_none_match=("*",))
+                    operation = replace(operation, condition=condition)
+                operations.append(operation)
+            await self._commit(Transact(tuple(operations)))
+
+    async def _operation(self, name: str, key: str, stack: AsyncExitStack) -> Operation:
+        match self._random.choice(("put", "put", "upload", "copy", "rename", "tag", "delete", "check")):
+            case "put":
+                bucket_id, part = await self._part(name, "")
+                pending = await stack.enter_async_context(self._content.stored(part.chunks, part.scheme))
+                body = Parts((part,))
+                return PutObject(name, bucket_id, key, part.size, part.md5.hex(), "", body, pending.for_commit())
+            case "upload":
+                return await self._staged(name, key)
+            case "copy":
+                return await self._copy_of(self._random.choice(BUCKETS), self._random.choice(KEYS), name, key)
+            case "rename":
+                return RenameObject(name, self._random.choice(KEYS), key)
+            case "tag":
+                return SetTags(name, key, {"tag": str(self._random.random())})
+            case "delete":
+                return DeleteObject(name, key)
+            case _:
+                return CheckObject(name, key)
+
+    async def _rename(self, name: str, key: str) -> None:
+        await self._commit(RenameObject(name, self._random.choice(KEYS), key))
+
+    async def _hide(self, name: str, key: str) -> None:
+        await self._commit(DeleteObject(name, key))
+
+    async def _copy_back(self, name: str, key: str) -> None:
+        """Copy an object out of the past, which may be trimmed meanwhile."""
+        found = await self._read(GetPast(self._random.choice(BUCKETS)))
+        if (point := self._point(found)) is not None:
+            await self._commit(await self._copy_of(alias_of(found.past.bucket, point), key, name, key))
+            self._world.counts["copies from the past"] += 1
+
+    def _point(self, found: PastFound) -> Point | None:
+        points = [Point(one.snapshot.revision) for one in found.snapshots]
+        if (oldest_ms := found.past.oldest_ms) is not None:
+            points += 2 * [Point(time_ms=self._random.randint(oldest_ms, self._world.now_ms))]
+        return self._random.choice(points) if points else None
+
+    # ---- operators
+
+    async def _run_keeper(self) -> None:
+        """Change what the buckets keep now and then, until cancelled."""
+        while True:
+            await self._world.clock.sleep(4 * self._random.random())
+            with suppress(TrilithError):
+                await self._keep(await self._read(GetPast(self._random.choice(BUCKETS))))
+
+    async def _keep(self, found: PastFound) -> None:
+        random, bucket = self._random, found.past.bucket
+        name, draw = bucket.name, random.random()
+        if len(found.snapshots) > random.randint(0, 2 * SNAPSHOTS):
+            await self._commit(RemoveSnapshot(name, random.choice(found.snapshots).snapshot.label))
+        elif draw < 0.35:
+            await self._commit(AddSnapshot(name, random.randbytes(4).hex()))
+        elif draw < 0.55:
+            await self._commit(SetHistory(name, random.choice(WINDOWS_MS)))
+        elif draw < 0.6:
+            await self._commit(SetSchedules(name, random.choice(((), (Schedule(15_000, 2),)))))
+        elif draw < 0.7:
+            await self._commit(EraseKey(name, random.choice(KEYS)))
+        elif draw < 0.8:
+            await self._start(found)
+        elif draw < 0.85:
+            await self._start(found, random.choice(CLONES))
+        elif bucket.versioning != "off" or draw < 0.86:
+            await self._commit(SetVersioning(name, random.choice(("enabled", "suspended"))))
+
+    async def _start(self, found: PastFound, clone: str = "") -> None:
+        """Start a restore, or a clone of that name."""
+        name = found.past.bucket.name
+        scope = Scope("clone" if clone else "restore", name, self._point(found), "", clone or name, "")
+        new = CreateBucket(clone, "root", self._random.choice(SCHEMES)) if clone else None
+        await self._commit(StartJob(scope, Starter("root", "root"), new))
+
+    async def _run_jobs(self) -> None:
+        """Advance the jobs slowly, until cancelled."""
+        while True:
+            await self._world.clock.sleep(4 * self._random.random())
+            with suppress(TrilithError):
+                for job in (await self._read(ListJobs())).jobs:
+                    await self._advance(job)
+
+    async def _advance(self, job: BucketJob) -> None:
+        """Take the steps for one or two keys, some time after they were read."""
+        page = await self._read(ListPairs(job.scope, job.base, job.cursor))
+        await self._world.clock.sleep(self._random.random())
+        pairs = page.pairs[: self._random.randint(1, 2)]
+        until = page.until if pairs == page.pairs else pairs[-1].key
+        await self._commit(AdvanceJob(job.job_id, False, job.cursor, until, tuple(pair.step for pair in pairs)))

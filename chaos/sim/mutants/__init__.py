@@ -1,0 +1,1 @@
+"""Mutants: planted faults, each of which removes one rule, and which the simulator must find."""

@@ -1,0 +1,268 @@
+"""Mutants of the log, of elections, of the journal and of retries.
+
+The source `PySyncObj` marks a fault that the library has without our guards. Two rules are kept by code
+around LMDB and threads, for which the simulator has substitutes: their faults are planted in
+`chaos.sim.cluster.database`, and show only that the checker sees the effect; docs/internals/simulation.md names the
+tests of the product's own code.
+"""
+
+import contextlib
+from functools import partial
+from typing import Any
+
+import msgspec
+from pysyncobj.node import Node
+
+from chaos.sim.cluster.database import _APPLIED_KEY, Database
+from chaos.sim.mutants.mutant import mutant
+from chaos.sim.simulate import simulate_scenario
+from cluster.disk import Disk
+from cluster.errors import TrilithError
+from metaraft.journal import journal, segments
+from metaraft.journal.records import RecordKind
+from metaraft.protocol import retry
+from metaraft.raft import engine
+from metaraft.raft import log as core_log
+from metaraft.raft.core import Core, Ready
+from metaraft.raft.elections import CANDIDATE, LEADER, Elector
+from metaraft.raft.engine import Member
+from metaraft.raft.log import Accepted, Conflict, Log
+from metaraft.raft.messages import AppendEntries, AppendResponse, Message, PreVote, RequestVote, VoteResponse
+from metaraft.raft.progress import Peer
+from metaraft.raft.pysyncobj_adapter import LibraryJournal, clock
+from metaraft.rows.results import KeptResults
+from metaraft.server import proposals
+from metaraft.snapshot import install
+
+# ---- the log
+
+
+@mutant("truncates what matches", engine, "take", "library, follower truncates matching entries")
+def _(_: Any, log: Log, append: AppendEntries, committed: int) -> Accepted | Conflict:
+    """a follower drops entries that match the leader's before it adds them again"""
+    conflict = core_log._conflict(log, append, committed)
+    if conflict is not None:
+        return conflict
+    if log.last_index > append.prev_index:
+        log.truncate_from(append.prev_index + 1)
+    for index, (term, data) in enumerate(append.entries, append.prev_index + 1):
+        log.add(index, term, data)
+    return Accepted(append.prev_index + len(append.entries))
+
+
+@mutant("compares indices alone", engine, "take", "Raft, 5.3")
+def _(_: Any, log: Log, append: AppendEntries, _committed: int) -> Accepted | Conflict:
+    """a follower does not compare the terms of entries"""
+    if append.prev_index > log.last_index:
+        return Conflict(log.last_index, log.term_at(log.last_index) or 0)
+    for index, (term, data) in enumerate(append.entries, append.prev_index + 1):
+        if index > log.last_index:
+            log.add(index, term, data)
+    return Accepted(append.prev_index + len(append.entries))
+
+
+@mutant("commits unchecked", Member, "_on_append", "PySyncObj")
+def _(original: Any, self: Member, node: Node, message: AppendEntries) -> None:
+    """an append that does not follow the log still advances the commit index"""
+    original(self, node, message)
+    if message.term == self.term:
+        self._SyncObj__raftCommitIndex = max(self.commit, min(message.commit, self.log.last_index))
+
+
+@mutant("acks without term", Member, "_on_append_response", "library, next_node_idx has no term")
+def _(_: Any, self: Member, node: Node, message: AppendResponse) -> None:
+    """a leader counts responses to another term's appends"""
+    if message.term > self.term:
+        self._adopt(message.term)
+        return
+    if self.state != LEADER:
+        return
+    peer = self.peers[node.id]
+    if message.accepted:
+        peer.match = max(peer.match, message.index)
+        peer.next = max(peer.next, peer.match + 1)
+        peer.probing = False
+    peer.answered(message, self.log, clock.now)
+    self._SyncObj__lastResponseTime[node] = clock.now
+
+
+@mutant("forgets the hint", Peer, "answered", "PySyncObj")
+def _(original: Any, self: Peer, answer: AppendResponse, log: Log, now: float) -> bool:
+    """refusals of pipelined appends overwrite the index where the logs may match"""
+    counts: bool = original(self, answer, log, now)
+    if not answer.accepted:
+        self._probe(log.last_index + 1)
+    return counts
+
+
+@mutant("commits old terms by counting", Member, "_advance_commit", "Raft, figure 8")
+def _(_: Any, self: Member) -> None:
+    """a leader commits entries of earlier terms by counting their replicas"""
+    matches = sorted([self.log.last_index, *(peer.match for peer in self._voters.values())], reverse=True)
+    index = matches[self.majority - 1]
+    if index > self.commit:
+        self._SyncObj__raftCommitIndex = index
+
+
+@mutant("answers before a commit", Member, "_advance_commit", "Raft, 5.3")
+def _(_: Any, self: Member) -> None:
+    """a leader commits entries that only it has"""
+    if self.log.last_index >= self._noop_index:
+        self._SyncObj__raftCommitIndex = max(self.commit, self.log.last_index)
+
+
+@mutant("counts itself unsynced", Member, "propose", "PySyncObj")
+def _(original: Any, self: Member, data: bytes) -> tuple[int, int]:
+    """a leader counts its own entry before it is on its disk"""
+    place: tuple[int, int] = original(self, data)
+    self._advance_commit()
+    return place
+
+
+@mutant("restores too high a commit", LibraryJournal, "getRaftCommitIndex", "PySyncObj")
+def _(_: Any, self: LibraryJournal) -> int:
+    """after a restart the whole log counts as committed"""
+    return self._log.last_index
+
+
+# ---- elections and reads
+
+
+@mutant("counts votes by message", Elector, "_on_vote_response", "PySyncObj")
+def _(_: Any, self: Elector, node: Node, answer: VoteResponse) -> None:
+    """the same vote counts twice if it arrives twice"""
+    if answer.granted and answer.term == self.term and self.state == CANDIDATE:
+        super(Elector, self)._SyncObj__onMessageReceived(node, {"type": "response_vote", "term": answer.term})
+
+
+# Both comparisons must go. Without the one in the vote alone little breaks: a candidate that is refused in the pre-vote
+# never campaigns. Without the one in the pre-vote alone a member with a shorter log campaigns, and the vote refuses it.
+@mutant("votes for shorter logs", Member, "_SyncObj__onMessageReceived", "Raft, 5.4.1")
+def _(original: Any, self: Member, node: Node, message: Message) -> None:
+    """votes and pre-votes are granted without comparing the logs"""
+    if isinstance(message, PreVote | RequestVote):
+        message = msgspec.structs.replace(message, last_index=1 << 60, last_term=1 << 60)
+    original(self, node, message)
+
+
+@mutant("forgets its vote", journal.Journal, "_record", "Raft, figure 2: votedFor is persistent")
+def _(original: Any, self: journal.Journal, kind: RecordKind, index: int, term: int, data: bytes = b"") -> Any:
+    """the vote is not in the record of the term that is synced"""
+    return original(self, kind, 0 if kind == RecordKind.VOTE else index, term, data)
+
+
+@mutant("reads at a deposed leader", Member, "confirmed_since", "library, no ReadIndex")
+def _(*_: Any) -> bool:
+    """a leader answers reads without confirming with a majority that it leads"""
+    return True
+
+
+@mutant("reads before its no-op", Member, "may_read", "Ongaro's dissertation, 6.4")
+def _(_: Any, self: Member) -> bool:
+    """a new leader answers reads before an entry of its own term is committed"""
+    return bool(self.state == LEADER)
+
+
+# ---- journal and database
+
+
+@mutant("acks before the sync", Core, "step", "Raft, figure 2: respond after updating stable storage")
+def _(original: Any, self: Core, **given: Any) -> Ready:
+    """responses and votes are sent before what they promise is on the disk"""
+    ready: Ready = original(self, **given)
+    return msgspec.structs.replace(ready, appends=[*ready.appends, *ready.messages], messages=[])
+
+
+def _open_unsynced(disk: Disk, segment: segments.Segment) -> None:
+    segment.fd = disk.open(segment.path)
+    segment.allocated = disk.size(segment.fd)
+
+
+@mutant("trusts the page cache", segments, "_rewrite", "'Can Applications Recover from fsync Failures?' (ATC 2020)")
+def _(_: Any, disk: Disk, segment: segments.Segment, _room: int) -> None:
+    """a restart considers everything that it reads synced"""
+    _open_unsynced(disk, segment)
+
+
+@mutant("ignores a failed sync", journal.Journal, "_write", "the same")
+def _(original: Any, self: journal.Journal, batch: Any) -> None:
+    """a write or fsync that fails counts as done"""
+    with contextlib.suppress(OSError):
+        original(self, batch)
+
+
+@mutant("leaves the torn tail", segments, "_rewrite", "the journal's format")
+def _(original: Any, disk: Disk, segment: segments.Segment, room: int) -> None:
+    """records are added after the torn end of a segment"""
+    fd = disk.open(segment.path)
+    used = len(disk.read(fd, disk.size(fd), 0).rstrip(b"\0"))
+    disk.close(fd)
+    end, segment.end = segment.end, max(segment.end, used)
+    if segment.end == end:
+        original(disk, segment, room)
+        return
+    _open_unsynced(disk, segment)
+    assert segment.fd is not None
+    disk.fdatasync(segment.fd)
+
+
+# Planted in the simulator's database: `metaraft.storage.database` keeps rows and applied index together by a
+# transaction of LMDB.
+@mutant("applies twice", Database, "__init__", "PySyncObj")
+def _(original: Any, self: Database, rows: Any, limits: Any) -> None:
+    """after a restart the last applied entry is applied again"""
+    applied = int.from_bytes(rows.get(_APPLIED_KEY) or b"", "big")
+    rows.put(_APPLIED_KEY, max(applied - 1, min(applied, 1)).to_bytes(8, "big"))
+    original(self, rows, limits)
+
+
+# Planted in the simulator's database: `metaraft.server.member` syncs LMDB before it cuts the log.
+@mutant("cuts what no database holds", Database, "sync", "PySyncObj")
+def _(_: Any, self: Database) -> int:
+    """the log is cut up to what is applied, not up to what is durable"""
+    return self.applied
+
+
+def _reset_anywhere(original: Any, self: journal.Journal, index: int, term: int) -> None:
+    if self.first_index < index <= self.last_index:
+        self.truncate_from(index)
+    original(self, index, term)
+
+
+# The journal's own check must go too: with it a member that installs such a snapshot does not start, and loses nothing.
+@mutant(
+    "installs an older snapshot",
+    install,
+    "require_beyond",
+    "PySyncObj",
+    (journal.Journal, "reset", _reset_anywhere),
+    simulator=partial(simulate_scenario, "late snapshot"),
+)
+def _(*_: Any) -> None:
+    """a member installs a snapshot although its own log goes beyond it"""
+
+
+# ---- commands
+
+
+@mutant("forgets results", KeptResults, "keep", "Ongaro's dissertation, 6.3")
+def _(*_: Any) -> None:
+    """no result is kept, so a repeated command is executed again"""
+
+
+@mutant("leader denies the uncertain", proposals.ProposalQueue, "lost", "PySyncObj")
+def _(_: Any, self: proposals.ProposalQueue, commit: int, leader: int | None) -> None:
+    """a deposed leader answers that commands in its log did not take effect"""
+    waiting = [reply for _, _, reply in self._waiting]
+    self._waiting.clear()
+    self._waiting_bytes = 0
+    self._fail(waiting, proposals.not_leader(leader))
+    for index in [index for index in self._in_flight if index > commit]:
+        self._fail(self._in_flight.pop(index).replies, proposals.not_leader(leader))
+
+
+@mutant("client denies the uncertain", retry.RetryState, "_final", "PySyncObj")
+def _(original: Any, self: retry.RetryState, error: TrilithError | None, **facts: Any) -> Any:
+    """a client that got no response reports that its command did not take effect"""
+    self.may_have_happened = False
+    return original(self, error, **facts)

@@ -1,0 +1,91 @@
+"""Mutants of the rules of direct reads (`metaraft.direct`), for the simulator of the metadata."""
+
+from functools import partial
+from typing import Any
+
+from chaos.sim.cluster.direct_reader import DirectReader
+from chaos.sim.cluster.process import Process
+from chaos.sim.mutants.mutant import mutant
+from chaos.sim.simulate import simulate_scenario
+from metaraft.direct import notices
+from metaraft.direct.notices import NoticeWriter
+from metaraft.direct.unapplied_keys import UnappliedKeys
+from metaraft.protocol.command_and_query import Command
+from metaraft.raft.core import CoreStatus
+
+_note_keys = UnappliedKeys.note_proposed
+
+
+def _note_when_executed(original: Any, self: Process, number: int) -> None:
+    if number == self._slices:
+        for index in range(self.database.applied + 1, self._commit + 1):
+            if data := self.journal.entry(index).data:
+                _note_keys(self.logic.unapplied, index, data)
+        self._publish()
+    original(self, number)
+
+
+@mutant(
+    "names keys when executed",
+    UnappliedKeys,
+    "note_proposed",
+    "an earlier version of Trilith",
+    (Process, "_execute", _note_when_executed),
+)
+def _(*_: Any) -> None:
+    """a notice names a key only once the leader executes its write, which a follower may have applied before"""
+
+
+@mutant("reads unapplied keys directly", notices, "_may_lack", "direct reads, condition 3")
+def _(*_: Any) -> bool:
+    """a key is read directly although the database may lack a write to it"""
+    return False
+
+
+@mutant("names no keys for a bucket", Command, "changed_keys", "direct reads, condition 3")
+def _(*_: Any) -> tuple[str, ...]:
+    """a command other than the write of an object suspends no direct reads"""
+    return ()
+
+
+@mutant("reads directly without a majority", notices, "confirmed_leader", "direct reads, condition 1")
+def _(original: Any, found: Any, key: str, not_before: float) -> Any:
+    """the notice of a leader counts without those of a majority"""
+    return original([notice and notice._replace(majority=1) for notice in found], key, not_before)
+
+
+@mutant("offers a database that lags", NoticeWriter, "encode", "direct reads, the notice")
+def _(original: Any, self: NoticeWriter, status: CoreStatus, _applied: int, *rest: Any, **named: Any) -> Any:
+    """a new leader's database is read before it has the entries of earlier terms"""
+    return original(self, status, status.commit, *rest, **named)
+
+
+@mutant("trusts a follower that lags", UnappliedKeys, "after", "direct reads on several hosts")
+def _(_original: Any, self: UnappliedKeys, _index: int) -> int:
+    """the leader names the keys that its own database lacks, and not those that the follower's lacks"""
+    return self.keys
+
+
+@mutant("takes answers of any member", notices, "answers_hold", "direct reads without a database")
+def _(original: Any, found: Any, key: str, not_before: float) -> Any:
+    """the answer of a member counts although the notices confirm another one as the leader"""
+    return original(found, key, not_before) or (found[0] and notices.leader_of_majority(found, not_before))
+
+
+@mutant(
+    "takes answers without a majority",
+    notices,
+    "answers_hold",
+    "direct reads without a database",
+    simulator=partial(simulate_scenario, "stale reads"),
+)
+def _(original: Any, found: Any, key: str, not_before: float) -> Any:
+    """the answer of a member counts if its own notice says that it leads"""
+    return original([found[0] and found[0]._replace(majority=1)], key, not_before)
+
+
+# Planted in the simulator's reader: `metaraft.direct.reader` polls its sockets.
+@mutant("trusts notices of the dead", DirectReader, "has_lost_a_member", "direct reads, condition 2")
+def _(*_: Any) -> bool:
+    """the notice of a process that has ended still counts"""
+    return False

@@ -1,0 +1,55 @@
+"""Mutants of change feeds and their followers: see `chaos.sim.mutants`. The simulator of feeds must find them."""
+
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from api.feed.window import Window
+from chaos.sim.mutants.mutant import MUTANTS, mutant
+from chaos.sim.simulate_feeds import simulate
+from metaraft.state import objects, versions
+from metaraft.state.feed import trimming
+
+_SOURCE = "feeds: no change is lost"
+
+_feed_mutant = partial(mutant, source=_SOURCE, simulator=simulate)
+
+
+@_feed_mutant("removal not recorded", versions, "record_removed")
+def _(*_: Any) -> None:
+    """a version is deleted without a change in the feed"""
+
+
+@_feed_mutant("new tags not recorded", objects, "record_changed")
+def _(*_: Any) -> None:
+    """the tags or the lock of a version change without a change in the feed"""
+
+
+@_feed_mutant("cursor passes a failing key", Window, "cursor")
+def _(original: Any, self: Any) -> int:
+    """the stored cursor is that of the last change read, so the next steward omits an unfinished one"""
+    return max(original.fget(self), self._last.revision if self._last else 0)  # type: ignore[no-any-return]
+
+
+@_feed_mutant("failed change goes last", Window, "fail")
+def _(original: Any, self: Any, change: Any, now: float) -> None:
+    """a change that has failed is attempted again after the later ones of its key"""
+    original(self, change, now)
+    self._keys[change.key].rotate(-1)
+
+
+@_feed_mutant("silent gap", trimming, "restarted")
+def _(original: Any, subscription: Any, generation: int) -> Any:
+    """the cap moves a cursor, and the target learns nothing of it"""
+    return original(replace(subscription, gap=None), generation)
+
+
+@_feed_mutant("trims what is undelivered", trimming, "_slowest")
+def _(original: Any, _subscriptions: Any) -> Any:
+    """changes are trimmed although a target that blocks still needs them"""
+    return original([])
+
+
+FEED_MUTANTS = [mutant for mutant in MUTANTS if mutant.source == _SOURCE]
+"""The mutants of this module."""

@@ -1,0 +1,71 @@
+"""Mutants of the checks by which nothing expires early: see `chaos.sim.mutants`. The simulator of lifecycle must find
+them."""
+
+from functools import partial
+from typing import Any
+
+from chaos.sim.mutants.mutant import MUTANTS, mutant
+from chaos.sim.simulate_lifecycle import simulate
+from metaraft.protocol.clock import Clock
+from metaraft.state import lifecycle, versions
+
+_SOURCE = "lifecycle: never early"
+
+_lifecycle_mutant = partial(mutant, source=_SOURCE, simulator=simulate)
+
+
+@_lifecycle_mutant("expires by former rules", lifecycle, "_has_rules")
+def _(_: Any, bucket: Any, _lifecycle: int) -> bool:
+    """an expiry is applied although the bucket has other rules by now"""
+    return bool(bucket.lifecycle)
+
+
+@_lifecycle_mutant("expires by the steward's time", lifecycle, "_is_due")
+def _(*_: Any) -> bool:
+    """an expiry is applied although its time has not come"""
+    return True
+
+
+@_lifecycle_mutant("expires by former tags", lifecycle, "_has_tags")
+def _(*_: Any) -> bool:
+    """a version expires although it has lost the tag of its rule"""
+    return True
+
+
+@_lifecycle_mutant("expires what was overwritten", lifecycle, "_is_current")
+def _(*_: Any) -> bool:
+    """a new version is hidden because the one before it was due"""
+    return True
+
+
+@_lifecycle_mutant("expires without successor", lifecycle, "_has_successor")
+def _(*_: Any) -> bool:
+    """an old version is removed although the version that replaced it was deleted"""
+    return True
+
+
+@_lifecycle_mutant("keeps too few versions", lifecycle, "_has_newer")
+def _(*_: Any) -> bool:
+    """an old version is removed although newer ones were deleted"""
+    return True
+
+
+@_lifecycle_mutant("removes a marker that hides", lifecycle, "_is_alone")
+def _(*_: Any) -> bool:
+    """a delete marker is removed although its key has other versions"""
+    return True
+
+
+@_lifecycle_mutant("expires under lock", versions, "protection")
+def _(*_: Any, **_named: Any) -> None:
+    """a version is removed although it was locked after the scan"""
+
+
+@_lifecycle_mutant("believes the wall clock", Clock, "passed_ms")
+def _(_: Any, self: Clock) -> int:
+    """retention ends and data expires by a clock that is ten years ahead"""
+    return self.wall_ms
+
+
+LIFECYCLE_MUTANTS = [mutant for mutant in MUTANTS if mutant.source == _SOURCE]
+"""The mutants of this module."""

@@ -1,0 +1,85 @@
+"""Mutants of the checks of object lock: see `chaos.sim.mutants`. The simulator of lifecycle must find them."""
+
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from chaos.sim.mutants.mutant import MUTANTS, mutant
+from chaos.sim.simulate_lifecycle import simulate
+from metaraft.protocol.locks import Lock, Retention
+from metaraft.rows.schema import State
+from metaraft.state import buckets, locks, objects, uploads, versions
+
+_SOURCE = "object lock"
+
+_lock_mutant = partial(mutant, source=_SOURCE, simulator=simulate)
+
+
+@_lock_mutant("ignores a hold", versions, "protection")
+def _(original: Any, state: State, lock: Lock | None, *, bypass: bool) -> Any:
+    """a version under legal hold is removed"""
+    return original(state, lock and Lock(lock.retention), bypass=bypass)
+
+
+@_lock_mutant("bypasses a hold", versions, "protection")
+def _(original: Any, state: State, lock: Lock | None, *, bypass: bool) -> Any:
+    """a bypass lifts a legal hold"""
+    return original(state, Lock(lock.retention) if lock and bypass else lock, bypass=bypass)
+
+
+@_lock_mutant("bypasses compliance", locks, "_binds")
+def _(original: Any, state: State, retention: Retention | None, *, bypass: bool) -> bool:
+    """a bypass overrides the mode COMPLIANCE"""
+    return not bypass and bool(original(state, retention, bypass=False))
+
+
+@_lock_mutant("bypasses unasked", locks, "_binds")
+def _(original: Any, state: State, retention: Retention | None, **_named: Any) -> Any:
+    """the mode GOVERNANCE protects nothing"""
+    return original(state, retention, bypass=True)
+
+
+@_lock_mutant("ends retention by state time", locks, "_binds")
+def _(original: Any, state: State, retention: Retention | None, *, bypass: bool) -> Any:
+    """a retention ends by a clock that is ten years ahead"""
+    return original(replace(state, clock=None), retention, bypass=bypass)
+
+
+@_lock_mutant("shortens a retention", locks, "_extends")
+def _(_: Any, old: Retention, new: Retention | None) -> bool:
+    """a retention gets an earlier end"""
+    return new is not None and new.mode == old.mode
+
+
+@_lock_mutant("changes the mode", locks, "_extends")
+def _(_: Any, old: Retention, new: Retention | None) -> bool:
+    """a retention gets the other mode without a bypass"""
+    return new is not None and new.until_ms >= old.until_ms
+
+
+@_lock_mutant("removes a retention", locks, "_extends")
+def _(original: Any, old: Retention, new: Retention | None) -> bool:
+    """a retention is removed before its end"""
+    return new is None or bool(original(old, new))
+
+
+@_lock_mutant("writes without the default", objects, "new_lock")
+def _(_: Any, _state: State, _bucket: Any, asked: Lock | None) -> Lock | None:
+    """a put or a copy does not get the bucket's default retention"""
+    return asked
+
+
+@_lock_mutant("completes without the default", uploads, "new_lock")
+def _(_: Any, _state: State, _bucket: Any, asked: Lock | None) -> Lock | None:
+    """a completed upload does not get the bucket's default retention"""
+    return asked
+
+
+@_lock_mutant("suspends under lock", buckets, "fixed_versioning")
+def _(*_: Any) -> None:
+    """a bucket with object lock stops keeping versions"""
+
+
+LOCK_MUTANTS = [mutant for mutant in MUTANTS if mutant.source == _SOURCE]
+"""The mutants of this module."""

@@ -1,0 +1,63 @@
+"""A mutant replaces an attribute of the product's code. It states what it breaks, and the source of the rule."""
+
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
+
+from chaos.sim.simulate import Outcome, simulate
+
+type Faulty = Callable[..., Any]
+"""Called in place of a function of the product: with the original function, then with the arguments."""
+
+
+class Mutant(NamedTuple):
+    """One planted fault. It replaces `attribute` of `owner`."""
+
+    name: str
+    breaks: str
+    source: str
+    owner: Any
+    attribute: str
+    faulty: Faulty
+    also: tuple[tuple[Any, str, Faulty], ...] = ()
+    """Further replacements, where more than one rule prevents the fault."""
+    simulate: Callable[[int], Outcome] = simulate
+    """The simulator that must find it."""
+
+    @contextlib.contextmanager
+    def planted(self) -> Iterator[None]:
+        """Plant the fault for the duration of the context."""
+        with contextlib.ExitStack() as stack:
+            for owner, attribute, faulty in ((self.owner, self.attribute, self.faulty), *self.also):
+                original = vars(owner)[attribute]
+                stack.callback(setattr, owner, attribute, original)
+                setattr(owner, attribute, _replacement(original, faulty))
+            yield
+
+
+def _replacement(original: Any, faulty: Faulty) -> Any:
+    def call(*arguments: Any, **named: Any) -> Any:
+        return faulty(original, *arguments, **named)
+
+    return property(call) if isinstance(original, property) else call
+
+
+MUTANTS: list[Mutant] = []
+
+
+def mutant(
+    name: str,
+    owner: Any,
+    attribute: str,
+    source: str,
+    *also: tuple[Any, str, Faulty],
+    simulator: Callable[[int], Outcome] = simulate,
+) -> Callable[[Faulty], Faulty]:
+    """Register a function as a mutant. Its docstring states what the fault breaks."""
+
+    def register(faulty: Faulty) -> Faulty:
+        assert faulty.__doc__ is not None
+        MUTANTS.append(Mutant(name, faulty.__doc__, source, owner, attribute, faulty, also, simulator))
+        return faulty
+
+    return register

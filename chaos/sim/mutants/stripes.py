@@ -1,0 +1,59 @@
+"""Mutants of the rules that protect stripes: see `chaos.sim.mutants`. The simulator of the data path must find them."""
+
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from api.steward.repair import repair, stripe_plan
+from chaos.sim.mutants.chunks import OPERATIONS
+from chaos.sim.mutants.mutant import MUTANTS, mutant
+from chaos.sim.simulate_chunks import simulate
+from metaraft.protocol.redundancy import assign
+from metaraft.protocol.zones import Zones
+from metaraft.query import dispatch
+from metaraft.state import chunks
+
+_simulate = partial(simulate, operations=OPERATIONS, coded=True)
+_stripe_mutant = partial(mutant, simulator=_simulate)
+
+_ZONES = "zones: a stripe survives the loss of any one"
+
+
+@_stripe_mutant("counts fragments", Zones, "worst_loss", _ZONES)
+def _(original: Any, self: Zones, holders: Any) -> Any:
+    """the writer and the state machine accept k + 1 fragments, in whichever zones"""
+    return original(self, holders)[0], sum(bool(self.by_disk.keys() & disks) for disks in holders) - 1
+
+
+def _drop_any(_: Any, _counters: Any, _space: int, _scheme: Any, chunk: Any, replica: Any) -> bool:
+    return not chunk.garbage and replica.disk_id in chunk.holders and {*replica.kept} <= {*chunk.holders}
+
+
+@_stripe_mutant("drops doubled fragments", stripe_plan, "_kept", _ZONES, (chunks, "_is_surplus", _drop_any))
+def _(_: Any, _scheme: Any, counting: Any, order: Any, _zones: Zones) -> Any:
+    """the steward and the state machine keep one file of each fragment, in whichever zones"""
+    return [{disk_id} for _, disk_id in sorted(assign(counting, order).items())]
+
+
+@_stripe_mutant("drops unverified fragments", repair.Repair, "verify", "repair: a file is dropped for a good one")
+async def _(*_: Any) -> bool:
+    """a surplus fragment is dropped without verifying the one that stays"""
+    return True
+
+
+@_stripe_mutant("decodes nothing", repair, "decode_fragments", "repair: lost fragments are made again")
+async def _(*_: Any) -> Any:
+    """the steward only copies fragments"""
+    return {}
+
+
+@_stripe_mutant("sweeps fragments", dispatch, "decode_chunk", "garbage collection")
+def _(original: Any, row: bytes) -> Any:
+    """the search for orphans overlooks the rows of fragments"""
+    chunk = original(row)
+    return msgspec.structs.replace(chunk, holders=(), count=0) if chunk.stripe else chunk
+
+
+STRIPE_MUTANTS = [mutant for mutant in MUTANTS if mutant.simulate is _simulate]
+"""The mutants of this module."""

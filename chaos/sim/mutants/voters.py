@@ -1,0 +1,70 @@
+"""Mutants of the rules for adding and removing members (`metaraft.raft.membership`)."""
+
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from chaos.sim.mutants.mutant import mutant
+from chaos.sim.simulate_voters import simulate
+from metaraft.raft import core
+from metaraft.raft.core import Core
+from metaraft.raft.elections import Elector
+from metaraft.raft.engine import Member
+from metaraft.raft.membership import Change, LeaderProgress, Membership
+from metaraft.raft.messages import Message
+from metaraft.server.membership_changes import MembershipChanges
+
+_voter_mutant = partial(mutant, simulator=simulate)
+
+
+@_voter_mutant("keeps the first majority", Elector, "_membership_changed", "Ongaro's dissertation, 4.1")
+def _(original: Any, self: Elector) -> None:
+    """commits need as many voters as when the process started"""
+    first = getattr(self, "majority", None)
+    original(self)
+    self.majority = min(first or self.majority, self.majority)
+
+
+@_voter_mutant("elects by the first members", Elector, "_membership_changed", "PySyncObj")
+def _(original: Any, self: Elector) -> None:
+    """the library counts votes against the nodes that it started with"""
+    first = self._SyncObj__otherNodes if hasattr(self, "majority") else None
+    original(self)
+    if first:  # without nodes the library would read the journal, which the adapter does not allow
+        self._SyncObj__otherNodes = first
+
+
+@_voter_mutant("counts joining members", Elector, "_membership_changed", "Ongaro's dissertation, 4.2.1")
+def _(original: Any, self: Elector) -> None:
+    """acknowledgements and votes of a joining member count"""
+    original(self)
+    self._voters = dict(self.peers)
+
+
+def _forget_when_appended(original: Any, self: MembershipChanges, *arguments: Any) -> None:
+    original(self, *arguments)
+    if self.in_log:
+        self._end()
+
+
+# The two checks that a change can be committed must go too: with them a leader that is cut off appends no second one.
+@_voter_mutant(
+    "changes members twice at once",
+    core,
+    "refusal",
+    "Ongaro's dissertation, 4.1",
+    (MembershipChanges, "proposed", _forget_when_appended),
+    (Core, "majority_responded_after", lambda *_: True),
+)
+def _(original: Any, membership: Membership, change: Change, progress: LeaderProgress) -> Any:
+    """a leader appends a change before the previous one is committed"""
+    matches = dict.fromkeys(membership.assignments, progress.last_index)
+    return original(membership, change, replace(progress, commit=progress.last_index, matches=matches))
+
+
+@_voter_mutant("ignores unknown members", Member, "receive", "Ongaro's dissertation, 4.1")
+def _(original: Any, self: Member, slot: int, incarnation: str, message: Message) -> None:
+    """a member does not respond to a slot that its own log lacks"""
+    if slot in self.membership.assignments:
+        original(self, slot, incarnation, message)

@@ -1,0 +1,51 @@
+"""The public keys that the nodes of this host use. Members and chunk daemons report them, to fill a new register."""
+
+from pathlib import Path
+
+import msgspec
+import trio
+
+from cluster.config import FILE_NAME, Config, TcpAddress, address, load
+from cluster.local.hosts import local_nodes_only, moved_to
+from cluster.node_keys.peer_check import stored_key
+from cluster.node_keys.registry import NodeKey
+
+
+class HostKeys(msgspec.Struct, frozen=True, array_like=True):
+    """`address` is that of the host's disks or members; it is empty if the host has none. `clients` names the API
+    processes and stewards in the host's configuration, which may run elsewhere."""
+
+    address: str
+    keys: tuple[NodeKey, ...]
+    clients: tuple[str, ...]
+
+
+decode_host_keys = msgspec.msgpack.Decoder(HostKeys).decode
+
+
+def host_keys(config: Config) -> HostKeys:
+    """The keys of the nodes that run on this host. Blocking, because it may resolve names."""
+    here, folder = local_nodes_only(config), config.path(config.identity.tls)
+    keys = {node.name: key for node in here.nodes if (key := stored_key(folder, node.name)) is not None}
+    places = [
+        address(moved_to(config, node) or node.dial or node.listen, config.base)
+        for nodes in (here.chunkd, here.member)
+        for node in nodes
+        if node.name in keys
+    ]
+    return HostKeys(
+        next((place.host for place in places if isinstance(place, TcpAddress)), ""),
+        tuple(keys.values()),
+        tuple(node.name for nodes in (config.api, config.steward) for node in nodes),
+    )
+
+
+def reloaded(config: Config) -> Config:
+    """The configuration as its file has it by now, or as it is if it has no file. Raises Refused (BadConfig)."""
+    file = Path(config.base, FILE_NAME)
+    return load(file) if file.exists() else config
+
+
+async def report_host_keys(config: Config) -> bytes:
+    """The response to a request for the keys of this host. Raises Refused (BadConfig)."""
+    return msgspec.msgpack.encode(await trio.to_thread.run_sync(lambda: host_keys(reloaded(config))))

@@ -1,0 +1,242 @@
+"""The register: the public keys of the cluster's nodes, and the host of each. Pure.
+
+The register in the log is the original, and each host has a copy (`cluster.node_keys.peer_check`). A certificate of the
+cluster's CA is not enough to count as a peer, because every host has the CA's key.
+
+Rules:
+* A withdrawn key never counts again.
+* Until the register is `enforced`, every other key counts. A cluster of an earlier release first has to collect the
+  keys of all its hosts.
+* Each revision and each entry is signed by its sponsor, the node that has committed it. A host takes a revision from a
+  peer only if it trusts that sponsor. So a withdrawn host cannot pass a register of its own on through a host that has
+  not heard of the withdrawal.
+* A host that was down follows the entries' signatures from the keys that it knows to the sponsor.
+* A chunk daemon is no sponsor.
+"""
+
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+import msgspec
+from msgspec.structs import replace
+
+from cluster import import_lazily
+from cluster.config import CHUNK_DAEMON, MEMBER
+from cluster.errors import Refused
+from cluster.identity import peer_name, peer_role
+from cluster.limits import NODE_KEYS_MAX
+
+if TYPE_CHECKING:
+    from cryptography import exceptions, x509
+    from cryptography.hazmat.primitives import hashes, serialization
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
+else:  # nodes on Unix sockets have no certificates
+    exceptions = import_lazily("cryptography.exceptions")
+    x509 = import_lazily("cryptography.x509")
+    hashes = import_lazily("cryptography.hazmat.primitives.hashes")
+    serialization = import_lazily("cryptography.hazmat.primitives.serialization")
+    ec = import_lazily("cryptography.hazmat.primitives.asymmetric.ec")
+
+RECIPIENT = "recipient"
+"""The role of the key with which a host opens the shared files. No certificate has this key."""
+
+
+class NodeKey(msgspec.Struct, frozen=True, array_like=True):
+    """What a certificate says. `public` is the key as SubjectPublicKeyInfo (DER)."""
+
+    name: str
+    role: str
+    public: bytes
+
+
+class KeyEntry(msgspec.Struct, frozen=True, array_like=True):
+    """A registered key. `host` is the address of its host; it is the node's name while the address is not known.
+
+    `signature` is by the public key `sponsor`. It covers the key and `revision`, at which the key was registered.
+    """
+
+    key: NodeKey
+    host: str
+    revision: int
+    sponsor: bytes
+    signature: bytes
+    withdrawn: bool = False
+
+
+class Register(msgspec.Struct, frozen=True, array_like=True):
+    """The entries in the order of their registration. `revision` rises by one with each change. `signature`
+    is by the public key `sponsor`, and covers all other fields."""
+
+    cluster_id: str = ""
+    revision: int = 0
+    enforced: bool = False
+    entries: tuple[KeyEntry, ...] = ()
+    sponsor: bytes = b""
+    signature: bytes = b""
+
+    @property
+    def active(self) -> list[KeyEntry]:
+        """The entries that are not withdrawn."""
+        return [entry for entry in self.entries if not entry.withdrawn]
+
+    @property
+    def recipients(self) -> list[KeyEntry]:
+        """The active entries of the keys that open the shared files."""
+        return [entry for entry in self.active if entry.key.role == RECIPIENT]
+
+    @property
+    def withdrawn_hosts(self) -> set[str]:
+        """The hosts that have no active key left."""
+        return {entry.host for entry in self.entries} - {entry.host for entry in self.active}
+
+    def find(self, key: NodeKey) -> KeyEntry | None:
+        """The entry of a key, which may be withdrawn."""
+        return next((entry for entry in self.entries if entry.key == key), None)
+
+    def is_withdrawn(self, key: NodeKey) -> bool:
+        """Whether the public key was withdrawn, under this name or another."""
+        return any(entry.withdrawn and entry.key.public == key.public for entry in self.entries)
+
+    def admits(self, key: NodeKey) -> bool:
+        """Whether a peer with this key counts."""
+        return not self.is_withdrawn(key) and (not self.enforced or self.find(key) is not None)
+
+
+class Sponsor:
+    """A node's private key (PEM), which signs entries and revisions. It is parsed when it is first needed."""
+
+    def __init__(self, private: bytes) -> None:
+        self._private = private
+
+    @cached_property
+    def _key(self) -> "ec.EllipticCurvePrivateKey":
+        with suppress(ValueError):
+            if isinstance(key := serialization.load_pem_private_key(self._private, None), ec.EllipticCurvePrivateKey):
+                return key
+        raise Refused("BadKeys", "the key of this node is not an elliptic curve key, so it cannot register others")
+
+    def entry(self, register: Register, key: NodeKey, host: str) -> KeyEntry:
+        """An entry for the next revision of the register. Raises Refused (BadKeys)."""
+        revision = register.revision + 1
+        signature = self._key.sign(_signed(register, key, revision), ec.ECDSA(hashes.SHA256()))
+        return KeyEntry(key, host, revision, public_bytes(self._key.public_key()), signature)
+
+    def next_revision(self, register: Register) -> Register:
+        """A changed register as its next revision. Raises Refused (BadKeys)."""
+        register = replace(register, revision=register.revision + 1, sponsor=public_bytes(self._key.public_key()))
+        return replace(register, signature=self._key.sign(_signed_whole(register), ec.ECDSA(hashes.SHA256())))
+
+
+def key_in(certificate: bytes) -> NodeKey:
+    """The key in a certificate (DER). Raises Refused (BadCertificate), ValueError."""
+    public = public_bytes(x509.load_der_x509_certificate(certificate).public_key())
+    return NodeKey(peer_name(certificate), peer_role(certificate), public)
+
+
+def public_bytes(key: "PublicKeyTypes") -> bytes:
+    """A public key in the form that the register has."""
+    return key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+
+
+def with_keys(register: Register, host: str, keys: Iterable[NodeKey], sponsor: Sponsor) -> Register:
+    """Add the keys that have no entry and are not withdrawn. Over the limit, the oldest withdrawn entries are dropped.
+    Raises Refused (TooManyNodeKeys)."""
+    new = [key for key in dict.fromkeys(keys) if register.find(key) is None and not register.is_withdrawn(key)]
+    entries = [*register.entries, *(sponsor.entry(register, key, host or key.name) for key in new)]
+    while len(entries) > NODE_KEYS_MAX:
+        oldest = next((entry for entry in entries if entry.withdrawn), None)
+        if oldest is None:
+            message = f"a cluster has at most {NODE_KEYS_MAX} keys of processes; remove the hosts that are gone"
+            raise Refused("TooManyNodeKeys", message)
+        entries.remove(oldest)
+    return replace(register, entries=tuple(entries))
+
+
+def with_keys_in_use(register: Register, host: str, keys: Collection[NodeKey], sponsor: Sponsor) -> Register:
+    """Record the keys that a host uses: add them, and withdraw the host's earlier keys of the same nodes.
+
+    Keys that were made for an unknown host get this host. So does the key that this host has made for a member, which
+    may have run on another host at that time. If the host's address has changed, all its keys get the new one.
+    """
+    former = {entry.host for entry in register.recipients if entry.key in keys}
+    own = {key.public for key in keys}
+
+    def belongs_here(entry: KeyEntry) -> bool:
+        has_moved_here = entry.key.role == MEMBER and entry.sponsor in own
+        return entry.host in former or (entry.key in keys and (_is_unplaced(entry) or has_moved_here))
+
+    entries = [
+        replace(entry, host=host) if belongs_here(entry) else entry
+        for entry in with_keys(register, host, keys, sponsor).entries
+    ]
+    used = {(one.key.name, one.key.role): one for one in entries if one.key in keys and not one.withdrawn}
+
+    def is_replaced(entry: KeyEntry) -> bool:
+        successor = used.get((entry.key.name, entry.key.role))
+        return (
+            successor is not None
+            and entry.revision < successor.revision
+            and (entry.host == host or _is_unplaced(entry))
+            and entry.key.public not in own  # two members may share a key
+        )
+
+    entries = [replace(entry, withdrawn=True) if is_replaced(entry) else entry for entry in entries]
+    return replace(register, entries=tuple(entries))
+
+
+def without_hosts(register: Register, hosts: Collection[str], chunkds: Collection[str]) -> Register:
+    """Withdraw all keys of the hosts that have one of these addresses, or one of these chunk daemons. A node's
+    name serves as the address of a key whose host is not known.
+
+    Nothing changes if the keys of these daemons were withdrawn already, because a successor may have the address.
+    """
+    theirs = [entry for entry in register.entries if entry.key.name in chunkds]
+    if theirs and all(entry.withdrawn for entry in theirs):
+        return register
+    gone = {*hosts, *(entry.host for entry in theirs if not entry.withdrawn)}
+    entries = (replace(entry, withdrawn=True) if entry.host in gone else entry for entry in register.entries)
+    return replace(register, entries=tuple(entries))
+
+
+def may_replace(known: Register, offered: Register, sender: NodeKey) -> bool:
+    """Whether a host takes the register that a peer offers, in place of the one that it knows."""
+    if offered.cluster_id != known.cluster_id or offered.revision <= known.revision:
+        return False
+    if not known.enforced:  # the host may know no sponsor yet
+        return known.admits(sender) and sender.role != CHUNK_DAEMON
+    sponsors = {entry.key.public for entry in known.active if entry.key.role != CHUNK_DAEMON}
+    for entry in offered.entries:
+        if offered.sponsor in sponsors:
+            break
+        is_new = entry.revision > known.revision and entry.key.role != CHUNK_DAEMON
+        is_sponsored = is_new and entry.sponsor in sponsors and not known.is_withdrawn(entry.key)
+        if is_sponsored and _is_signed(entry.sponsor, entry.signature, _signed(known, entry.key, entry.revision)):
+            sponsors.add(entry.key.public)
+    return offered.sponsor in sponsors and _is_signed(offered.sponsor, offered.signature, _signed_whole(offered))
+
+
+def _is_unplaced(entry: KeyEntry) -> bool:
+    return entry.host == entry.key.name
+
+
+def _signed(register: Register, key: NodeKey, revision: int) -> bytes:
+    return msgspec.msgpack.encode(("trilith 1 node key", register.cluster_id, key, revision))
+
+
+def _signed_whole(register: Register) -> bytes:
+    head = (register.cluster_id, register.revision, register.enforced)
+    return msgspec.msgpack.encode(("trilith 1 register", *head, register.entries))
+
+
+def _is_signed(sponsor: bytes, signature: bytes, signed: bytes) -> bool:
+    try:
+        key = serialization.load_der_public_key(sponsor)
+        if not isinstance(key, ec.EllipticCurvePublicKey):
+            return False
+        key.verify(signature, signed, ec.ECDSA(hashes.SHA256()))
+    except (ValueError, exceptions.InvalidSignature):
+        return False
+    return True

@@ -1,0 +1,101 @@
+"""Creates the members of a new cluster from a backup file. They get the rows of the old cluster and a new log.
+
+* All members are created from the same file by the same pure steps, so they have equal rows. Their journals are new,
+  which is safe because no row refers to a position in the log. The journals begin at entry 2. So an empty member that
+  later replaces one of these members can never receive the log from entry 1, and must fetch a snapshot.
+* Revisions jump far above any revision that the old cluster may have issued after the backup (`REVISIONS_AHEAD`). So
+  the version ids, cursors and `seen` values that were issued after the backup are never valid in the new cluster. Older
+  version ids stay valid.
+* The horizon stays, because an acknowledgement is compared with the horizon only if its writer has read a revision of
+  the new cluster. An adopted daemon receives such a revision before it deletes anything, and counts all its chunks as
+  seen at that revision. So the daemon deletes a chunk only after the horizon has passed the moment of the restore.
+* State time continues from the value in the rows. As usual, the first leader moves state time forward to its wall
+  clock, if that clock is ahead.
+* Each subscription of a change feed keeps its cursor, and gets a gap.
+* The register of keys and the shared files are removed. The new hosts register their own keys.
+* The slots belong to the new members. The steward's lease is removed, so that the next steward need not wait for the
+  lease to expire. The stored results of commands stay, so a client that repeats a command gets the original result.
+"""
+
+import contextlib
+import os
+import shutil
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from cluster.config import Config, MemberConfig
+from cluster.errors import Refused
+from metaraft.backup.backup_file import check_bytes, read_manifest
+from metaraft.journal.journal import Journal
+from metaraft.protocol.feed import Gap
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.feeds import feeds_from, put_subscription, subscriptions_of
+from metaraft.rows.node_keys import forget_hosts
+from metaraft.rows.schema import (
+    LEASE_KEY,
+    STATE_KEY,
+    Kind,
+    Rows,
+    Space,
+    State,
+    prefix,
+    successor,
+)
+from metaraft.storage.database import ORIGIN_INDEX, Origin
+from metaraft.storage.member_folder import journal_directory, prepare
+
+REVISIONS_AHEAD = 1 << 40
+"""How far revisions jump: at 30,000 mutations a second the old cluster would need a year to reach that (chosen)."""
+
+_decode_space = msgspec.msgpack.Decoder(Space).decode
+_decode_state = msgspec.msgpack.Decoder(State).decode
+
+
+def prepare_from(file: Path, config: Config, node: MemberConfig) -> None:
+    """Create the journal and database of one member of a restored cluster. Blocking. Raises Refused (MemberExists,
+    NoRoom, NotASnapshot, SnapshotFormat), Corrupt (SnapshotDamaged), OSError. After an error no member is created."""
+    manifest = read_manifest(file)
+
+    def lay(target: Path) -> None:
+        needed = manifest.size + config.limits.free_bytes_min
+        free = shutil.disk_usage(target.parent).free
+        if free < needed:
+            message = f"{target.parent} has {free} bytes free; the database has {manifest.size}"
+            raise Refused("NoRoom", message, limit={"free_bytes_min": config.limits.free_bytes_min})
+        with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as opened:
+            check_bytes(file, manifest, lambda _count: None, opened.write)
+
+    prepare(config, node, Origin(manifest.cluster_id, lay, reset))
+    journal = Journal.open(
+        journal_directory(config, node),
+        cluster_id=config.cluster_id,
+        slot=node.slot,
+        incarnation=node.incarnation,
+        limits=config.limits,
+    )
+    with contextlib.closing(journal):
+        journal.reset(ORIGIN_INDEX, 0)
+        journal.sync()
+
+
+def reset(rows: Rows) -> None:
+    """Turn the rows of an old cluster into those that a new one starts with."""
+    start, state = prefix(Kind.SPACE), rows.get(STATE_KEY)
+    for key, value in list(rows.scan(start, successor(start))):
+        space = _decode_space(value)
+        space.revision += REVISIONS_AHEAD
+        rows.put(key, encode_row(space))
+        note_restored(rows, int.from_bytes(key[1:]), 0 if state is None else _decode_state(state).date_ms)
+    forget_hosts(rows)
+    if rows.get(LEASE_KEY) is not None:
+        rows.delete(LEASE_KEY)
+
+
+def note_restored(rows: Rows, space: int, backup_ms: int) -> None:
+    """Give each subscription a gap, because its target may have seen changes that the backup does not have."""
+    for feed in list(feeds_from(rows, space)):
+        for one in subscriptions_of(rows, space, feed.bucket_id):
+            earlier = one.gap or Gap("restored", backup_ms, backup_ms)
+            put_subscription(rows, space, replace(one, gap=replace(earlier, reason="restored", to_ms=backup_ms)))

@@ -1,0 +1,94 @@
+"""Compares the rows of each bucket's past with one another, for `trilith check`. Pure reads."""
+
+from collections import Counter
+from collections.abc import Iterator
+
+import msgspec
+
+from metaraft.protocol.bucket_snapshots import Snapshot
+from metaraft.protocol.model import Bucket, DeleteMarker, Usage, Version
+from metaraft.rows.bucket_snapshots.snapshots import is_shown, labeled, snapshots_of, span_of
+from metaraft.rows.bucket_snapshots.timeline import Timeline, timeline_of
+from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES, decode_usage, kept_key, listing_key
+from metaraft.rows.lookups import decode_bucket
+from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, Reader, bucket_key, prefix, space_key, successor
+
+_KINDS = (Kind.PAST, Kind.FORMER, Kind.ENDED, Kind.SNAPSHOT, Kind.LABEL, Kind.KEPT, Kind.TICK, Kind.TIMELINE)
+
+_decode_version = msgspec.msgpack.Decoder(Version).decode
+
+
+def wrong_past(rows: Reader, space: int) -> Iterator[str]:
+    """A line for each fault in the past of a bucket."""
+    with_rows = {bucket_id for kind in _KINDS for bucket_id in _bucket_ids(rows, space, kind)}
+    start = space_key(space, Kind.BUCKET)
+    for _, value in rows.scan(start, successor(start)):
+        bucket = decode_bucket(value)
+        if bucket.snapshot or bucket.history_ms or bucket.bucket_id in with_rows:
+            with_rows.discard(bucket.bucket_id)
+            yield from (f"the past of the bucket {bucket.name!r}: {fault}" for fault in _faults(rows, bucket))
+    yield from (f"rows of the past of the deleted bucket {bucket_id} are left over" for bucket_id in sorted(with_rows))
+
+
+def _bucket_ids(rows: Reader, space: int, kind: Kind) -> Iterator[int]:
+    position = start = space_key(space, kind)
+    while (row := rows.first(position, successor(start))) is not None:
+        yield int.from_bytes(row[0][len(start) : VERSION_HEAD_BYTES])
+        position = successor(row[0][:VERSION_HEAD_BYTES])
+
+
+def _faults(rows: Reader, bucket: Bucket) -> Iterator[str]:
+    snapshots, timeline = snapshots_of(rows, bucket), timeline_of(rows, bucket)
+    revisions = [one.revision for one in snapshots]
+    if (bucket.snapshot, timeline.snapshots) != (max(revisions, default=0), len(snapshots)):
+        yield f"it names the wrong newest snapshot, or does not count {len(snapshots)} snapshots"
+    if not _has_labels(rows, bucket, snapshots):
+        yield "the labels are not those of the snapshots"
+    if bool(bucket.history_ms) != bool(timeline.eras):
+        yield "the bucket and its timeline disagree on whether the window is on"
+    faults: Counter[str] = Counter()
+    sizes: Counter[bytes] = Counter()
+    objects: Counter[bytes] = Counter()
+    indexed = 0
+    for row_key, ended, version in _ended_rows(rows, bucket):
+        is_indexed = rows.get(listing_key(bucket, row_key, ended)) == row_key
+        indexed += is_indexed
+        faults["rows without an ENDED row"] += not is_indexed
+        faults["rows that nothing covers or will free"] += not (
+            _is_pending(timeline, ended) or is_shown(rows, revisions, row_key, ended)
+        )
+        faults["ended versions that still exist"] += rows.get(prefix(Kind.VERSION) + row_key[1:]) is not None
+        if version is not None and not isinstance(version.body, DeleteMarker):
+            for key in {kept_key(bucket), kept_key(bucket, *span_of(revisions, version.revision, ended) or ())}:
+                sizes[key] += version.size
+                objects[key] += 1
+    faults["ENDED rows without their row"] = sum(1 for _ in _scan(rows, bucket, Kind.ENDED)) - indexed
+    yield from (f"{what}: {count}" for what, count in faults.items() if count)
+    stored = {key: decode_usage(value) for key, value in _scan(rows, bucket, Kind.KEPT)}
+    if stored != {key: Usage(sizes[key], objects[key]) for key in objects}:
+        yield "the sums of the space that it holds are wrong"
+
+
+def _has_labels(rows: Reader, bucket: Bucket, snapshots: list[Snapshot]) -> bool:
+    count = sum(1 for _ in _scan(rows, bucket, Kind.LABEL))
+    return count == len(snapshots) and all(labeled(rows, bucket, one.label) == one for one in snapshots)
+
+
+def _is_pending(timeline: Timeline, ended: int) -> bool:
+    """Whether trimming will examine the rows that ended at this revision."""
+    after, through = timeline.sweep or (0, 0)
+    return after < ended <= through or (bool(timeline.eras) and ended > timeline.floor)
+
+
+def _ended_rows(rows: Reader, bucket: Bucket) -> Iterator[tuple[bytes, int, Version | None]]:
+    """The key and the end of each PAST row and FORMER row, and the version of a PAST row."""
+    for row_key, value in _scan(rows, bucket, Kind.PAST):
+        version = _decode_version(value)
+        yield row_key, version.ended, version
+    for row_key, _ in _scan(rows, bucket, Kind.FORMER):
+        yield row_key, int.from_bytes(row_key[-REVISION_BYTES:]), None
+
+
+def _scan(rows: Reader, bucket: Bucket, kind: Kind) -> Iterator[tuple[bytes, bytes]]:
+    start = bucket_key(bucket.space, bucket.bucket_id, kind)
+    return rows.scan(start, successor(start))

@@ -1,0 +1,226 @@
+"""Compares the reference counts and usage counters of a snapshot with the rows that they count. Pure reads.
+
+A snapshot has the rows of one log index, so a difference is always a fault and never a change in progress. Three kinds
+of rows reference chunks: versions (ended or not), parts (of uploads, objects and drafts), and trash rows. A trash row
+keeps its references until the steward removes them. A stripe that has references references each of its fragments once.
+
+Memory does not grow with the number of chunks. The first bytes of a chunk's id select a group, and the next bytes,
+which are a hash, are the chunk's weight. In each group, the sum of count times weight over the chunk rows must equal
+the sum of the weights over all references. Only in groups where the sums differ are the chunks counted one by one, a
+few groups at a time.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from itertools import batched, chain
+
+import msgspec
+
+from metaraft.check.bucket_snapshots import wrong_past
+from metaraft.check.classes import wrong_classes
+from metaraft.check.feeds import wrong_feed_rows
+from metaraft.check.iam import wrong_access_rows
+from metaraft.check.named_keys import KeyFindings, compare_key_uses
+from metaraft.check.replication import wrong_backlogs
+from metaraft.check.rewrites import wrong_rewrites
+from metaraft.protocol.model import DEFAULT_SPACE, DeleteMarker, Part, Parts, Scheme, Usage, Version
+from metaraft.rows.lookups import decode_bucket, decode_chunk, decode_part_chunks, decode_part_head, decode_stripe
+from metaraft.rows.quotas import wrong_quotas
+from metaraft.rows.schema import (
+    SCHEME_BYTES,
+    VERSION_HEAD_BYTES,
+    Kind,
+    Reader,
+    Trash,
+    owner_key,
+    parse_scheme,
+    scheme_bytes,
+    space_key,
+    successor,
+)
+
+NAMED_MAX = 100_000
+"""The most wrong chunks that the result lists (chosen: some 20 MB). The result still counts all of them."""
+
+_AT_ONCE_MAX = 1_000_000
+"""Chunks that are counted one by one in one pass over the rows (chosen: some 200 MB)."""
+
+_GROUP_BYTES = SCHEME_BYTES + 2
+_WEIGHT_BYTES = 8
+_SPACE_BYTES = len(space_key(0))
+
+_decode_version = msgspec.msgpack.Decoder(Version).decode
+_decode_trash = msgspec.msgpack.Decoder(Trash).decode
+_decode_usage = msgspec.msgpack.Decoder(Usage).decode
+
+
+class ChunkCount(msgspec.Struct, frozen=True):
+    """A chunk (id in hex) with `found` references, while its row counts `stored`. `stored` is None without a row."""
+
+    scheme: Scheme
+    chunk_id: str
+    found: int
+    stored: int | None
+
+
+class UsageCount(msgspec.Struct, frozen=True):
+    """The usage of a bucket, or of an owner if `bucket` is empty. `found` is the sum over the versions, and `stored` is
+    the value of the counter."""
+
+    bucket: str
+    owner: str
+    found: Usage
+    stored: Usage
+
+
+class WrongCounters(msgspec.Struct):
+    """The counters that are wrong. `wrong_chunks` is the number of chunks with a wrong count, and `chunks` lists the
+    first of these chunks. `access` describes wrong rows of access control, `quotas` wrong quotas, `feeds`
+    wrong rows of change feeds, `replication` wrong backlogs, `rewrites` wrong rows of rewrites, `classes` wrong counts
+    of storage classes, `past` wrong rows of snapshots and windows, and `lifecycle` buckets whose rows of lifecycle
+    rules are missing or left over."""
+
+    wrong_chunks: int = 0
+    chunks: list[ChunkCount] = []
+    usage: list[UsageCount] = []
+    access: list[str] = []
+    quotas: list[str] = []
+    lifecycle: list[str] = []
+    rewrites: list[str] = []
+    named_keys: KeyFindings = msgspec.field(default_factory=KeyFindings)
+    feeds: list[str] = []
+    replication: list[str] = []
+    classes: list[str] = []
+    past: list[str] = []
+
+
+def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
+    """Compare all counters of a space."""
+    usage = _UsageSums()
+    sums: Counter[bytes] = Counter()
+    for place in _references(rows, space, usage):
+        sums[place[:_GROUP_BYTES]] -= _weight(place)
+    chunks = 0
+    for place, count in _counts(rows, space):
+        sums[place[:_GROUP_BYTES]] += count * _weight(place)
+        chunks += 1
+    wrong = sorted(group for group, total in sums.items() if total)
+    found = WrongCounters(0, [], list(usage.differences(rows, space)), list(wrong_access_rows(rows)))
+    found.named_keys = compare_key_uses(rows, space)
+    found.quotas += wrong_quotas(rows, space)
+    found.feeds += wrong_feed_rows(rows, space)
+    found.replication += wrong_backlogs(rows, space)
+    found.lifecycle += _wrong_lifecycle_rows(rows, space)
+    found.classes += wrong_classes(rows, space)
+    found.rewrites += wrong_rewrites(rows, space)
+    found.past += wrong_past(rows, space)
+    for groups in batched(wrong, max(1, _AT_ONCE_MAX * len(sums) // max(1, chunks)), strict=False):
+        for one in _count_each(rows, space, frozenset(groups)):
+            found.wrong_chunks += 1
+            if len(found.chunks) < NAMED_MAX:
+                found.chunks.append(one)
+    return found
+
+
+def _wrong_lifecycle_rows(rows: Reader, space: int) -> Iterator[str]:
+    start = space_key(space, Kind.BUCKET)
+    buckets = (decode_bucket(value) for _, value in rows.scan(start, successor(start)))
+    expected = {bucket.bucket_id for bucket in buckets if bucket.lifecycle}
+    for kind in (Kind.LIFECYCLE_RULES, Kind.LIFECYCLE_SCAN):
+        start = space_key(space, kind)
+        found = {int.from_bytes(key[_SPACE_BYTES:]) for key, _ in rows.scan(start, successor(start))}
+        for bucket_id in sorted(expected ^ found):
+            yield f"the {kind.name} row of bucket {bucket_id} is {'left over' if bucket_id in found else 'missing'}"
+
+
+def _weight(place: bytes) -> int:
+    return int.from_bytes(place[_GROUP_BYTES : _GROUP_BYTES + _WEIGHT_BYTES], "big")
+
+
+def _count_each(rows: Reader, space: int, groups: frozenset[bytes]) -> Iterator[ChunkCount]:
+    """The chunks of these groups with wrong counts."""
+    found = Counter(place for place in _references(rows, space) if place[:_GROUP_BYTES] in groups)
+    stored = {place: count for place, count in _counts(rows, space) if place[:_GROUP_BYTES] in groups}
+    for place in sorted(found.keys() | stored.keys()):
+        if found[place] != stored.get(place):
+            scheme, chunk_id = parse_scheme(place[:SCHEME_BYTES]), place[SCHEME_BYTES:].hex()
+            yield ChunkCount(scheme, chunk_id, found[place], stored.get(place))
+
+
+# ---- rows
+
+
+def _scan(rows: Reader, space: int, kind: Kind) -> Iterator[tuple[bytes, bytes]]:
+    start = space_key(space, kind)
+    return rows.scan(start, successor(start))
+
+
+def _counts(rows: Reader, space: int) -> Iterator[tuple[bytes, int]]:
+    """Scheme and id of each chunk, as in its row's key, and its reference count. So also for stripes and fragments."""
+    for key, value in _scan(rows, space, Kind.CHUNK):
+        yield key[_SPACE_BYTES:], decode_chunk(value).count
+    for key, value in _scan(rows, space, Kind.STRIPE):
+        yield key[_SPACE_BYTES:], decode_stripe(value).count
+
+
+def _references(rows: Reader, space: int, usage: "_UsageSums | None" = None) -> Iterator[bytes]:
+    """Scheme and id of the chunk of each reference. The versions are added to `usage`."""
+    for key, value in chain(_scan(rows, space, Kind.VERSION), _scan(rows, space, Kind.PAST)):
+        version = _decode_version(value)
+        if usage is not None and key[0] == Kind.VERSION:
+            usage.add(key, version)
+        if isinstance(version.body, Parts):
+            yield from _chunks(version.body.parts)
+    for key, value in _scan(rows, space, Kind.STRIPE):
+        stripe = decode_stripe(value)
+        for fragment_id in stripe.fragments if stripe.count else ():
+            yield key[_SPACE_BYTES:][:SCHEME_BYTES] + fragment_id
+    for _, value in _scan(rows, space, Kind.TRASH):
+        yield from _chunks(_decode_trash(value).parts)
+    for key, value in _scan(rows, space, Kind.PART_CHUNKS):
+        head = rows.get(bytes([Kind.PART]) + key[1:])
+        assert head is not None, "a part's references have a head"
+        scheme = scheme_bytes(decode_part_head(head).scheme)
+        for ref in decode_part_chunks(value):
+            yield scheme + ref.chunk_id
+
+
+def _chunks(parts: Iterable[Part]) -> Iterator[bytes]:
+    for part in parts:
+        scheme = scheme_bytes(part.scheme)
+        for ref in part.chunks:
+            yield scheme + ref.chunk_id
+
+
+class _UsageSums:
+    """The usage of buckets and owners, summed over versions."""
+
+    def __init__(self) -> None:
+        self._sums: dict[tuple[bytes, str], list[int]] = {}  # bytes and objects, by bucket and owner
+
+    def add(self, key: bytes, version: Version) -> None:
+        """Add a version with its row's key."""
+        if not isinstance(version.body, DeleteMarker):
+            total = self._sums.setdefault((key[1:VERSION_HEAD_BYTES], version.owner), [0, 0])
+            total[0] += version.size
+            total[1] += 1
+
+    def differences(self, rows: Reader, space: int) -> Iterator[UsageCount]:
+        """The usage rows that differ from the sums. A usage of 0 has no row."""
+        sizes: Counter[bytes] = Counter()
+        objects: Counter[bytes] = Counter()
+        for (bucket, owner), (size, count) in self._sums.items():
+            for row_key in (bytes([Kind.BUCKET_USAGE]) + bucket, owner_key(space, owner)):
+                sizes[row_key] += size
+                objects[row_key] += count
+        kinds = (Kind.BUCKET_USAGE, Kind.OWNER_USAGE)
+        stored = {key: _decode_usage(value) for kind in kinds for key, value in _scan(rows, space, kind)}
+        for key in sorted(stored.keys() | objects.keys()):
+            found, kept = Usage(sizes[key], objects[key]), stored.get(key, Usage())
+            if found == kept:
+                continue
+            if key[0] == Kind.OWNER_USAGE:
+                yield UsageCount("", key[_SPACE_BYTES:].decode(), found, kept)
+                continue
+            row = rows.get(bytes([Kind.BUCKET]) + key[1:])
+            yield UsageCount(key.hex() if row is None else decode_bucket(row).name, "", found, kept)

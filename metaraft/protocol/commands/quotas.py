@@ -1,0 +1,19 @@
+"""The command that sets a quota."""
+
+from metaraft.protocol.command_and_query import Command, Done
+from metaraft.protocol.quotas import QuotaKind
+
+
+class SetQuota(Command[Done], frozen=True, tag="set_quota"):
+    """Change the limits that are not None. With both UNLIMITED the quota is removed.
+
+    Refused: NoSuchBucket, NoSuchUser, InvalidArgument (a negative limit, a user without an account of its own, or too
+    many parts to count).
+    """
+
+    kind: QuotaKind
+    name: str
+    bytes_max: int | None = None
+    objects_max: int | None = None
+
+    level_min, heavy, grows = 3, True, False

@@ -1,0 +1,84 @@
+"""Commands of bucket replication: set the rules, and record what the steward has done about them."""
+
+from cluster.limits import KIB
+from metaraft.protocol.command_and_query import Command, Done
+from metaraft.protocol.replication import Delivery, Rules
+
+RULES_BYTES_MAX = 960 * KIB
+"""The encoded rules of a bucket. They fit into one command."""
+
+ROWS_MAX = 250
+"""Versions that one `AdvanceLink` examines, which bounds the time to apply it (chosen)."""
+
+
+class SetReplication(Command[Done], frozen=True, tag="set_replication"):
+    """Replace the replication rules of a bucket, or remove them (None). A target that stays keeps its backlog.
+
+    Unless `replaces` is None, it must equal the present `document`; empty means that there are no rules. Refused:
+    NoSuchBucket, NoSuchTarget, NoVersioning, InvalidRequest (too large, too many links), RulesChanged.
+    """
+
+    bucket: str
+    rules: Rules | None
+    replaces: bytes | None = None
+
+    level_min, heavy = 3, True
+
+    @property
+    def grows(self) -> bool:
+        return self.rules is not None
+
+
+class AdvanceLink(Command[Done], frozen=True, tag="advance_link"):
+    """Take one step of the search for existing versions, or of deleting a removed link. Refused: StaleSteward."""
+
+    link: int
+    epoch: int = 0
+
+    level_min, heavy, grows = 3, True, True
+
+
+class NoteDelivery(Command[Done], frozen=True, tag="note_delivery"):
+    """Record an attempt to send a version of the backlog, which had the `turn` then. A version leaves the backlog
+    unless it is still pending, there is an `error`, or it has another turn by now. Refused: StaleSteward."""
+
+    key: str
+    revision: int
+    turn: int
+    delivery: Delivery
+    error: str = ""
+    epoch: int = 0
+
+    level_min, heavy, grows = 3, False, False
+
+    @property
+    def changed_keys(self) -> tuple[str]:
+        return (self.key,)
+
+
+class NoteLinkError(Command[Done], frozen=True, tag="note_link_error"):
+    """Record why a link's target cannot be used, or (empty) that it can. Refused: StaleSteward."""
+
+    link: int
+    error: str
+    epoch: int = 0
+
+    level_min, heavy, grows = 3, False, False
+    changed_keys = ()
+
+
+class RecheckKey(Command[Done], frozen=True, tag="recheck_key"):
+    """Put the newest replicated version of a key back into the backlog. A former steward sends this command if one of
+    its requests may have reached the target late, so the command has no epoch."""
+
+    link: int
+    key: str
+
+    level_min, heavy, grows = 3, True, False
+
+    @property
+    def changed_keys(self) -> tuple[str]:
+        return (self.key,)
+
+
+type ReplicationCommand = SetReplication | AdvanceLink | NoteDelivery | NoteLinkError | RecheckKey

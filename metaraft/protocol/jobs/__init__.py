@@ -1,1 +1,0 @@
-"""Jobs that restore, clone or rename many keys by reference: their values, commands and queries."""

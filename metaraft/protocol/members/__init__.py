@@ -1,1 +1,0 @@
-"""The connections to the members, whose number changes while the cluster runs."""

@@ -1,0 +1,67 @@
+"""Queries for jobs, and for the keys that they have to change."""
+
+import msgspec
+
+from metaraft.protocol.bucket_snapshots import Point
+from metaraft.protocol.command_and_query import Query
+from metaraft.protocol.jobs import BucketJob, Scope, Step, mark_of
+from metaraft.protocol.model import Bucket, Version
+
+
+class JobsFound(msgspec.Struct, frozen=True, tag="jobs_found"):
+    """Jobs, the oldest first."""
+
+    jobs: tuple[BucketJob, ...]
+
+
+class ListJobs(Query[JobsFound], frozen=True, tag="list_jobs"):
+    """The running and the ended jobs with `bucket` as source or target; without a bucket, all running jobs. With a
+    `job_id` only that job. Refused: NoSuchBucket."""
+
+    bucket: str = ""
+    job_id: int | None = None
+
+
+class Pair(msgspec.Struct, frozen=True, array_like=True):
+    """A key of the source whose target differs. The versions lack their content and metadata; None is no object."""
+
+    key: str
+    source: Version | None
+    target: Version | None
+
+    @property
+    def size(self) -> int:
+        """The size of the source, or else of the target."""
+        version = self.source or self.target
+        return 0 if version is None else version.size
+
+    @property
+    def step(self) -> Step:
+        return Step(self.key, mark_of(self.source), mark_of(self.target))
+
+
+class PairsFound(msgspec.Struct, frozen=True, tag="pairs_found"):
+    """As many pairs as one `AdvanceJob` may change, and the number of `unchanged` keys between them. `until` is the
+    last key that was examined, or None at the end. `source` is the name under which the source is read: that of its
+    bucket, or the alias of its point. `target` is the bucket that the keys were compared with."""
+
+    source: str
+    pairs: tuple[Pair, ...]
+    unchanged: int
+    until: str | None
+    target: Bucket
+
+
+class ListPairs(Query[PairsFound], frozen=True, tag="list_pairs"):
+    """Compare the keys of a scope behind `after` with their targets as of `base`, or as they are now.
+
+    Refused: NoSuchBucket, also for a point that is not kept.
+    """
+
+    scope: Scope
+    base: Point | None = None
+    after: str = ""
+
+
+type JobQuery = ListJobs | ListPairs
+type JobResult = JobsFound | PairsFound

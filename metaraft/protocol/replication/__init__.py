@@ -1,1 +1,0 @@
-"""Replication of buckets to other stores: its values, commands and queries. Members below level 3 lack them."""

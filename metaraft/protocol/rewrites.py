@@ -1,0 +1,108 @@
+"""The values of rewrites: how a version should be stored, the versions that wait, and the progress of a bucket. Pure.
+
+Whatever compares stored parts with their bucket asks `goal_of`, so no worker undoes the work of another. Whatever
+changes the goal of a version must start a conversion of that version (`metaraft.state.conversion`).
+"""
+
+import msgspec
+
+from metaraft.protocol.encryption import Encryption
+from metaraft.protocol.model import (
+    Assembled,
+    Body,
+    Bucket,
+    Coded,
+    DeleteMarker,
+    Part,
+    PartHead,
+    Parts,
+    Replicated,
+    Scheme,
+    Upload,
+    Version,
+    scheme_for,
+)
+
+
+class Goal(msgspec.Struct, frozen=True, array_like=True):
+    """How a version or an upload should be stored. `encrypt` says that it is plain and must not stay so."""
+
+    scheme: Scheme
+    encrypt: bool = False
+
+    def scheme_of(self, part_bytes: int) -> Scheme:
+        """The scheme that a part of this size should have."""
+        return scheme_for(self.scheme, part_bytes)
+
+    def has(self, part: Part | PartHead) -> bool:
+        """Whether a part has the scheme that it should have."""
+        return part.scheme == self.scheme_of(part.size)
+
+    def move_to(self, part: Part | PartHead) -> Replicated | None:
+        """The scheme that a part gets by a move of its references, because only the number of replicas differs."""
+        scheme = self.scheme_of(part.size)
+        is_movable = isinstance(part.scheme, Replicated) and part.scheme != scheme and part.scheme.pool == scheme.pool
+        return scheme if is_movable and isinstance(scheme, Replicated) else None
+
+    def needs_rewrite(self, part: Part | PartHead) -> bool:
+        """Whether a part can get its scheme only by new files."""
+        return part.size > 0 and not self.has(part) and self.move_to(part) is None
+
+
+def goal_of(bucket: Bucket, stored: Version | Upload) -> Goal:
+    """How a version or an upload in this bucket should be stored. An upload is encrypted once it is completed."""
+    has_content = isinstance(stored, Version) and not isinstance(stored.body, DeleteMarker)
+    scheme = bucket.scheme if stored.storage_class is None else stored.storage_class.scheme
+    return Goal(scheme, bucket.encrypts_existing and has_content and stored.encryption is None)
+
+
+def file_bytes(scheme: Scheme, content_bytes: int) -> int:
+    """About how much space content takes on all disks together."""
+    return content_bytes * scheme.disks // (scheme.k if isinstance(scheme, Coded) else 1)
+
+
+class Draft(msgspec.Struct, frozen=True, array_like=True):
+    """The new parts of a version that are stored so far. They have rows under `upload_id`, like those of an upload.
+
+    `attempt` is the steward's name for the draft. The first `parts` parts are complete, and `staged_bytes` includes the
+    beginning of the next one. `encryption` has the object key of a draft that encrypts, for the next steward.
+    """
+
+    attempt: bytes
+    upload_id: bytes
+    encryption: Encryption | None
+    parts: int = 0
+    staged_bytes: int = 0
+
+
+class Queued(msgspec.Struct, frozen=True, array_like=True):
+    """A version of `size` bytes that needs a rewrite to reach `goal`. `error` is the code of its last failure."""
+
+    goal: Goal
+    size: int
+    draft: Draft | None = None
+    error: str = ""
+
+
+class RewriteProgress(msgspec.Struct, frozen=True, array_like=True):
+    """The exact sums over the queued versions of a bucket, and the work that was done since its goal last changed.
+
+    `failed` of the `left` versions have failed; `failure` names the latest of them and says why. `obstacle` says why no
+    version can be rewritten at present, or is empty.
+    """
+
+    left: int = 0
+    left_bytes: int = 0
+    staged_bytes: int = 0
+    failed: int = 0
+    done: int = 0
+    done_bytes: int = 0
+    failure: str = ""
+    obstacle: str = ""
+
+
+def part_sizes(body: Body) -> tuple[tuple[int, int], ...]:
+    """The number and size of each part that a draft of this body needs."""
+    if isinstance(body, Parts):
+        return tuple(enumerate((part.size for part in body.parts), 1))
+    return body.parts if isinstance(body, Assembled) else ()

@@ -1,1 +1,0 @@
-"""Storing the content of existing versions anew, encrypted or under another scheme: values, commands and queries."""

@@ -1,0 +1,215 @@
+"""Lists bucket snapshots, the objects and versions at a point, and the differences between two points. Pure reads.
+
+Rows that a view does not show count towards `rows_max`. So a page may end at such a row, within the versions of a key
+and before the key's common prefix was listed. Its `next_after` then has a NUL after the key, as in `list_objects`. In a
+listing of objects the revision of that row follows the NUL.
+"""
+
+from itertools import islice
+
+from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
+from metaraft.protocol.bucket_snapshots import Point
+from metaraft.protocol.model import Bucket, Version, Which
+from metaraft.protocol.queries.bucket_snapshots import (
+    BucketPast,
+    DiffBucket,
+    Difference,
+    DiffFound,
+    GetPast,
+    ListedSnapshot,
+    ListPasts,
+    PastFound,
+    PastsFound,
+)
+from metaraft.protocol.queries.objects import (
+    ListedObject,
+    ListedVersion,
+    ListObjects,
+    ListVersions,
+    ObjectsFound,
+    VersionsFound,
+)
+from metaraft.protocol.results import Failed
+from metaraft.query.key_ranges import PAGE_BYTES_MAX, Span, after_key, group_of, span_after
+from metaraft.query.list_objects import decode_head, listed_object
+from metaraft.query.list_versions import listed_version
+from metaraft.rows.bucket_snapshots.differences import differences
+from metaraft.rows.bucket_snapshots.snapshots import snapshots_of
+from metaraft.rows.bucket_snapshots.timeline import (
+    Timeline,
+    decode_timeline,
+    is_due,
+    oldest_time,
+    revision_at,
+    stored_present,
+    timeline_of,
+)
+from metaraft.rows.bucket_snapshots.versions import kept_key, kept_usage, revision_of
+from metaraft.rows.bucket_snapshots.view import View
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.lookups import decode_bucket
+from metaraft.rows.schema import (
+    REVISION_MAX,
+    VERSION_HEAD_BYTES,
+    VERSION_TAIL_BYTES,
+    Kind,
+    Reader,
+    bucket_key,
+    prefix,
+    space_key,
+    successor,
+    version_key,
+)
+
+_ROWS_PER_SUMMARY = 8
+
+
+def get_past(rows: Reader, bucket: Bucket, _query: GetPast, _rows_max: int) -> PastFound:
+    """The summary and all snapshots of a bucket. `SNAPSHOTS_MAX` limits the rows that this reads."""
+    listed = tuple(
+        ListedSnapshot(one, kept_usage(rows, kept_key(bucket, one.revision, one.revision)))
+        for one in snapshots_of(rows, bucket)
+    )
+    return PastFound(_summary(rows, bucket, timeline_of(rows, bucket)), listed)
+
+
+def list_pasts(rows: Reader, space: int, query: ListPasts, rows_max: int) -> PastsFound:
+    """One page of summaries."""
+    start = bucket_key(space, min(max(query.after, 0), REVISION_MAX), Kind.TIMELINE) + b"\x00"
+    limit = max(rows_max // _ROWS_PER_SUMMARY, 1)
+    page = list(islice(rows.scan(start, successor(space_key(space, Kind.TIMELINE))), limit + 1))
+    pasts = []
+    for key, value in page[:limit]:
+        row = rows.get(prefix(Kind.BUCKET) + key[1:])
+        assert row is not None, "a timeline is deleted with its bucket"
+        pasts.append(_summary(rows, decode_bucket(row), decode_timeline(value)))
+    return PastsFound(tuple(pasts), pasts[-1].bucket.bucket_id if len(page) > limit else None)
+
+
+def _summary(rows: Reader, bucket: Bucket, timeline: Timeline) -> BucketPast:
+    state, revision = stored_present(rows, bucket.space)
+    return BucketPast(
+        bucket=bucket,
+        snapshots=timeline.snapshots,
+        kept=kept_usage(rows, kept_key(bucket)),
+        schedules=tuple(one.schedule for one in timeline.schedules),
+        oldest_ms=oldest_time(bucket, timeline, state),
+        next_ms=min((one.next_ms for one in timeline.schedules), default=None),
+        trimming=timeline.sweep is not None,
+        due=is_due(rows, bucket, timeline, state, revision),
+    )
+
+
+_NUL = b"\x00"
+
+
+def list_past_objects(view: View, query: ListObjects, rows_max: int) -> ObjectsFound:
+    """As `list_objects`, in a view."""
+    prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
+    marker, nul, revision = query.after.encode().partition(_NUL)
+    is_within = revision.isdigit() and len(revision) <= len(str(REVISION_MAX))
+    span = _span(view, prefix, b"" if nul else delimiter, marker, int(revision) if is_within else None)
+    limit = min(query.limit, LIST_LIMIT_MAX)
+    if span is None or limit < 1:
+        return ObjectsFound((), (), None, view.bucket)
+    objects: list[ListedObject] = []
+    prefixes: list[str] = []
+    position, after, bytes_left, rows_left = span.start, b"", PAGE_BYTES_MAX, rows_max
+    while (step := view.step(position, span.stop)) is not None:
+        head = None if step.value is None else decode_head(step.value)
+        is_full = len(objects) + len(prefixes) == limit or bytes_left <= 0
+        if not rows_left or (is_full and head is not None and not head.delete_marker):
+            return ObjectsFound(tuple(objects), tuple(prefixes), after.decode(), view.bucket)
+        rows_left -= 1
+        key = step.row_key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]
+        position = after_key(view.base, key)
+        if head is None and step.following < position:
+            position, after = step.following, after if is_full else b"%s\x00%d" % (key, revision_of(step.row_key))
+        elif head is None or head.delete_marker:
+            after = after if is_full else key + (_NUL if group_of(key, prefix, delimiter) else b"")
+        elif (group := group_of(key, prefix, delimiter)) is None:
+            objects.append(listed_object(view.rows, key.decode(), head))
+            after, bytes_left = key, bytes_left - len(key) - len(head.content_type)
+        else:
+            prefixes.append(group.decode())
+            position, after = successor(view.base + group), group
+    return ObjectsFound(tuple(objects), tuple(prefixes), None, view.bucket)
+
+
+def list_past_versions(view: View, query: ListVersions, rows_max: int) -> VersionsFound:
+    """As `list_versions`, in a view."""
+    prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
+    marker, nul, _ = query.after_key.encode().partition(_NUL)
+    revision = query.after_revision
+    if query.after_null:
+        null = view.named(marker, Which()) if len(marker) <= KEY_BYTES_MAX else None
+        revision = REVISION_MAX if null is None else revision_of(null[0])
+    span = _span(view, prefix, b"" if nul else delimiter, marker, revision)
+    limit = min(query.limit, LIST_LIMIT_MAX)
+    if span is None or limit < 1:
+        return VersionsFound(view.bucket, (), (), None)
+    versions: list[ListedVersion] = []
+    prefixes: list[str] = []
+    after: tuple[str, int | None] = ("", None)
+    position, last, bytes_left, rows_left = span.start, b"", PAGE_BYTES_MAX, rows_max
+    while (step := view.step(position, span.stop)) is not None:
+        is_full = len(versions) + len(prefixes) == limit or bytes_left <= 0
+        if not rows_left or (is_full and step.value is not None):
+            return VersionsFound(view.bucket, tuple(versions), tuple(prefixes), after)
+        rows_left -= 1
+        key = step.row_key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]
+        position, group = step.following, group_of(key, prefix, delimiter)
+        if step.value is None:
+            after = after if is_full else ((key + (_NUL if group else b"")).decode(), revision_of(step.row_key))
+        elif group is None:
+            row = step.row_key, step.value
+            latest = key != last and (key != marker or view.current(key) == row)  # the page may start within a key
+            value = encode_row(view.version(row)) if query.with_details else step.value
+            versions.append(listed_version(view.rows, key.decode(), value, latest=latest, details=query.with_details))
+            last, after = key, (versions[-1].key, versions[-1].revision)
+            bytes_left -= len(value) if query.with_details else 0
+        else:
+            prefixes.append(group.decode())
+            position, after = successor(view.base + group), (prefixes[-1], None)
+    return VersionsFound(view.bucket, tuple(versions), tuple(prefixes), None)
+
+
+def _span(view: View, prefix: bytes, delimiter: bytes, marker: bytes, revision: int | None) -> Span | None:
+    """The rows after a version of the key `marker`, or after all its versions."""
+    if revision is None:
+        return span_after(view.base, prefix, delimiter, marker)
+    row_key = version_key(view.base + marker + _NUL, min(max(revision, 0), REVISION_MAX))
+    return span_after(view.base, prefix, delimiter, marker, lambda: row_key + _NUL)
+
+
+def diff_bucket(rows: Reader, bucket: Bucket, query: DiffBucket, rows_max: int) -> DiffFound | Failed:
+    """The page that `query` requests. Each key costs up to four rows: one of each kind in each view."""
+    old, new = (_view(rows, bucket, point) for point in (query.old, query.new))
+    if isinstance(old, Failed):
+        return old
+    if isinstance(new, Failed):
+        return new
+    prefix, after = query.prefix.encode(), query.after.encode().partition(_NUL)[0][:KEY_BYTES_MAX]
+    if len(prefix) > KEY_BYTES_MAX or _NUL in prefix:
+        return DiffFound(bucket, (), None)
+    found: list[Difference] = []
+    limit, bytes_left = min(max(query.limit, 1), LIST_LIMIT_MAX), PAGE_BYTES_MAX
+    keys = differences(old, new, prefix, after)
+    for one in islice(keys, max(1, rows_max // 4)):
+        after = one.key
+        if one.changed:
+            key = one.key.decode()
+            found.append(Difference(key, _listed(rows, key, one.old), _listed(rows, key, one.new)))
+            bytes_left -= len(encode_row(found[-1]))
+            if len(found) == limit or bytes_left <= 0:
+                break
+    return DiffFound(bucket, tuple(found), None if next(keys, None) is None else after.decode())
+
+
+def _view(rows: Reader, bucket: Bucket, point: Point | None) -> View | Failed:
+    revision = None if point is None else revision_at(rows, bucket, point)
+    return revision if isinstance(revision, Failed) else View(rows, bucket, revision)
+
+
+def _listed(rows: Reader, key: str, version: Version | None) -> ListedObject | None:
+    return None if version is None else listed_object(rows, key, decode_head(encode_row(version)))

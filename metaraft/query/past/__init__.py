@@ -1,1 +1,0 @@
-"""Queries on the past of a bucket. Pure reads."""

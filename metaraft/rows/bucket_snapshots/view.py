@@ -1,0 +1,178 @@
+"""A bucket as it was at a revision: merges its VERSION rows and its PAST rows. Pure reads.
+
+Both kinds have the same order, so the merge takes the lesser of two rows. One seek skips all versions of a key that are
+newer than the revision. A listing reads the versions that had ended by then one by one, unless versioning is off. A
+lookup skips them by the `Heads` that `metaraft.state.bucket_snapshots.preserving` writes, so it costs a few seeks for
+any key.
+
+All row keys here are those of VERSION rows.
+"""
+
+from functools import cached_property
+from typing import NamedTuple
+
+import msgspec
+
+from metaraft.protocol.bucket_snapshots import alias_of, parse_alias
+from metaraft.protocol.model import Bucket, Version, Which
+from metaraft.protocol.results import Failed, refused
+from metaraft.rows.bucket_snapshots.timeline import revision_at
+from metaraft.rows.bucket_snapshots.versions import (
+    REVISION_BYTES,
+    as_it_was,
+    ended_of,
+    heads_after,
+    past_key,
+    revision_of,
+)
+from metaraft.rows.lookups import decode_bucket, no_bucket
+from metaraft.rows.schema import (
+    REVISION_MAX,
+    Kind,
+    Reader,
+    State,
+    bucket_key,
+    null_key,
+    prefix,
+    successor,
+    version_key,
+    versions_key,
+    versions_stop,
+)
+
+type Row = tuple[bytes, bytes]
+
+_VERSION = prefix(Kind.VERSION)
+_decode_version = msgspec.msgpack.Decoder(Version).decode
+_decode_revision = msgspec.msgpack.Decoder(int).decode
+
+
+class Step(NamedTuple):
+    """A row that the merge has read. `value` is None if the view does not show that version. The next version that the
+    view may show is not before `following`."""
+
+    row_key: bytes
+    value: bytes | None
+    following: bytes
+
+
+class _Cursor:
+    """The rows of one kind in a bucket. It keeps its last result, so a merge seeks only in the kind that has moved."""
+
+    def __init__(self, rows: Reader, base: bytes) -> None:
+        self._rows = rows
+        self._kind = base[:1]
+        self._stop = successor(base)
+        self._start: bytes | None = None
+        self._row: Row | None = None
+
+    def first(self, start: bytes) -> Row | None:
+        if self._start is None or start < self._start or (self._row is not None and start > self._row[0]):
+            row = self._rows.first(self._kind + start[1:], self._stop)
+            self._start, self._row = start, None if row is None else (_VERSION + row[0][1:], row[1])
+        return self._row
+
+
+class View:
+    """The versions of a bucket at a covered revision, or at present if that is None. A view must not be used after a
+    write to the rows that it has read."""
+
+    def __init__(self, rows: Reader, bucket: Bucket, revision: int | None) -> None:
+        self.rows = rows
+        self.bucket = bucket
+        self.revision = REVISION_MAX if revision is None else revision
+        self.base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
+        self._live = _Cursor(rows, self.base)
+        self._past = None if revision is None else _Cursor(rows, past_key(self.base))
+
+    def step(self, start: bytes, stop: bytes) -> Step | None:
+        """The first row of [start, stop) in either kind. Costs at most two seeks."""
+        live = self._live.first(start)
+        past = None if self._past is None else self._past.first(start)
+        row = past if live is None or (past is not None and past[0] < live[0]) else live
+        if row is None or row[0] >= stop:
+            return None
+        row_key, versions = row[0], row[0][:-REVISION_BYTES]
+        if revision_of(row_key) > self.revision:
+            return Step(row_key, None, version_key(versions, self.revision))
+        following = versions_stop(versions) if self.bucket.versioning == "off" else row_key + b"\x00"
+        return Step(row_key, row[1] if row is live or ended_of(row[1]) > self.revision else None, following)
+
+    def current(self, key: bytes) -> Row | None:
+        """The row of a key's newest version, which may be a delete marker."""
+        versions = self._versions_of(key)
+        stop = versions_stop(versions)
+        step = self.step(version_key(versions, self.revision), stop)
+        if step is not None and step.value is None:
+            revision = self._current_revision(versions)
+            step = self.step(version_key(versions, revision), stop) if 0 < revision <= self.revision else None
+        while step is not None:  # this repeats only if `trilith check` has erased a lost version
+            if step.value is not None:
+                return step.row_key, step.value
+            step = self.step(step.following, stop)
+        return None
+
+    def _current_revision(self, versions: bytes) -> int:
+        """The revision of the current version of a key whose newest version had ended. If the key had no version, the
+        result is 0 or later than the view."""
+        if (heads := heads_after(self.rows, versions, self.revision)) is not None:
+            return heads.current
+        live = self.rows.first(versions, versions_stop(versions))
+        return 0 if live is None else revision_of(live[0])
+
+    def named(self, key: bytes, which: Which) -> Row | None:
+        """The row of the version that `which` names. A null version cannot be named by its revision."""
+        if which.revision is None:
+            return self._null(key)
+        row = self._at(key, which.revision)
+        return None if row is None or _decode_version(row[1]).null else row
+
+    def version(self, row: Row) -> Version:
+        """The version in a row, with the tags, ACL and lock that it had."""
+        version = _decode_version(row[1])
+        return as_it_was(self.rows, row[0], version, self.revision) if self.has_former else version
+
+    @cached_property
+    def has_former(self) -> bool:
+        """Whether `version` may differ from what a row has."""
+        start = bucket_key(self.bucket.space, self.bucket.bucket_id, Kind.FORMER)
+        return self._past is not None and self.rows.first(start, successor(start)) is not None
+
+    def _versions_of(self, key: bytes) -> bytes:
+        return versions_key(self.bucket.space, self.bucket.bucket_id, key)
+
+    def _at(self, key: bytes, revision: int) -> Row | None:
+        if not 0 <= revision <= self.revision:
+            return None
+        row_key = version_key(self._versions_of(key), revision)
+        step = self.step(row_key, row_key + b"\x00")
+        return None if step is None or step.value is None else (row_key, step.value)
+
+    def _null(self, key: bytes) -> Row | None:
+        """The row of the null version. It is the current version, or the `Heads` name it, or it has not ended."""
+        current = self.current(key)
+        if current is None or _decode_version(current[1]).null:
+            return current
+        versions = self._versions_of(key)
+        if (heads := heads_after(self.rows, versions, self.revision)) is not None:
+            return self._at(key, heads.null)
+        if (named := self.rows.get(null_key(self.bucket.space, self.bucket.bucket_id, key))) is not None:
+            return self._at(key, _decode_revision(named))
+        live = self.rows.first(versions, versions_stop(versions))
+        return self._at(key, revision_of(live[0])) if live is not None and _decode_version(live[1]).null else None
+
+
+def view_of_alias(rows: Reader, space: int, name: str, present: tuple[State, int] | None = None) -> View | Failed:
+    """The view that a name stands for, if no bucket has it. `present` is as in `revision_at`. Refused: NoSuchBucket.
+
+    Callers without any right get that refusal too, so its message says nothing about the bucket.
+    """
+    parsed = parse_alias(name)
+    row = None if parsed is None else rows.get(bucket_key(space, parsed[0]))
+    if parsed is None or row is None or alias_of(bucket := decode_bucket(row), parsed[1]) != name:
+        return no_bucket(name)
+    revision = revision_at(rows, bucket, parsed[1], present)
+    if isinstance(revision, Failed):
+        gone = "its snapshot does not exist" if parsed[1].revision else "its time is outside the bucket's history"
+        return refused("NoSuchBucket", f"the alias {name!r} names no bucket: {gone}")
+    return View(rows, bucket, revision)

@@ -1,0 +1,40 @@
+"""Rows of the register, the shared files and the states of hosts. Pure reads."""
+
+import msgspec
+
+from cluster.node_keys.registry import Register
+from metaraft.protocol.node_keys import HostState, SharedFiles
+from metaraft.rows.schema import Kind, Reader, Rows, prefix, successor
+
+TRUST = prefix(Kind.TRUST)
+REGISTER_KEY = TRUST + b"r"
+SHARED_KEY = TRUST + b"s"
+_HOSTS = TRUST + b"h"
+
+_decode_register = msgspec.msgpack.Decoder(Register).decode
+_decode_shared = msgspec.msgpack.Decoder(SharedFiles).decode
+_decode_state = msgspec.msgpack.Decoder(HostState).decode
+
+
+def host_key(recipient: bytes) -> bytes:
+    return _HOSTS + recipient
+
+
+def read_register(rows: Reader) -> Register:
+    row = rows.get(REGISTER_KEY)
+    return Register() if row is None else _decode_register(row)
+
+
+def read_shared(rows: Reader) -> SharedFiles:
+    row = rows.get(SHARED_KEY)
+    return SharedFiles() if row is None else _decode_shared(row)
+
+
+def host_states(rows: Reader) -> tuple[HostState, ...]:
+    return tuple(_decode_state(value) for _, value in rows.scan(_HOSTS, successor(_HOSTS)))
+
+
+def forget_hosts(rows: Rows) -> None:
+    """Delete all these rows, for a restored cluster: it has other hosts, with other keys."""
+    for key, _ in list(rows.scan(TRUST, successor(TRUST))):
+        rows.delete(key)

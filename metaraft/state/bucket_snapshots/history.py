@@ -1,0 +1,96 @@
+"""The window of a bucket: turns it on and off, notes the time of each change, and moves it on. Pure."""
+
+from msgspec.structs import replace
+
+from metaraft.protocol.bucket_snapshots import HISTORY_MS_MAX
+from metaraft.protocol.command_and_query import Done
+from metaraft.protocol.commands.bucket_snapshots import SetHistory
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.results import Result, refused
+from metaraft.rows.bucket_snapshots.timeline import (
+    Era,
+    Timeline,
+    located,
+    oldest_time,
+    tick_key,
+    timeline_key,
+    timeline_of,
+)
+from metaraft.rows.encoding import encode_row
+from metaraft.state.counters import Counters
+
+ERAS_MAX = 16
+"""How often the date may go back within a window before the window loses its oldest part (chosen)."""
+
+
+def set_history(counters: Counters, bucket: Bucket, command: SetHistory) -> Result:
+    """Set the length of the window. A window that is turned on begins now, and a longer one does not reach further back
+    than the former one did."""
+    if not 0 <= command.history_ms <= HISTORY_MS_MAX:
+        return refused("InvalidArgument", f"a history lasts at most {HISTORY_MS_MAX // 86_400_000} days")
+    if command.history_ms == bucket.history_ms:
+        return Done(counters.revision(bucket.space))
+    if not command.history_ms and any(not pin.revision for pin in timeline_of(counters.rows, bucket).pins):
+        return refused("JobConflict", "a running job reads the history; wait for it or cancel it")
+    revision, date_ms = counters.revise(bucket.space), counters.state.date_ms
+    timeline = moved_on(counters, bucket, timeline_of(counters.rows, bucket))
+    if not command.history_ms:
+        timeline = replace(_raised(timeline, revision), eras=(), floor=0, latest_ms=0)
+    elif not bucket.history_ms:
+        timeline = replace(timeline, eras=(Era(revision, date_ms),), floor=revision, latest_ms=date_ms)
+    put_timeline(counters, bucket, timeline)
+    counters.put_bucket(replace(bucket, history_ms=command.history_ms))
+    return Done(revision)
+
+
+def note_time(counters: Counters, bucket: Bucket, revision: int) -> None:
+    """Note the date of the change `revision` in a bucket whose window is on. A date that is a little before an earlier
+    one counts as that earlier one."""
+    timeline = _in_era(timeline_of(counters.rows, bucket), counters.state.date_ms, revision - 1)
+    time_ms = max(timeline.latest_ms, counters.state.date_ms)
+    key = tick_key(bucket, timeline.eras[-1], time_ms)
+    if counters.rows.get(key) is None:
+        counters.rows.insert(key, encode_row(revision - 1))
+        put_timeline(counters, bucket, replace(timeline, latest_ms=time_ms))
+
+
+def moved_on(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timeline:
+    """The timeline without the part of the window that has expired. The present command must have taken a revision."""
+    revision = counters.revision(bucket.space)
+    timeline = _in_era(timeline, counters.state.date_ms, revision)
+    oldest_ms = oldest_time(bucket, timeline, counters.state)
+    if oldest_ms is None:
+        return timeline
+    floor, _ = located(counters.rows, bucket, timeline, oldest_ms, revision)
+    first = [era for era in timeline.eras if era.since_ms <= oldest_ms][-1]
+    eras = (Era(first.revision, oldest_ms), *(era for era in timeline.eras if era.since_ms > oldest_ms))
+    return replace(_raised(timeline, floor), eras=eras, latest_ms=max(timeline.latest_ms, oldest_ms))
+
+
+def _in_era(timeline: Timeline, date_ms: int, revision: int) -> Timeline:
+    """The timeline, with a new era after `revision` if the date has gone back. That era takes over the dates that come
+    again."""
+    if not timeline.is_set_back(date_ms):
+        return timeline
+    eras = (*(era for era in timeline.eras if era.since_ms < date_ms), Era(revision, date_ms))[-ERAS_MAX:]
+    return replace(_raised(timeline, eras[0].revision), eras=eras, latest_ms=date_ms)
+
+
+def _raised(timeline: Timeline, floor: int) -> Timeline:
+    return replace(with_sweep(timeline, timeline.floor, floor), floor=max(timeline.floor, floor))
+
+
+def with_sweep(timeline: Timeline, after: int, through: int) -> Timeline:
+    """The timeline with a sweep that includes the rows which ended in this range of revisions."""
+    if after >= through:
+        return timeline
+    begun = timeline.sweep or (after, through)
+    return replace(timeline, sweep=(min(begun[0], after), max(begun[1], through)))
+
+
+def put_timeline(counters: Counters, bucket: Bucket, timeline: Timeline) -> None:
+    """Write the timeline of a bucket. An empty timeline has no row."""
+    if timeline != Timeline():
+        counters.rows.put(timeline_key(bucket), encode_row(timeline))
+    elif counters.rows.get(timeline_key(bucket)) is not None:
+        counters.rows.delete(timeline_key(bucket))

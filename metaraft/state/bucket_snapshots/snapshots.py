@@ -1,0 +1,182 @@
+"""Takes and removes snapshots, by a command or by a schedule. Pure. The cost grows with the number of the bucket's
+snapshots, and not with its size."""
+
+from collections.abc import Iterable
+
+from msgspec.structs import astuple, replace
+
+from metaraft.protocol.bucket_snapshots import (
+    HISTORY_MS_MAX,
+    LABEL,
+    SCHEDULED,
+    SCHEDULES_MAX,
+    SNAPSHOTS_MAX,
+    Schedule,
+    Snapshot,
+)
+from metaraft.protocol.command_and_query import Done
+from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot, SetSchedules
+from metaraft.protocol.model import Bucket, Usage
+from metaraft.protocol.results import Failed, Result, SnapshotAdded, refused
+from metaraft.rows.bucket_snapshots.snapshots import label_key, labeled, snapshot_key, snapshots_of
+from metaraft.rows.bucket_snapshots.timeline import Scheduled, date_of, timeline_of
+from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES, decode_usage, kept_key
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.schema import Kind, bucket_key, successor
+from metaraft.state.bucket_snapshots.history import put_timeline, with_sweep
+from metaraft.state.counters import Counters
+
+REMOVALS_MAX = 8
+"""Snapshots that one command removes for a schedule, which bounds the time to apply it (chosen)."""
+
+_UNITS = (("d", 86_400), ("h", 3600), ("m", 60), ("s", 1))
+
+
+def add_snapshot(counters: Counters, bucket: Bucket, command: AddSnapshot) -> SnapshotAdded | Failed:
+    """Take a snapshot. This changes the row of the bucket."""
+    rows, label = counters.rows, command.label
+    if not LABEL.fullmatch(label):
+        rule = "1 to 63 letters, digits, dots, hyphens and underscores, and starts with a letter or a digit"
+        return refused("InvalidLabel", f"a label has {rule}; {label[:100]!r} does not")
+    if label.startswith(SCHEDULED):
+        return refused("InvalidLabel", f"only the labels of scheduled snapshots start with {SCHEDULED!r}")
+    if rows.get(label_key(bucket, label)) is not None:
+        return refused("SnapshotExists", f"the bucket {bucket.name!r} has a snapshot {label!r} already")
+    schedules = [one.schedule for one in timeline_of(rows, bucket).schedules]
+    return _too_many(counters, bucket, schedules, 1) or SnapshotAdded(_take(counters, bucket, label, 0))
+
+
+def remove_snapshot(counters: Counters, bucket: Bucket, command: RemoveSnapshot) -> Result:
+    """Remove a snapshot. This changes the row of the bucket."""
+    snapshot = labeled(counters.rows, bucket, command.label)
+    if isinstance(snapshot, Failed):
+        return snapshot
+    if _is_pinned(counters, bucket, snapshot):
+        return refused("JobConflict", f"a running job reads the snapshot {snapshot.label!r}; wait for it or cancel it")
+    return Done(_remove(counters, bucket, snapshot))
+
+
+def _is_pinned(counters: Counters, bucket: Bucket, snapshot: Snapshot) -> bool:
+    return any(pin.revision == snapshot.revision for pin in timeline_of(counters.rows, bucket).pins)
+
+
+def _too_many(counters: Counters, bucket: Bucket, schedules: list[Schedule], more: int) -> Failed | None:
+    """The refusal TooManySnapshots, or None. The snapshots that the schedules may keep always have room."""
+    periods = {one.every_ms for one in schedules}
+    others = sum(one.every_ms not in periods for one in snapshots_of(counters.rows, bucket))
+    if others + sum(one.keep for one in schedules) + more <= SNAPSHOTS_MAX:
+        return None
+    message = f"a bucket has at most {SNAPSHOTS_MAX} snapshots, with those that its schedules keep; remove some first"
+    return refused("TooManySnapshots", message)
+
+
+def _take(counters: Counters, bucket: Bucket, label: str, every_ms: int) -> Snapshot:
+    rows, revision = counters.rows, counters.revise(bucket.space)
+    counters.flush()  # the usage row lacks the changes of this transaction
+    row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE))
+    usage = Usage() if row is None else decode_usage(row)
+    snapshot = Snapshot(label, revision, counters.state.date_ms, usage, every_ms)
+    rows.insert(snapshot_key(bucket, revision), encode_row(snapshot))
+    rows.insert(label_key(bucket, label), encode_row(revision))
+    timeline = timeline_of(rows, bucket)
+    put_timeline(counters, bucket, replace(timeline, snapshots=timeline.snapshots + 1))
+    counters.put_bucket(replace(bucket, snapshot=revision))
+    return snapshot
+
+
+def _remove(counters: Counters, bucket: Bucket, snapshot: Snapshot) -> int:
+    """Remove a snapshot, and return the revision of this mutation."""
+    rows, revision = counters.rows, counters.revise(bucket.space)
+    rows.delete(snapshot_key(bucket, snapshot.revision))
+    rows.delete(label_key(bucket, snapshot.label))
+    others = [one.revision for one in snapshots_of(rows, bucket)]
+    older = max((one for one in others if one < snapshot.revision), default=0)
+    newer = [one for one in others if one > snapshot.revision]
+    _pass_on(counters, bucket, snapshot.revision, older, newer)
+    timeline, through = timeline_of(rows, bucket), newer[0] if newer else revision
+    timeline = with_sweep(timeline, snapshot.revision, min(through, timeline.floor) if timeline.eras else through)
+    put_timeline(counters, bucket, replace(timeline, snapshots=len(others)))
+    counters.put_bucket(replace(bucket, snapshot=max(others, default=0)))
+    return revision
+
+
+def _pass_on(counters: Counters, bucket: Bucket, removed: int, older: int, newer: list[int]) -> None:
+    """Move the sums of the KEPT rows that name a removed snapshot to the snapshots next to it."""
+    counters.flush()  # the rows lack the changes of this transaction
+    rows, start = counters.rows, kept_key(bucket, removed)
+    for key, value in list(rows.scan(start, successor(start))):
+        rows.delete(key)
+        if (oldest := int.from_bytes(key[-REVISION_BYTES:])) != removed:
+            counters.add_kept(kept_key(bucket, older, oldest), *astuple(decode_usage(value)))
+    for newest in newer:
+        if (row := rows.get(kept_key(bucket, newest, removed))) is not None:
+            rows.delete(kept_key(bucket, newest, removed))
+            counters.add_kept(kept_key(bucket, newest, newer[0]), *astuple(decode_usage(row)))
+
+
+# ---- schedules
+
+
+def set_schedules(counters: Counters, bucket: Bucket, command: SetSchedules) -> Result:
+    """Replace the schedules. A schedule with an unchanged period goes on with its snapshots."""
+    schedules = sorted(command.schedules, key=lambda one: one.every_ms)
+    timeline = timeline_of(counters.rows, bucket)
+    if schedules == [one.schedule for one in timeline.schedules]:
+        return Done(counters.revision(bucket.space))
+    failed = _invalid(schedules) or (_too_many(counters, bucket, schedules, 0) if schedules else None)
+    if failed is not None:
+        return failed
+    known, added_ms = {one.schedule.every_ms: one for one in timeline.schedules}, counters.state.date_ms
+    scheduled = tuple(
+        replace(known[one.every_ms], schedule=one) if one.every_ms in known else Scheduled(one, None, added_ms)
+        for one in schedules
+    )
+    put_timeline(counters, bucket, replace(timeline, schedules=scheduled))
+    return Done(counters.revise(bucket.space))
+
+
+def _invalid(schedules: list[Schedule]) -> Failed | None:
+    if len({one.every_ms for one in schedules}) != len(schedules) or len(schedules) > SCHEDULES_MAX:
+        return refused("InvalidArgument", f"a bucket has at most {SCHEDULES_MAX} schedules, each with another period")
+    if any(not 0 < one.every_ms <= HISTORY_MS_MAX or one.every_ms % 1000 or one.keep < 1 for one in schedules):
+        rule = f"a period of whole seconds, from 1 second to {HISTORY_MS_MAX // 86_400_000} days"
+        return refused("InvalidArgument", f"a schedule has {rule}, and keeps at least 1 snapshot")
+    return None
+
+
+def follow_schedules(counters: Counters, bucket: Bucket) -> Bucket:
+    """Take one snapshot for each schedule that is due, however many periods it has missed, and remove the oldest beyond
+    those that it keeps. Returns the bucket as it is then."""
+    rows, date_ms = counters.rows, counters.state.date_ms
+    schedules = timeline_of(rows, bucket).schedules
+    due = [one.schedule for one in schedules if one.is_due(date_ms)]
+    for schedule in due:
+        _take(counters, bucket, _label(counters, bucket, schedule), schedule.every_ms)
+        bucket = _reread(counters, bucket)
+        for snapshot in _surplus(snapshots_of(rows, bucket), schedule)[:REMOVALS_MAX]:
+            if not _is_pinned(counters, bucket, snapshot):
+                _remove(counters, bucket, snapshot)
+                bucket = _reread(counters, bucket)
+    if due:
+        schedules = tuple(replace(one, taken_ms=date_ms) if one.schedule in due else one for one in schedules)
+        put_timeline(counters, bucket, replace(timeline_of(rows, bucket), schedules=schedules))
+    return bucket
+
+
+def _surplus(snapshots: Iterable[Snapshot], schedule: Schedule) -> list[Snapshot]:
+    return [one for one in snapshots if one.every_ms == schedule.every_ms][: -schedule.keep]
+
+
+def _label(counters: Counters, bucket: Bucket, schedule: Schedule) -> str:
+    """A label such as `auto-1h-20270131-140000`. If that date has come before, the revision follows."""
+    seconds = schedule.every_ms // 1000
+    period = next(f"{seconds // length}{unit}" for unit, length in _UNITS if seconds % length == 0)
+    label = f"{SCHEDULED}{period}-{date_of(counters.state.date_ms):%Y%m%d-%H%M%S}"
+    is_free = counters.rows.get(label_key(bucket, label)) is None
+    return label if is_free else f"{label}-{counters.revision(bucket.space) + 1}"
+
+
+def _reread(counters: Counters, bucket: Bucket) -> Bucket:
+    found = counters.bucket(bucket.name)
+    assert found is not None, "the command has not deleted it"
+    return found

@@ -1,0 +1,172 @@
+"""Frees the past: what nothing covers, one key on request, and the rest when a bucket is deleted. Pure."""
+
+from bisect import bisect_left
+from itertools import islice
+
+import msgspec
+from msgspec.structs import replace
+
+from metaraft.protocol.commands.bucket_snapshots import EraseKey, TendPast
+from metaraft.protocol.model import Bucket, Version
+from metaraft.protocol.results import Erased, Failed, Result, Trimmed, refused
+from metaraft.rows.bucket_snapshots.snapshots import is_shown, snapshots_of, span_of
+from metaraft.rows.bucket_snapshots.timeline import Timeline, decode_tick, first_tick, timeline_of
+from metaraft.rows.bucket_snapshots.versions import (
+    REVISION_BYTES,
+    ended_key,
+    former_key,
+    heads_row,
+    listing_key,
+    past_key,
+    revision_of,
+)
+from metaraft.rows.schema import (
+    REVISION_MAX,
+    VERSION_HEAD_BYTES,
+    Kind,
+    Trash,
+    bucket_key,
+    object_key_of,
+    successor,
+    version_key,
+    versions_stop,
+)
+from metaraft.state.bucket_snapshots.history import moved_on, put_timeline
+from metaraft.state.bucket_snapshots.preserving import count_kept
+from metaraft.state.bucket_snapshots.snapshots import follow_schedules
+from metaraft.state.counters import Counters
+from metaraft.state.trash import add_trash
+from metaraft.state.versions import Found, place_of, release_version
+
+BATCH_ROWS = 250
+"""Ended versions and changes that one command examines, and ticks that it deletes. This bounds the time to apply it
+(chosen, as for lifecycle)."""
+
+_decode_version = msgspec.msgpack.Decoder(Version).decode
+
+
+def tend_past(counters: Counters, bucket: Bucket, _command: TendPast) -> Result:
+    """Follow the schedules, move the window on, and sweep a batch."""
+    rows = counters.rows
+    counters.revise(bucket.space)
+    bucket = follow_schedules(counters, bucket)
+    timeline = _sweep(counters, bucket, moved_on(counters, bucket, timeline_of(rows, bucket)))
+    put_timeline(counters, bucket, timeline)
+    return Trimmed(more=timeline.sweep is not None)
+
+
+def _sweep(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timeline:
+    """Delete a batch of expired ticks, and of uncovered rows. The sweep lasts until neither is left."""
+    if timeline.sweep is None:
+        return timeline
+    rows, (after, through) = counters.rows, timeline.sweep
+    floor = timeline.floor if timeline.eras else REVISION_MAX
+    for key, value in _first_rows(counters, bucket, Kind.TICK, BATCH_ROWS):
+        if decode_tick(value) < floor:
+            rows.delete(key)
+    batch = list(islice(rows.scan(ended_key(bucket, after + 1), ended_key(bucket, through + 1)), BATCH_ROWS))
+    snapshots = _revisions(counters, bucket) if batch else []
+    if batch:  # the cursor is a revision, so the batch must have both rows of its last revision
+        batch += rows.scan(batch[-1][0] + b"\x00", successor(batch[-1][0]))
+    for key, row_key in batch:
+        after = int.from_bytes(key[VERSION_HEAD_BYTES : VERSION_HEAD_BYTES + REVISION_BYTES])
+        assert after <= floor, "a sweep ends before the window"
+        if not is_shown(rows, snapshots, row_key, after):
+            _drop(counters, bucket, row_key, snapshots)
+    tick = first_tick(rows, bucket)
+    is_done = len(batch) < BATCH_ROWS and (tick is None or tick[1] >= floor)
+    return replace(timeline, sweep=None if is_done else (after, through))
+
+
+def _drop(counters: Counters, bucket: Bucket, row_key: bytes, snapshots: list[int]) -> None:
+    """Delete a PAST row or a FORMER row. `snapshots` has the revisions of all snapshots."""
+    rows = counters.rows
+    value = rows.get(row_key)
+    assert value is not None, "an ENDED row names a row that exists"
+    rows.delete(row_key)
+    if row_key[0] == Kind.FORMER:
+        rows.delete(listing_key(bucket, row_key, int.from_bytes(row_key[-REVISION_BYTES:])))
+        return
+    version = _decode_version(value)
+    rows.delete(ended_key(bucket, version.ended))
+    count_kept(counters, bucket, version, span_of(snapshots, version.revision, version.ended), -1)
+    released = release_version(counters, bucket, Found(row_key, version))
+    trash = Trash(bucket.bucket_id, object_key_of(row_key), version.revision, *released)
+    add_trash(counters, bucket.space, counters.revise(bucket.space), trash)
+
+
+def erase_key(counters: Counters, bucket: Bucket, command: EraseKey) -> Result:
+    """Delete the oldest PAST rows of a key, after the FORMER rows of these versions. The heads of the key go last,
+    because readers rely on them while any PAST row is left.
+
+    No version of the bucket is touched, so object lock has nothing to check. The oldest go first and no older version
+    remains, so no point of the past shows a version as current that was not current then.
+    """
+    place = place_of(bucket, command.key)
+    if isinstance(place, Failed):
+        return place
+    rows, ended = counters.rows, past_key(place.versions)
+    if command.revision:
+        return _erase_version(counters, bucket, ended, command.revision)
+    newest = rows.first(ended, versions_stop(ended))
+    through = max(bucket.snapshot, 0 if newest is None else revision_of(newest[0]))
+    if rows.first(version_key(place.versions, through), versions_stop(place.versions)) is not None:
+        message = f"the bucket still has a version of {command.key!r} that its past shows; delete that version first"
+        return refused("KeyInUse", message)
+
+    def up_to(revision: int) -> list[bytes]:
+        found = rows.scan(version_key(ended, revision), versions_stop(ended))
+        return [key for key, _ in islice(found, BATCH_ROWS + 1)]
+
+    def batch_of(start: bytes, stop: bytes) -> list[bytes]:
+        return [key for key, _ in islice(rows.scan(start, stop), BATCH_ROWS)]
+
+    # Rows can only be read from the newest on, so the end of the batch is found by bisection.
+    last = bisect_left(range(through + 1), True, key=lambda revision: len(up_to(revision)) > BATCH_ROWS) - 1
+    start, first_head = (former_key(row_key, 0) for row_key in (version_key(ended, last), heads_row(ended)))
+    formers = batch_of(start, first_head)
+    versions = up_to(last) if len(formers) < BATCH_ROWS else []
+    more = last < through or len(formers) == BATCH_ROWS
+    heads = [] if more else batch_of(first_head, versions_stop(first_head[: len(ended)]))
+    snapshots = _revisions(counters, bucket)
+    for row_key in formers + versions + heads:
+        _drop(counters, bucket, row_key, snapshots)
+    counters.revise(bucket.space)
+    return Erased(len(versions), more=more or len(heads) == BATCH_ROWS)
+
+
+def _erase_version(counters: Counters, bucket: Bucket, ended: bytes, revision: int) -> Erased:
+    if not 0 < revision <= REVISION_MAX or counters.rows.get(version_key(ended, revision)) is None:
+        return Erased(0, more=False)
+    _drop(counters, bucket, version_key(ended, revision), _revisions(counters, bucket))
+    return Erased(1, more=False)
+
+
+def kept_past(counters: Counters, bucket: Bucket) -> Failed | None:
+    """The refusal BucketNotEmpty or PastNotFreed if its past keeps an empty bucket from being deleted, or None."""
+    if bucket.snapshot:
+        return refused("BucketNotEmpty", f"the bucket {bucket.name!r} has snapshots; remove them first")
+    ended, ticks = (len(_first_rows(counters, bucket, kind, BATCH_ROWS + 1)) for kind in (Kind.ENDED, Kind.TICK))
+    if bucket.history_ms and (ended or ticks > BATCH_ROWS):
+        return refused("BucketNotEmpty", f"the bucket {bucket.name!r} keeps a history; turn that off first")
+    if max(ended, ticks) > BATCH_ROWS:
+        return Failed("unavailable", "PastNotFreed", f"the past of {bucket.name!r} is still being freed; try again")
+    return None
+
+
+def drop_past(counters: Counters, bucket: Bucket) -> None:
+    """Delete the rest of the past of a bucket that `kept_past` lets go."""
+    for _, row_key in _first_rows(counters, bucket, Kind.ENDED, BATCH_ROWS):
+        _drop(counters, bucket, row_key, [])
+    for key, _ in _first_rows(counters, bucket, Kind.TICK, BATCH_ROWS):
+        counters.rows.delete(key)
+    put_timeline(counters, bucket, Timeline())
+
+
+def _first_rows(counters: Counters, bucket: Bucket, kind: Kind, limit: int) -> list[tuple[bytes, bytes]]:
+    start = bucket_key(bucket.space, bucket.bucket_id, kind)
+    return list(islice(counters.rows.scan(start, successor(start)), limit))
+
+
+def _revisions(counters: Counters, bucket: Bucket) -> list[int]:
+    return [one.revision for one in snapshots_of(counters.rows, bucket)]

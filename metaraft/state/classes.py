@@ -1,0 +1,139 @@
+"""Storage classes: the commands that define them, the class of a version or an upload, and exact counts. Pure."""
+
+from msgspec.structs import replace
+
+from metaraft.protocol.classes import CLASS_NAMES, new_shortage, shortage
+from metaraft.protocol.command_and_query import Done
+from metaraft.protocol.commands.classes import AddClass, RemoveClass, SetClassDisks
+from metaraft.protocol.model import (
+    COPIES_MAX,
+    Bucket,
+    Coded,
+    DefinedClass,
+    Disk,
+    Scheme,
+    StorageClass,
+    Upload,
+    Version,
+    invalid_coding,
+)
+from metaraft.protocol.results import Failed, Result, refused
+from metaraft.rows.classes import all_classes, class_key, find_class
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.lookups import decode_bucket
+from metaraft.rows.schema import Kind, prefix, successor
+from metaraft.state.conversion import convert_version
+from metaraft.state.counters import Counters
+
+
+def named_class(counters: Counters, name: str) -> StorageClass | Failed | None:
+    """The class that a command names; None for the empty name of STANDARD. Refused: InvalidStorageClass."""
+    if not name:
+        return None
+    found = find_class(counters.rows, name)
+    if found is None:
+        return refused("InvalidStorageClass", f"the storage class {name[:40]!r} is not defined")
+    return found.storage_class
+
+
+def count_member(counters: Counters, stored: Version | Upload, sign: int) -> None:
+    """Count a version or an upload that enters (1) or leaves (-1) its class."""
+    if stored.storage_class is None:
+        return
+    row = find_class(counters.rows, stored.storage_class.name)
+    assert row is not None, "a class in use is not removed"
+    if isinstance(stored, Upload):
+        row = replace(row, uploads=row.uploads + sign)
+    else:
+        row = replace(row, bytes=row.bytes + sign * stored.size, objects=row.objects + sign)
+    counters.rows.put(class_key(stored.storage_class.name), encode_row(row))
+
+
+def set_class(
+    counters: Counters, bucket: Bucket, row_key: bytes, version: Version, storage_class: StorageClass | None
+) -> Version:
+    """Write a version's row with another class, and start the move of its data. Returns the changed version."""
+    changed = replace(version, storage_class=storage_class)
+    count_member(counters, version, -1)
+    count_member(counters, changed, 1)
+    counters.rows.put(row_key, encode_row(changed))
+    convert_version(counters, bucket, row_key, version.revision)
+    return changed
+
+
+def add_class(counters: Counters, space: int, command: AddClass) -> Result:
+    """Define a class, and give it its disks."""
+    name = command.name
+    if name not in CLASS_NAMES[1:]:
+        return refused("InvalidStorageClass", f"a class is named {', '.join(CLASS_NAMES[1:])}; not {name[:40]!r}")
+    if find_class(counters.rows, name) is not None:
+        return refused("ClassExists", f"the class {name} exists already")
+    scheme = replace(command.scheme, pool=CLASS_NAMES.index(name))
+    if reason := _invalid_scheme(scheme):
+        return refused("InvalidScheme", reason)
+    disks = _layout(counters, scheme, command.disk_ids)
+    if isinstance(disks, Failed):
+        return disks
+    counters.rows.insert(class_key(name), encode_row(DefinedClass(StorageClass(name, scheme, command.archive))))
+    return _put_disks(counters, space, disks)
+
+
+def set_class_disks(counters: Counters, space: int, command: SetClassDisks) -> Result:
+    """Replace the disks of a class. The steward then moves the chunks that are on disks of another pool."""
+    found = find_class(counters.rows, command.name)
+    if found is None:
+        return _no_such_class(command.name)
+    disks = _layout(counters, found.storage_class.scheme, command.disk_ids)
+    return disks if isinstance(disks, Failed) else _put_disks(counters, space, disks)
+
+
+def remove_class(counters: Counters, space: int, command: RemoveClass) -> Result:
+    """Remove a class that has no versions and no uploads."""
+    found = find_class(counters.rows, command.name)
+    if found is None:
+        return _no_such_class(command.name)
+    if found.objects or found.uploads:
+        counts = f"versions: {found.objects}, uploads: {found.uploads}"
+        advice = "delete them or change their class, and remove the snapshots and histories that keep them"
+        return refused("ClassInUse", f"the class {command.name} is in use ({counts}); {advice}")
+    counters.rows.delete(class_key(command.name))
+    return _put_disks(counters, space, _assigned(counters, found.storage_class.scheme.pool, ()))
+
+
+def _invalid_scheme(scheme: Scheme) -> str | None:
+    if isinstance(scheme, Coded):
+        return invalid_coding(scheme)
+    return None if 2 <= scheme.n <= COPIES_MAX else f"a class keeps 2 to {COPIES_MAX} copies, not {scheme.n}"
+
+
+def _no_such_class(name: str) -> Failed:
+    return refused("NoSuchClass", f"no class {name[:40]!r} was added")
+
+
+def _layout(counters: Counters, scheme: Scheme, disk_ids: tuple[bytes, ...]) -> list[Disk] | Failed:
+    """All disks as they would be if the pool of `scheme` had these, or the refusal. Writes nothing."""
+    for disk_id in disk_ids:
+        if not counters.registered(disk_id):
+            return refused("NoSuchDisk", f"there is no disk {disk_id.hex()} in use")
+        if (disk := counters.disks[disk_id]).pool not in (0, scheme.pool):
+            return refused("DiskInClass", f"{disk.node} belongs to the class {CLASS_NAMES[disk.pool]}")
+    after = _assigned(counters, scheme.pool, disk_ids)
+    buckets = counters.rows.scan(prefix(Kind.BUCKET), successor(prefix(Kind.BUCKET)))
+    schemes = [decode_bucket(value).scheme for _, value in buckets]
+    schemes += [one.storage_class.scheme for one in all_classes(counters.rows).values()]
+    reason = shortage(scheme, after) or new_shortage(dict.fromkeys(schemes), counters.disks.values(), after)
+    return after if reason is None else refused("LayoutTooSmall", reason)
+
+
+def _assigned(counters: Counters, pool: int, disk_ids: tuple[bytes, ...]) -> list[Disk]:
+    return [
+        replace(disk, pool=pool if disk.disk_id in disk_ids else 0 if disk.pool == pool else disk.pool)
+        for disk in counters.disks.values()
+    ]
+
+
+def _put_disks(counters: Counters, space: int, disks: list[Disk]) -> Done:
+    for disk in disks:
+        if disk != counters.disks[disk.disk_id]:
+            counters.put_disk(disk)
+    return Done(counters.revise(space))

@@ -1,1 +1,0 @@
-"""Storage classes in the state machine."""

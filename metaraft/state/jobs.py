@@ -1,0 +1,351 @@
+"""Starts, advances and ends jobs. Pure.
+
+Rules:
+* A command takes its steps and moves the cursor at once, and only from the cursor that it names. So each key gets one
+  step, whichever steward sends it and however often.
+* `_hold` derives the pins and the busy prefixes of a bucket from the running jobs, at each start and end of one.
+* A bucket with a pin or a busy prefix is not deleted, so a running job has its buckets.
+* A step adds a version by reference, deletes a key, or does both. It uses the functions of the ordinary commands, so
+  locks, quotas, the feed and replication treat it as a copy and a delete. It checks everything before it writes.
+"""
+
+from dataclasses import dataclass
+from itertools import product
+from typing import Self
+
+from msgspec.structs import replace
+
+from cluster.limits import KEY_BYTES_MAX
+from metaraft.protocol.bucket_snapshots import Point
+from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot
+from metaraft.protocol.commands.jobs import STEPS_MAX, AdvanceJob, RenamePrefix, SetJobState, StartJob
+from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.commands.transactions import RenameObject
+from metaraft.protocol.jobs import (
+    ENDED_MAX,
+    RUNNING_MAX,
+    RUNNING_PER_BUCKET_MAX,
+    SKIPPED_NAMED_MAX,
+    BucketJob,
+    Counts,
+    JobDone,
+    JobState,
+    Scope,
+    Skip,
+    Step,
+    invalid_scope,
+    mark_of,
+    overlap,
+)
+from metaraft.protocol.model import Bucket, Version
+from metaraft.protocol.results import MESSAGE_CHARACTERS_MAX, Failed, Result, refused
+from metaraft.rows.bucket_snapshots.snapshots import labeled, snapshot_at
+from metaraft.rows.bucket_snapshots.timeline import date_of, revision_at, timeline_of
+from metaraft.rows.bucket_snapshots.view import View
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.jobs import find_job, job_key, jobs_of, object_in, page_of
+from metaraft.rows.schema import Kind, space_key, successor
+from metaraft.state.bucket_snapshots.history import put_timeline
+from metaraft.state.bucket_snapshots.snapshots import add_snapshot, remove_snapshot
+from metaraft.state.buckets import create_bucket
+from metaraft.state.counters import Counters
+from metaraft.state.feed.changes import feed_full, record_transaction
+from metaraft.state.key_uses import unusable_key
+from metaraft.state.objects import delete_object, parts_of
+from metaraft.state.references import check_shared
+from metaraft.state.transactions import add_shared, rename_object, revocable
+from metaraft.state.versions import against_default, invalid_owner, newest_version, no_room, place_of, prefix_busy
+
+
+def start_job(counters: Counters, space: int, command: StartJob) -> Result:
+    """Start a job, with its snapshot and its new bucket, or change nothing."""
+    with revocable(counters) as log:
+        result = _start(counters, space, command)
+        if isinstance(result, Failed):
+            log.undo()
+    return result
+
+
+def _start(counters: Counters, space: int, command: StartJob) -> JobDone | Failed:
+    scope, new = command.scope, command.new_bucket
+    if (reason := invalid_scope(scope)) is not None:
+        return refused("InvalidArgument", reason)
+    if (scope.kind == "clone") != (new is not None and new.name == scope.to_bucket):
+        return refused("BadCommand", "a clone, and no other job, creates its target")
+    if new is not None and isinstance(failed := create_bucket(counters, space, new), Failed):
+        return failed
+    source, target = counters.bucket_of(space, scope.bucket), counters.bucket_of(space, scope.to_bucket)
+    if isinstance(source, Failed):
+        return source
+    if isinstance(target, Failed):
+        return target
+    if (conflict := _conflict(scope, jobs_of(counters.rows, space))) is not None:
+        return conflict
+    revision = revision_of_point(counters, source, scope.point)
+    if isinstance(revision, Failed):
+        return revision
+    now_ms, ids = counters.state.date_ms, (source.bucket_id, target.bucket_id)
+    job = BucketJob(counters.revise(space), scope, ids, command.starter, now_ms, now_ms)
+    job.is_checking = scope.kind == "rename"
+    if scope.point is not None and (scope.point.label or scope.point.revision):
+        snapshot = snapshot_at(counters.rows, source, revision or 0)
+        assert not isinstance(snapshot, Failed), "the point has named it"
+        job.scope = replace(scope, point=Point(snapshot.revision, snapshot.label))
+    if scope.takes_snapshot and (refusal := _take_snapshot(counters, source, job)) is not None:
+        return refusal
+    counters.rows.insert(job_key(space, job.job_id), encode_row(job))
+    _hold(counters, space, job.scope)
+    return _done(job)
+
+
+def _conflict(scope: Scope, running: list[BucketJob]) -> Failed | None:
+    """The refusal JobConflict or TooManyJobs, or None."""
+    for job in running:
+        for (bucket, prefix), (other_bucket, other_prefix) in product(scope.written, job.scope.written):
+            if bucket == other_bucket and overlap(prefix, other_prefix):
+                message = f"the {job.scope.kind} with the id {job.job_id} is changing these keys of {bucket!r}"
+                return refused("JobConflict", f"{message}; wait for it or cancel it")
+    if (
+        len(running) >= RUNNING_MAX
+        or sum(one.scope.bucket == scope.bucket for one in running) >= RUNNING_PER_BUCKET_MAX
+    ):
+        limits = f"{RUNNING_PER_BUCKET_MAX} jobs run in a bucket, and {RUNNING_MAX} in a cluster"
+        return refused("TooManyJobs", f"at most {limits}; wait for one to end")
+    return None
+
+
+def _take_snapshot(counters: Counters, bucket: Bucket, job: BucketJob) -> Failed | None:
+    """Take the snapshot that undoes a restore, or that a clone copies."""
+    label = f"{'before-restore' if job.scope.kind == 'restore' else 'clone'}-{date_of(job.started_ms):%Y%m%d-%H%M%S}"
+    if not isinstance(labeled(counters.rows, bucket, label), Failed):
+        label = f"{label}-{job.job_id}"
+    added = add_snapshot(counters, bucket, AddSnapshot(bucket.name, label))
+    if isinstance(added, Failed):
+        return added
+    job.snapshot, point = label, Point(added.snapshot.revision, label)
+    if job.scope.kind == "restore":
+        job.base = point
+    else:
+        job.scope = replace(job.scope, point=point)
+    return None
+
+
+def _hold(counters: Counters, space: int, scope: Scope) -> None:
+    """Give the buckets of a scope the pins and the busy prefixes of the running jobs."""
+    running = jobs_of(counters.rows, space)
+    for name in dict.fromkeys((scope.bucket, scope.to_bucket)):
+        bucket = _bucket(counters, name)
+        points = (point for job in running if job.scope.bucket == name for point in (job.scope.point, job.base))
+        put_timeline(counters, bucket, replace(timeline_of(counters.rows, bucket), pins=tuple(filter(None, points))))
+        written = (place for job in running if job.scope.kind != "restore" for place in job.scope.written)
+        counters.put_bucket(replace(bucket, busy=tuple(prefix for where, prefix in written if where == name)))
+
+
+def advance_job(counters: Counters, space: int, command: AdvanceJob) -> Result:
+    """Take a batch of steps, and move the cursor behind them."""
+    job = find_job(counters.rows, space, command.job_id)
+    if job is None:
+        return _no_such_job(command.job_id)
+    if job.state != "running" or (job.cursor, job.is_checking) != (command.after, command.is_checking):
+        return refused("JobChanged", f"the job {job.job_id} has advanced or ended meanwhile")
+    if not _is_in_range(job.scope, command):
+        return refused("BadCommand", f"a command has at most {STEPS_MAX} steps, in order and within its range")
+    counts, skipped = Counts(unchanged=command.unchanged, kept=command.kept), [*command.skipped]
+    if job.is_checking:
+        job.checked += len(command.steps)
+    else:
+        steps = Steps.of(counters, space, job.scope, command.owner)
+        if isinstance(steps, Failed):
+            return steps
+        taken = [(step.key, steps.take(step, counts)) for step in command.steps]
+        skipped += [Skip(key, failed.code, failed.message) for key, failed in taken if failed is not None]
+    job.counts += counts
+    _note_skipped(job, sorted(skipped, key=lambda skip: skip.key))
+    job.cursor, job.error, job.changed_ms = command.until or "", "", counters.state.date_ms
+    if job.is_checking and skipped:
+        return _end(counters, space, job, "failed", "nothing was moved, because some keys cannot be")
+    if command.until is None and not job.is_checking:
+        return _end(counters, space, job, "done", "")
+    job.is_checking &= command.until is not None
+    counters.rows.put(job_key(space, job.job_id), encode_row(job))
+    return _done(job)
+
+
+def _is_in_range(scope: Scope, command: AdvanceJob) -> bool:
+    keys = [command.after, *(step.key for step in command.steps)]
+    if len(command.steps) > STEPS_MAX or keys != sorted({*keys}):
+        return False
+    if command.until is not None and (keys[-1] > command.until or len(command.until.encode()) > KEY_BYTES_MAX):
+        return False
+    return all(step.key.startswith(scope.prefix) for step in command.steps)
+
+
+def _note_skipped(job: BucketJob, skipped: list[Skip]) -> None:
+    job.counts.skipped += len(skipped)
+    job.skipped = (*job.skipped, *skipped)[:SKIPPED_NAMED_MAX]
+    for skip in skipped:
+        job.reasons[skip.code] = job.reasons.get(skip.code, 0) + 1
+
+
+def set_job_state(counters: Counters, space: int, command: SetJobState) -> Result:
+    """End a job, or note why it waits."""
+    job = find_job(counters.rows, space, command.job_id)
+    if job is None:
+        return _no_such_job(command.job_id)
+    if job.state != "running":
+        return _done(job)
+    error = command.error[:MESSAGE_CHARACTERS_MAX]
+    if command.state != "running":
+        return _end(counters, space, job, command.state, error)
+    job.error = error
+    counters.rows.put(job_key(space, job.job_id), encode_row(job))
+    return _done(job)
+
+
+def _end(counters: Counters, space: int, job: BucketJob, state: JobState, error: str) -> JobDone:
+    rows = counters.rows
+    counters.revise(space)
+    job.state, job.error, job.changed_ms = state, error, counters.state.date_ms
+    job.starter = replace(job.starter, actor=b"")
+    start = space_key(space, Kind.ENDED_JOB)
+    for row_key in [row_key for row_key, _ in rows.scan(start, successor(start))][: 1 - ENDED_MAX]:
+        rows.delete(row_key)
+    rows.delete(job_key(space, job.job_id))
+    rows.insert(job_key(space, job.job_id, Kind.ENDED_JOB), encode_row(job))
+    _hold(counters, space, job.scope)
+    if job.scope.kind == "clone" and job.snapshot:  # refused if another job reads it too; then it stays
+        remove_snapshot(counters, _bucket(counters, job.scope.bucket), RemoveSnapshot(job.scope.bucket, job.snapshot))
+    return _done(job)
+
+
+def _bucket(counters: Counters, name: str) -> Bucket:
+    bucket = counters.bucket(name)
+    assert bucket is not None, "a running job has its buckets"
+    return bucket
+
+
+def _done(job: BucketJob) -> JobDone:
+    return JobDone(replace(job, skipped=(), starter=replace(job.starter, actor=b"")))
+
+
+def _no_such_job(job_id: int) -> Failed:
+    return refused("NoSuchJob", f"there is no job {job_id}")
+
+
+def revision_of_point(counters: Counters, bucket: Bucket, point: Point | None) -> int | Failed | None:
+    """The revision that a point shows; None for the present."""
+    if point is None:
+        return None
+    return revision_at(counters.rows, bucket, point, (counters.state, counters.revision(bucket.space)))
+
+
+@dataclass(frozen=True, slots=True)
+class Steps:
+    """Takes steps within one command. `owner` owns the delete markers, and the versions in another bucket."""
+
+    counters: Counters
+    scope: Scope
+    source: Bucket
+    revision: int | None
+    target: Bucket
+    owner: str
+
+    @classmethod
+    def of(cls, counters: Counters, space: int, scope: Scope, owner: str) -> Self | Failed:
+        """Refused: NoSuchBucket, InvalidOwner, a point that is not kept. Unavailable: FeedFull."""
+        source, target = counters.bucket_of(space, scope.bucket), counters.bucket_of(space, scope.to_bucket)
+        if isinstance(source, Failed):
+            return source
+        if isinstance(target, Failed):
+            return target
+        revision = revision_of_point(counters, source, scope.point)
+        if isinstance(revision, Failed):
+            return revision
+        failed = invalid_owner(owner) or feed_full(counters, target)
+        failed = failed or (feed_full(counters, source) if scope.kind == "rename" else None)
+        return failed or cls(counters, scope, replace(source, busy=()), revision, replace(target, busy=()), owner)
+
+    def views(self) -> tuple[View, View]:
+        """The source and the target, until the next step."""
+        return View(self.counters.rows, self.source, self.revision), View(self.counters.rows, self.target, None)
+
+    def take(self, step: Step, counts: Counts) -> Failed | None:
+        """Take a step and count it, or return why that is not possible."""
+        key = self.scope.target_key(step.key)
+        source, old = map(object_in, self.views(), (step.key, key))
+        if mark_of(source) != step.source and self.scope.point is not None:
+            return refused("NoSuchKey", "the key has been erased from the past")
+        if (mark_of(source), mark_of(old)) != (step.source, step.target):
+            return refused("ChangedMeanwhile", "the key was written or deleted after the job had started")
+        if source is None:
+            failed = self._delete(self.target, key)
+        elif self.scope.kind != "rename":
+            failed = self._add(source, key)
+        elif self.scope.bucket != self.scope.to_bucket:
+            failed = self._unfit(source) or self._add(source, key) or self._delete(self.source, step.key)
+        else:
+            bucket = self.target
+            done = rename_object(self.counters, bucket, RenameObject(bucket.name, step.key, key, owner=self.owner))
+            failed = done if isinstance(done, Failed) else None
+        if failed is None:
+            counts.count(source, old)
+            counts.plain += self.scope.leaves_plain(source, self.target)
+        return failed
+
+    def _unfit(self, source: Version) -> Failed | None:
+        """Why an object cannot move to another bucket without a copy of its content."""
+        counters, target = self.counters, self.target
+        if against_default(target, source.encryption) is not None:
+            return refused("NeedsCopy", f"the bucket {target.name!r} requires another encryption; copy the object")
+        return check_shared(counters, target, parts_of(counters, target.space, source.body))
+
+    def _add(self, source: Version, key: str) -> Failed | None:
+        counters, place = self.counters, place_of(self.target, key)
+        if isinstance(place, Failed):
+            return place
+        newest = newest_version(counters, place)
+        failed = no_room(counters, place, newest, source.size) or unusable_key(counters, source.encryption)
+        if failed is None:
+            if self.scope.bucket != self.scope.to_bucket:
+                source = replace(source, owner=self.owner, acl=None)
+            add_shared(counters, self.source, source, place, newest)
+        return failed
+
+    def _delete(self, bucket: Bucket, key: str) -> Failed | None:
+        done = delete_object(self.counters, bucket, DeleteObject(bucket.name, key, owner=self.owner))
+        return done if isinstance(done, Failed) else None
+
+
+def rename_prefix(counters: Counters, space: int, command: RenamePrefix) -> Result:
+    """Take all steps of a rename, or none."""
+    scope, before = command.scope, counters.revision(space)
+    if (reason := invalid_scope(scope) if scope.kind == "rename" else "this is no rename") is not None:
+        return refused("InvalidArgument", reason)
+    with revocable(counters) as log:
+        counts = _rename_all(counters, space, command)
+        if isinstance(counts, Failed):
+            log.undo()
+            return counts
+    for name in dict.fromkeys((scope.bucket, scope.to_bucket)):
+        if (bucket := counters.bucket(name)) is not None and bucket.feed:
+            record_transaction(counters, bucket, before)
+    now_ms = counters.state.date_ms
+    return JobDone(BucketJob(0, scope, (0, 0), command.starter, now_ms, now_ms, state="done", counts=counts))
+
+
+def _rename_all(counters: Counters, space: int, command: RenamePrefix) -> Counts | Failed:
+    scope, counts = command.scope, Counts()
+    steps = Steps.of(counters, space, scope, command.owner)
+    if isinstance(steps, Failed):
+        return steps
+    page = page_of(scope, *steps.views(), "")
+    if page.until is not None or not command.steps or tuple(pair.step for pair in page.pairs) != command.steps:
+        return Failed("unavailable", "SourceChanged", "the keys have just been changed; try again")
+    source, target = counters.bucket(scope.bucket), counters.bucket(scope.to_bucket)
+    assert source is not None, "the steps have found it"
+    assert target is not None, "the steps have found it"
+    for step in command.steps:
+        failed = prefix_busy(source, step.key) or prefix_busy(target, scope.target_key(step.key))
+        if (failed := failed or steps.take(step, counts)) is not None:
+            return replace(failed, detail={"key": step.key})
+    return counts

@@ -1,0 +1,59 @@
+"""Commands on the register and the shared files. Pure: see `metaraft.state.machine`."""
+
+from metaraft.protocol.command_and_query import Done
+from metaraft.protocol.commands.node_keys import SetHostState, SetRegister, SetSharedFiles
+from metaraft.protocol.results import Result, refused
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.node_keys import REGISTER_KEY, SHARED_KEY, host_key, host_states, read_register, read_shared
+from metaraft.state.counters import Counters
+
+_RECIPIENT_BYTES_MAX = 128
+"""A recipient's public key is part of a row's key. One of the curve X25519 has 44 bytes."""
+
+_CHANGED = refused("TrustChanged", "the keys or the shared files of the hosts have just been changed; try again")
+
+
+def set_register(counters: Counters, space: int, command: SetRegister) -> Result:
+    """Replace the register."""
+    before, register = read_register(counters.rows), command.register
+    if register.revision != before.revision + 1:
+        return _CHANGED
+    if before.enforced and not register.enforced:
+        return refused("InvalidArgument", "a register that is enforced stays so")
+    withdrawn = {entry.key for entry in before.entries if entry.withdrawn}
+    if any(entry.key in withdrawn for entry in register.active):
+        return refused("InvalidArgument", "a withdrawn key cannot be registered again")
+    recipients = {entry.key.public for entry in register.recipients}
+    if any(len(public) > _RECIPIENT_BYTES_MAX for public in recipients):
+        return refused("InvalidArgument", f"the key of a recipient has at most {_RECIPIENT_BYTES_MAX} bytes")
+    for state in host_states(counters.rows):
+        if state.recipient not in recipients:
+            counters.rows.delete(host_key(state.recipient))
+    counters.rows.put(REGISTER_KEY, encode_row(register))
+    return _changed(counters, space)
+
+
+def set_shared_files(counters: Counters, space: int, command: SetSharedFiles) -> Result:
+    """Replace the shared files. So no revision is sealed for a host after its keys were withdrawn."""
+    files = command.files
+    if files.revision != read_shared(counters.rows).revision + 1 or files.wrapped.keys() != _recipients(counters):
+        return _CHANGED
+    counters.rows.put(SHARED_KEY, encode_row(files))
+    return _changed(counters, space)
+
+
+def set_host_state(counters: Counters, space: int, command: SetHostState) -> Result:
+    """Record the state of a host."""
+    if command.state.recipient not in _recipients(counters):
+        return _CHANGED
+    counters.rows.put(host_key(command.state.recipient), encode_row(command.state))
+    return _changed(counters, space)
+
+
+def _changed(counters: Counters, space: int) -> Done:
+    counters.state.host_changes += 1
+    return Done(counters.revise(space))
+
+
+def _recipients(counters: Counters) -> set[bytes]:
+    return {entry.key.public for entry in read_register(counters.rows).recipients}

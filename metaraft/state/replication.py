@@ -1,0 +1,213 @@
+"""Commands of bucket replication. Pure: see `metaraft.state.machine`.
+
+Rules:
+* A bucket has a row of rules if and only if it has links, one for each target of the rules.
+* The versions of a key enter a backlog in their order, or before any of them is sent. So the search for existing
+  versions leaves out those that are older than a version which the target may already have.
+"""
+
+from itertools import islice
+
+import msgspec
+from msgspec.structs import replace
+
+from metaraft.protocol.command_and_query import Done
+from metaraft.protocol.commands.replication import (
+    ROWS_MAX,
+    RULES_BYTES_MAX,
+    AdvanceLink,
+    NoteDelivery,
+    NoteLinkError,
+    RecheckKey,
+    SetReplication,
+)
+from metaraft.protocol.model import Bucket, Version
+from metaraft.protocol.replication import LINKS_MAX, Delivery, Link, Route, Rules
+from metaraft.protocol.results import MESSAGE_CHARACTERS_MAX, Failed, Result, refused
+from metaraft.rows import replication as stored
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.schema import (
+    REVISION_MAX,
+    VERSION_TAIL_BYTES,
+    Kind,
+    bucket_key,
+    successor,
+    version_key,
+    versions_stop,
+)
+from metaraft.rows.targets import find_target
+from metaraft.state.counters import Counters
+from metaraft.state.replication_backlog import enqueue, put_link, put_waiting, route_for, with_delivery
+from metaraft.state.versions import Place, place_of, version_at
+
+_decode_version = msgspec.msgpack.Decoder(Version).decode
+
+
+def set_replication(counters: Counters, bucket: Bucket, command: SetReplication) -> Result:
+    """Replace or remove the rules. A target whose routes for existing versions change gets a new search for them."""
+    rows, space, rules = counters.rows, bucket.space, command.rules
+    old = stored.find_rules(rows, bucket)
+    if command.replaces not in (None, b"" if old is None else old.document):
+        return refused("RulesChanged", "the replication rules of the bucket have been changed meanwhile")
+    if rules == old:
+        return Done(counters.revision(space))
+    if rules is None:
+        drop_replication(counters, bucket)
+        counters.put_bucket(replace(bucket, replication=()))
+        return Done(counters.revise(space))
+    links = {link.target: link for link in stored.links_of(rows, bucket)}
+    failed = _invalid(counters, bucket, rules, len(set(rules.targets) - links.keys()))
+    if failed is not None:
+        return failed
+    kept = []
+    for target in dict.fromkeys(rules.targets):
+        link = links.pop(target, None) or Link(counters.revise(space), bucket.name, bucket.bucket_id, target)
+        if not any(route.existing for route in _routes(rules, target)):
+            link = replace(link, scan=None)
+        elif _routes(rules, target) != _routes(old, target):
+            start = bucket_key(space, bucket.bucket_id, Kind.VERSION)
+            link = replace(link, scan=start, scan_began=counters.revision(space))
+        put_link(counters, space, link)
+        kept.append(link.link_id)
+    for link in links.values():
+        _remove(counters, space, link)
+    rows.put(stored.rules_key(bucket), encode_row(rules))
+    counters.put_bucket(replace(bucket, replication=tuple(kept)))
+    return Done(counters.revise(space))
+
+
+def drop_replication(counters: Counters, bucket: Bucket) -> None:
+    """Delete the rules of a bucket and remove its links, if it has some."""
+    if bucket.replication:
+        counters.rows.delete(stored.rules_key(bucket))
+        for link in list(stored.links_of(counters.rows, bucket)):
+            _remove(counters, bucket.space, link)
+
+
+def _invalid(counters: Counters, bucket: Bucket, rules: Rules, new_links: int) -> Failed | None:
+    if bucket.versioning != "enabled":
+        message = "Versioning must be 'Enabled' on the bucket to apply a replication configuration"
+        return refused("NoVersioning", message)
+    if not rules.targets or len(encode_row(rules)) > RULES_BYTES_MAX:
+        return refused("InvalidRequest", f"replication rules name a target, and have at most {RULES_BYTES_MAX} bytes")
+    for name in rules.targets:
+        target = find_target(counters.rows, name)
+        if isinstance(target, Failed) or target.kind != "s3":
+            return refused("NoSuchTarget", f"there is no S3 target {name[:80]!r}")
+    if new_links and len(stored.all_links(counters.rows, bucket.space)) + new_links > LINKS_MAX:
+        return refused("InvalidRequest", f"a cluster replicates at most {LINKS_MAX} pairs of a bucket and a target")
+    return None
+
+
+def _routes(rules: Rules | None, target: str) -> list[Route]:
+    return [] if rules is None else [route for route in rules.routes if route.target == target]
+
+
+def _remove(counters: Counters, space: int, link: Link) -> None:
+    if link.waiting:
+        put_link(counters, space, replace(link, removed=True, scan=None))
+    else:
+        counters.rows.delete(stored.link_key(space, link.link_id))
+
+
+# ---- the steward's commands
+
+
+def advance_link(counters: Counters, space: int, command: AdvanceLink) -> Result:
+    """Delete a part of a removed link, or search a part of the bucket."""
+    rows, link = counters.rows, stored.find_link(counters.rows, space, command.link)
+    if link is not None and link.removed:
+        start = stored.backlog_key(space, link.link_id)
+        row_keys = [row_key for row_key, _ in islice(rows.scan(start, successor(start)), 2 * ROWS_MAX)]
+        for row_key in row_keys or [stored.link_key(space, link.link_id)]:
+            rows.delete(row_key)
+    elif link is not None and link.scan is not None:
+        cursor = _search(counters, _bucket_of(counters, link), link, link.scan)
+        put_link(counters, space, replace(stored.find_link(rows, space, link.link_id) or link, scan=cursor))
+    return Done(counters.revise(space))
+
+
+def _search(counters: Counters, bucket: Bucket, link: Link, cursor: bytes) -> bytes | None:
+    """Put existing versions into the backlog. Returns where to continue, or None at the end."""
+    base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
+    for _ in range(ROWS_MAX):
+        row = counters.rows.first(cursor, successor(base))
+        if row is None:
+            return None
+        row_key, version = row[0], _decode_version(row[1])
+        key, cursor = row_key[len(base) : -VERSION_TAIL_BYTES], row_key + b"\x00"
+        if version.replicas is not None and version.replicas.on(link.link_id) is not None:
+            if version.revision <= link.scan_began:
+                cursor = base + key + b"\x01"
+        elif (route := route_for(counters, bucket, link, key.decode(), version)) and route.existing:
+            counters.rows.put(
+                row_key, encode_row(enqueue(counters, bucket, Delivery(link.link_id), key.decode(), version))
+            )
+    return cursor
+
+
+def note_delivery(counters: Counters, space: int, command: NoteDelivery) -> Result:
+    """Record an attempt, unless the version or its link is gone."""
+    rows, delivery = counters.rows, command.delivery
+    link, place = _place_on(counters, space, delivery.link, command.key)
+    if link is None or place is None or not 0 < command.revision <= REVISION_MAX:
+        return Done(counters.revision(space))
+    waiting = stored.find_waiting(rows, space, link.link_id, command.key, command.revision)
+    if waiting is None:
+        return Done(counters.revision(space))
+    found = version_at(counters, place, command.revision)
+    assert found is not None, "a version leaves the backlog when it is removed"
+    assert found.version.replicas is not None, "a version in a backlog has a delivery"
+    before = found.version.replicas.on(link.link_id)
+    if delivery.state == "completed" and before is not None and not before.version_id:
+        put_link(counters, space, replace(link, sent=link.sent + 1, sent_bytes=link.sent_bytes + waiting.size))
+    if waiting.turn != command.turn:
+        delivery = replace(delivery, state="pending")
+    elif command.error or delivery.state == "pending":
+        error = command.error[:MESSAGE_CHARACTERS_MAX]
+        put_waiting(
+            counters, space, link.link_id, waiting, replace(waiting, error=error, failed=delivery.state == "failed")
+        )
+    else:
+        if delivery.state == "failed":
+            put_link(counters, space, replace(link, unsendable=link.unsendable + 1))
+        put_waiting(counters, space, link.link_id, waiting, None)
+    rows.put(found.row_key, encode_row(with_delivery(place.bucket, found.version, delivery)))
+    return Done(counters.revise(space))
+
+
+def note_link_error(counters: Counters, space: int, command: NoteLinkError) -> Result:
+    """Store the error of a link, unless the link is gone."""
+    if (link := stored.find_link(counters.rows, space, command.link)) is not None:
+        put_link(counters, space, replace(link, error=command.error[:MESSAGE_CHARACTERS_MAX]))
+    return Done(counters.revise(space))
+
+
+def recheck_key(counters: Counters, space: int, command: RecheckKey) -> Result:
+    """Give the newest version that is meant for the link a new turn."""
+    revision = counters.revise(space)
+    link, place = _place_on(counters, space, command.link, command.key)
+    if link is None or place is None:
+        return Done(revision)
+    for _, value in list(islice(counters.rows.scan(place.versions, versions_stop(place.versions)), ROWS_MAX)):
+        version = _decode_version(value)
+        delivery = None if version.replicas is None else version.replicas.on(link.link_id)
+        if delivery is not None and delivery.state in ("pending", "completed"):
+            version = enqueue(counters, place.bucket, replace(delivery, version_id=""), command.key, version)
+            counters.rows.put(version_key(place.versions, version.revision), encode_row(version))
+            break
+    return Done(revision)
+
+
+def _bucket_of(counters: Counters, link: Link) -> Bucket:
+    bucket = counters.bucket(link.bucket)
+    assert bucket is not None, "a link is removed with its bucket"
+    return bucket
+
+
+def _place_on(counters: Counters, space: int, link_id: int, key: str) -> tuple[Link | None, Place | None]:
+    link = stored.find_link(counters.rows, space, link_id)
+    if link is None or link.removed:
+        return None, None
+    place = place_of(_bucket_of(counters, link), key)
+    return link, place if isinstance(place, Place) else None

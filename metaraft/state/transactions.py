@@ -1,0 +1,249 @@
+"""Applies transactions, and the commands that check a condition on an object or rename one. Pure.
+
+Each operation is applied by its own function, so all rules of the single command hold for it. A refusal undoes the
+earlier operations. Checking all operations before the first write would not do, because each must see the effects of
+those before it: two of them may share a chunk, a key or the last room under a quota.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from msgspec.structs import replace
+
+from cluster.limits import CHUNK_BYTES
+from metaraft.protocol.commands.objects import CopyObject, DeleteObject, PutObject
+from metaraft.protocol.commands.transactions import (
+    OPERATIONS_MAX,
+    PIECES_MAX,
+    CheckObject,
+    Operation,
+    RenameObject,
+    Transact,
+)
+from metaraft.protocol.commands.uploads import CompleteUpload
+from metaraft.protocol.conditions import unmet
+from metaraft.protocol.model import Assembled, Bucket, Parts, Version
+from metaraft.protocol.results import Failed, ObjectDone, Result, Transacted, refused
+from metaraft.protocol.rewrites import goal_of
+from metaraft.rows.bucket_snapshots.versions import is_covered
+from metaraft.rows.lookups import is_converting
+from metaraft.rows.schema import Rows
+from metaraft.state.counters import Counters
+from metaraft.state.feed.changes import feed_full, record_transaction
+from metaraft.state.key_uses import unusable_key
+from metaraft.state.locks import new_lock
+from metaraft.state.objects import delete_object, source_changed
+from metaraft.state.parts import find_upload
+from metaraft.state.references import SHARED_CHECKED_MAX, check_copy, write_references
+from metaraft.state.trash import share_parts
+from metaraft.state.versions import (
+    Found,
+    Place,
+    add_version,
+    invalid_owner,
+    makes_null,
+    newest_version,
+    no_room,
+    object_done,
+    place_of,
+    prefix_busy,
+    present,
+    readable_version,
+    source_version,
+)
+
+type Apply = Callable[[Counters, int, Any], Result]
+
+
+def transact(apply: Apply, counters: Counters, space: int, command: Transact) -> Result:
+    """Apply all operations or none. `apply` applies one command."""
+    if not command.operations:
+        return Failed("unavailable", "NotApplied", "no transaction is known under this idempotency key")
+    if len(command.operations) > OPERATIONS_MAX:
+        return refused("TransactionTooLarge", f"a transaction has at most {OPERATIONS_MAX} operations")
+    envelope, before = counters.envelope, counters.revision(space)
+    results: list[ObjectDone] = []
+    pieces = 0
+    with revocable(counters) as log:
+        for number, operation in enumerate(command.operations):
+            origin = envelope.origin and replace(envelope.origin, copy=number in command.copies)
+            counters.envelope = replace(envelope, command=operation, origin=origin)
+            result = apply(counters, space, command.copies[number]) if number in command.copies else None
+            if not isinstance(result, Failed):
+                result = _ended_upload(counters, space, operation) or apply(counters, space, operation)
+            if isinstance(result, ObjectDone) and (pieces := pieces + _pieces(operation, result)) > PIECES_MAX:
+                message = f"the objects that a transaction writes have at most {PIECES_MAX} chunks and parts together"
+                result = refused("TransactionTooLarge", message)
+            if isinstance(result, Failed):
+                log.undo()
+                # A refusal would be kept under the idempotency key, and so answer the attempt that copies the bytes.
+                kind = "unavailable" if result.code == "NotDurable" else result.kind
+                return replace(result, kind=kind, detail={"operation": str(number), "request": command.request})
+            assert isinstance(result, ObjectDone), "each operation is about one object"
+            results.append(result)
+    for name in dict.fromkeys(operation.bucket for operation in command.operations):
+        if (bucket := counters.bucket(name)) is not None and bucket.feed:
+            record_transaction(counters, bucket, before)
+    return Transacted(counters.revision(space), counters.state.date_ms, tuple(results), command.request)
+
+
+def _ended_upload(counters: Counters, space: int, operation: Operation) -> Failed | None:
+    """The refusal NoSuchUpload for an upload that is already completed or aborted.
+
+    CompleteUpload alone would repeat its first result. The other operations would then be applied a second time.
+    """
+    if not isinstance(operation, CompleteUpload):
+        return None
+    bucket = counters.bucket_of(space, operation.bucket)
+    found = bucket if isinstance(bucket, Failed) else find_upload(counters, bucket, operation.key, operation.upload_id)
+    return found if isinstance(found, Failed) else None
+
+
+def _pieces(operation: Operation, done: ObjectDone) -> int:
+    """About how many chunks or parts an operation has touched."""
+    match operation:
+        case CompleteUpload(parts=parts):
+            return len(parts)
+        case PutObject() | CopyObject() | RenameObject():
+            return min(done.size // CHUNK_BYTES, SHARED_CHECKED_MAX)
+        case _:
+            return 0
+
+
+_MISSING = ("NoSuchKey", "NoSuchVersion", "VersionIsDeleteMarker")
+_CHANGED = Failed("unavailable", "SourceChanged", "the source has been changed since it was read")
+
+
+def check_object(counters: Counters, space: int, command: CheckObject) -> Result:
+    """Evaluate a condition."""
+    source = source_version(counters, space, command.bucket, command.key, command.which)
+    if isinstance(source, Failed):
+        if source.code not in _MISSING:
+            return source
+        if (command.revision, command.tags) != (None, None):
+            return _CHANGED
+        versioning = "off" if (named := counters.bucket(command.bucket)) is None else named.versioning
+        missing = ObjectDone(0, counters.state.date_ms, "", existed=False, versioning=versioning)
+        return unmet(command.condition, None, command.key) or missing
+    bucket, found = source
+    if command.revision not in (None, found.version.revision) or command.tags not in (None, found.version.tags):
+        return _CHANGED
+    failed = unmet(command.condition, present(found), command.key)
+    return failed or object_done(found.version, bucket.versioning, existed=True)
+
+
+def rename_object(counters: Counters, bucket: Bucket, command: RenameObject) -> ObjectDone | Failed:
+    """Add a version that shares the content of the source, and delete the source."""
+    failed = invalid_owner(command.owner) or prefix_busy(bucket, command.source_key) or prefix_busy(bucket, command.key)
+    place = failed or place_of(bucket, command.key)
+    if isinstance(place, Failed):
+        return place
+    found = readable_version(counters, bucket, command.source_key, None)
+    if isinstance(found, Failed):
+        return found
+    source, newest = found.version, newest_version(counters, place)
+    failed = unmet(command.source_condition, present(found), command.source_key)
+    if failed is None and command.source_revision is not None:
+        failed = source_changed(source, command.source_revision)
+    failed = failed or unmet(command.condition, present(newest), command.key)
+    if failed is not None or command.source_key == command.key:
+        return failed or object_done(source, bucket.versioning, existed=True)
+    # A rename needs room under a quota only if the source's version stays, in the bucket or in a snapshot.
+    source_stays = not (makes_null(bucket) and source.null) or is_covered(bucket, source.revision)
+    failed = no_room(counters, place, newest, source.size) if source_stays else feed_full(counters, bucket)
+    if failed := failed or unusable_key(counters, source.encryption):
+        return failed
+    done = add_shared(counters, bucket, source, place, newest)
+    deleted = delete_object(counters, bucket, DeleteObject(bucket.name, command.source_key, owner=command.owner))
+    assert isinstance(deleted, ObjectDone), "a bucket with object lock only adds a delete marker"
+    return done
+
+
+def add_shared(counters: Counters, origin: Bucket, source: Version, place: Place, newest: Found | None) -> ObjectDone:
+    """Add a version that is the same object as `source` of the bucket `origin`, except for its date and its lock."""
+    bucket = place.bucket
+    # Every field is named, so that the version never inherits a field that is added to `Version` later.
+    version = Version(
+        revision=counters.revise(bucket.space),
+        created_ms=counters.state.date_ms,
+        size=source.size,
+        etag=source.etag,
+        content_type=source.content_type,
+        body=source.body,
+        headers=source.headers,
+        user_metadata=source.user_metadata,
+        checksums=source.checksums,
+        owner=source.owner,
+        null=makes_null(bucket),
+        tags=source.tags,
+        acl=source.acl,
+        lock=new_lock(counters.state, bucket, None),
+        encryption=source.encryption,
+        storage_class=source.storage_class,
+        restored_until_ms=source.restored_until_ms,
+    )
+    if isinstance(source.body, Parts):
+        write_references(counters, bucket.space, check_copy(counters, bucket.space, source.body.parts))
+    elif isinstance(source.body, Assembled):
+        share_parts(counters, bucket.space, source.body.upload_id, origin, bucket)
+    is_alike = goal_of(origin, source).scheme == goal_of(bucket, version).scheme
+    converted = is_alike and not source.ended and not is_converting(counters.rows, origin)
+    return add_version(counters, place, newest, version, converted=converted)
+
+
+class UndoLog:
+    """`Rows` that remember the former value of each row that is written."""
+
+    def __init__(self, rows: Rows) -> None:
+        self._rows = rows
+        self._former: dict[bytes, bytes | None] = {}
+        self.is_undone = False
+
+    def get(self, key: bytes) -> bytes | None:
+        return self._rows.get(key)
+
+    def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
+        return self._rows.first(start, stop)
+
+    def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return self._rows.scan(start, stop)
+
+    def put(self, key: bytes, value: bytes) -> None:
+        self._remember(key)
+        self._rows.put(key, value)
+
+    def insert(self, key: bytes, value: bytes) -> None:
+        self._former.setdefault(key, None)
+        self._rows.insert(key, value)
+
+    def delete(self, key: bytes) -> None:
+        self._remember(key)
+        self._rows.delete(key)
+
+    def undo(self) -> None:
+        """Give each written row its former value."""
+        for key, value in self._former.items():
+            if value is not None:
+                self._rows.put(key, value)
+            elif self._rows.get(key) is not None:
+                self._rows.delete(key)
+        self.is_undone = True
+
+    def _remember(self, key: bytes) -> None:
+        if key not in self._former:
+            self._former[key] = self._rows.get(key)
+
+
+@contextmanager
+def revocable(counters: Counters) -> Iterator[UndoLog]:
+    """Log the writes inside. If they end with `undo`, the rows and the counters are as before."""
+    counters.flush()  # so that an undo can load the counters from the restored rows
+    rows = counters.rows
+    counters.rows = log = UndoLog(rows)
+    try:
+        yield log
+    finally:
+        counters.rows = rows
+    if log.is_undone:
+        counters.load()

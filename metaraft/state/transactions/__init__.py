@@ -1,1 +1,0 @@
-"""Transactions and renames in the state machine. Pure: see `metaraft.state.machine`."""

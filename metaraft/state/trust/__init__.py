@@ -1,1 +1,0 @@
-"""The register of the nodes' keys, and the files that all hosts share."""

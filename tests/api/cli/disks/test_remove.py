@@ -1,0 +1,193 @@
+"""A disk is removed only if no chunk loses its last replica, also if an upload ends meanwhile."""
+
+from pathlib import Path
+
+import msgspec
+import pytest
+import trio
+
+from api.cli.disks.movement import copies_needed, leaving, rebalancing, why_needed
+from api.cli.disks.remove import DiskRemoval, complete_removal, was_removed
+from cluster.errors import Refused
+from metaraft.protocol.command_and_query import Command, Query
+from metaraft.protocol.commands.chunks import DropHolder
+from metaraft.protocol.commands.disks import ChangeDisk, RemoveDisk
+from metaraft.protocol.model import Disk, Replicated, SpaceInfo
+from metaraft.protocol.queries.chunks import GetSpace
+from tests.api.local_operations import LocalOperations, running_operations
+from tests.api.steward.local_steward import once, rows, stop_daemon, stored
+from tests.polling import until
+
+
+async def space_of(o: LocalOperations) -> SpaceInfo:
+    return (await o.meta.read(GetSpace(), deadline=trio.current_time() + 5)).space
+
+
+async def disks_of(o: LocalOperations) -> tuple[Disk, ...]:
+    return (await space_of(o)).disks
+
+
+async def removal(o: LocalOperations, number: int = 0) -> DiskRemoval:
+    """The removal of a daemon's disk, which was checked."""
+    disk = next(disk for disk in await disks_of(o) if disk.disk_id == o.disks.clients[number].disk_id)
+    made = DiskRemoval(o.meta, o.disks.nodes, o.disks.config, disk, lambda _: None)
+    await made.check()
+    return made
+
+
+async def leave_on(o: LocalOperations, number: int, chunk: str) -> None:
+    """Drop all other holders of a chunk."""
+    for client in o.disks.clients:
+        if client is not o.disks.clients[number]:
+            drop = DropHolder(Replicated(3), bytes.fromhex(chunk), client.disk_id)
+            await o.meta.commit(drop, deadline=trio.current_time() + 5)
+            await trio.Path(o.disks.chunk_file(o.disks.clients.index(client), bytes.fromhex(chunk))).unlink()
+
+
+async def test_a_node_that_serves_is_drained_first(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        await stored(o, "k")
+        made = await removal(o)
+        with pytest.raises(Refused, match=r"has 1 chunks. `trilith disk drain n1`") as raised:
+            made.refuse_loss(lose_chunks=False)
+        assert raised.value.code == "NotDrained"
+        assert "must be drained first; 0 of them are on no other disk" in made.describe()
+
+
+async def test_a_lost_node_is_removed_unless_it_has_the_last_replica(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        await stored(o, "k")
+        (chunk,) = rows(o)
+        await stop_daemon(o, 0)
+        (await removal(o)).refuse_loss(lose_chunks=False)
+        await leave_on(o, 0, chunk)
+        made = await removal(o)
+        with pytest.raises(
+            Refused, match="1 objects or uploads have chunks whose last good replica is on n1"
+        ) as raised:
+            made.refuse_loss(lose_chunks=False)
+        assert raised.value.code == "LastCopies"
+        made.refuse_loss(lose_chunks=True)
+        await made.run(lose_chunks=True)
+        assert [disk.state for disk in await disks_of(o)] == ["removed", "active", "active"]
+
+
+async def test_a_disk_returns_if_an_upload_ended_while_it_was_removed(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        made = await removal(o)
+        ended = False
+
+        async def end_upload(call: Command | Query) -> None:
+            nonlocal ended
+            if isinstance(call, RemoveDisk) and not ended:
+                ended = True
+                await stored(o, "late")
+                (chunk,) = rows(o)
+                await leave_on(o, 0, chunk)
+
+        o.meta.before = end_upload
+        with pytest.raises(Refused, match="an upload ended meanwhile"):
+            await made.run(lose_chunks=False)
+        assert (await disks_of(o))[0].state == "draining"
+
+
+async def test_an_interrupted_removal_is_completed(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        config, first = o.disks.config, o.disks.clients[0].disk_id
+        assert not was_removed(await space_of(o), config, "n1")
+        await stored(o, "late")
+        (chunk,) = rows(o)
+        await o.meta.commit(RemoveDisk(first), deadline=trio.current_time() + 5)
+        info = await space_of(o)
+        assert was_removed(info, config, "n1")
+        assert was_removed(info, msgspec.structs.replace(config, chunkd=()), "n1")
+        assert not was_removed(info, config, "n9")
+        await complete_removal(o.meta, info, config, "n1")
+        assert [disk.state for disk in await disks_of(o)] == ["removed", "active", "active"]
+        await o.meta.commit(RemoveDisk(first, restore=True), deadline=trio.current_time() + 5)
+        await leave_on(o, 0, chunk)
+        await o.meta.commit(RemoveDisk(first), deadline=trio.current_time() + 5)
+        with pytest.raises(Refused, match="whose chunks are on n1 alone"):
+            await complete_removal(o.meta, await space_of(o), config, "n1")
+        assert [disk.state for disk in await disks_of(o)] == ["draining", "active", "active"]
+
+
+async def test_chunks_that_were_lost_before_do_not_prevent_a_removal(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        await stored(o, "k")
+        (chunk,) = rows(o)
+        await leave_on(o, 1, chunk)
+        await o.meta.commit(RemoveDisk(o.disks.clients[1].disk_id), deadline=trio.current_time() + 5)
+        await until(lambda: len(o.disks.nodes.status()) <= 2)
+        await (await removal(o)).run(lose_chunks=False)
+        assert [disk.state for disk in await disks_of(o)] == ["removed", "removed", "active"]
+
+
+async def test_a_plan_counts_the_replicas_that_move(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        size = len(await stored(o, "k"))
+        first, *others = await disks_of(o)
+        counted: list[int] = []
+        config = o.disks.config
+        found = await leaving(o.meta, config, first.disk_id, counted.append)
+        assert (found.replicas, found.bytes, counted) == (1, size, [1])
+        assert "in about 60 seconds at" in found.describe(config)
+        unchanged = await rebalancing(o.meta, config, [first, *others], [first, *others], counted.append)
+        assert unchanged.describe(config) == "no replicas are copied"
+        added = [Disk(bytes([number]) * 16, f"m{number}", f"z{number}", 10**6) for number in range(100, 103)]
+        found = await rebalancing(o.meta, config, [first, *others], [first, *others, *added], counted.append)
+        assert (found.replicas, found.bytes) == (3, 3 * size)
+        assert await copies_needed(o.meta, config) == (3, "bucket")
+
+
+async def test_an_empty_node_is_not_removed_while_its_copies_are_needed(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        made = await removal(o)
+        assert "no chunks left, but 2 other disks take chunks" in made.describe()
+        with pytest.raises(Refused, match="n1 is needed: 2 other disks take chunks, and bucket bucket has 3 copies"):
+            made.refuse_loss(lose_chunks=False)
+        drain = ChangeDisk(o.disks.clients[0].disk_id, state="draining")
+        await o.meta.commit(drain, deadline=trio.current_time() + 5)
+        (await removal(o)).refuse_loss(lose_chunks=False)
+
+
+async def test_a_node_is_needed_while_too_few_others_work(tmp_path: Path) -> None:
+    async with running_operations(tmp_path, nodes=4) as o:
+        disks = {disk.node: disk for disk in await disks_of(o)}
+
+        async def why(name: str) -> str | None:
+            return await why_needed(o.meta, o.disks.nodes, o.disks.config, disks[name], 0)
+
+        await o.disks.nodes.wait_answered()
+        await stop_daemon(o, 3)
+        assert await why("n1") is None
+        await stop_daemon(o, 2)
+        assert await why("n1") == "a write to bucket bucket needs 2 disks, and 1 others work: n3, n4 take no chunks"
+        assert await why("n3") is None
+
+
+async def test_a_node_is_needed_as_the_third_zone_or_as_the_second_that_works(tmp_path: Path) -> None:
+    async with running_operations(tmp_path, nodes=5, zones="aabbc") as o:
+        disks = {disk.node: disk for disk in await disks_of(o)}
+
+        async def why(name: str) -> str:
+            return await why_needed(o.meta, o.disks.nodes, o.disks.config, disks[name], 0) or ""
+
+        await o.disks.nodes.wait_answered()
+        assert await why("n3") == ""
+        assert "no other disk of zone c takes chunks" in await why("n5")
+        await stop_daemon(o, 3)
+        await stop_daemon(o, 4)
+        assert await why("n3") == "a write to bucket bucket needs disks in more than one zone: n4, n5 take no chunks"
+
+
+async def test_a_disk_returns_if_an_upload_that_ended_meanwhile_has_no_other_second_zone(tmp_path: Path) -> None:
+    async with running_operations(tmp_path, nodes=5, zones="aabbc") as o:
+        await stop_daemon(o, 3)
+        await stop_daemon(o, 4)
+        await o.disks.nodes.wait_answered("n3")
+        made = await removal(o, 2)
+        o.meta.before = once(RemoveDisk, lambda: stored(o, "late"))
+        with pytest.raises(Refused, match="an upload ended meanwhile"):
+            await made.run(lose_chunks=False)
+        assert {disk.node for disk in await disks_of(o) if disk.state == "draining"} == {"n3"}

@@ -1,0 +1,65 @@
+"""A disk is replaced only if no chunk loses its last replica, also if the steward drops one meanwhile."""
+
+from pathlib import Path
+
+import pytest
+import trio
+
+from api.cli.check.consistency import Report
+from api.cli.disks.last_replicas import removed_disks
+from api.cli.disks.replace import Plan, refuse_last_replicas, take_into_use
+from cluster.errors import Refused
+from metaraft.protocol.commands.chunks import Ack, AddHolders, DropHolder, StoredChunk
+from metaraft.protocol.model import Replicated
+from tests.api.cli.disks.test_remove import disks_of, leave_on, space_of
+from tests.api.local_operations import LocalOperations
+from tests.api.steward.local_steward import rows, steward, stored
+
+NEW = b"new disk".ljust(16)
+
+
+async def name_holder(o: LocalOperations, chunk: str, disk_id: bytes) -> None:
+    """Add a disk to the row of a chunk."""
+    row = rows(o)[chunk]
+    acks = (Ack(disk_id, (await space_of(o)).revision),)
+    added = AddHolders(Replicated(3), (StoredChunk(bytes.fromhex(chunk), row.size, acks),))
+    await o.meta.commit(added, deadline=trio.current_time() + 5)
+
+
+async def test_a_replaced_disk_counts_again_if_it_has_the_last_replica(tmp_path: Path) -> None:
+    async with steward(tmp_path) as (o, s):
+        await stored(o, "k")
+        (chunk,) = rows(o)
+        await leave_on(o, 0, chunk)
+        node = o.disks.config.chunkd[0]
+        old, other, _ = await disks_of(o)
+        await name_holder(o, chunk, other.disk_id)
+        plan = Plan(old, None, Report(), (other.disk_id,))  # the check has found the chunk on the other disk
+
+        drop = DropHolder(Replicated(3), bytes.fromhex(chunk), other.disk_id, epoch=s.epoch)
+        await o.meta.commit(drop, deadline=trio.current_time() + 5)
+        for _ in range(2):
+            with pytest.raises(Refused, match=f"only the old disk of n1, {old.disk_id.hex()}") as raised:
+                await take_into_use(o.meta, o.disks.config, node, NEW, plan, lose_chunks=False)
+            assert raised.value.code == "LastCopies"
+            states = {disk.disk_id: disk.state for disk in await disks_of(o)}
+            assert (states[old.disk_id], states[NEW]) == ("draining", "active")
+
+        await name_holder(o, chunk, other.disk_id)
+        await take_into_use(o.meta, o.disks.config, node, NEW, plan, lose_chunks=False)
+        states = {disk.disk_id: disk.state for disk in await disks_of(o)}
+        assert (states[old.disk_id], states[NEW]) == ("removed", "active")
+
+
+async def test_an_interrupted_replacement_is_completed(tmp_path: Path) -> None:
+    async with steward(tmp_path) as (o, _):
+        await stored(o, "k")
+        (chunk,) = rows(o)
+        await leave_on(o, 0, chunk)
+        node, config = o.disks.config.chunkd[0], o.disks.config
+        old = (await disks_of(o))[0]
+        await take_into_use(o.meta, config, node, NEW, Plan(old, None, Report(), ()), lose_chunks=True)
+        replaced = removed_disks(await space_of(o), "n1", old.disk_id)
+        assert replaced == [old.disk_id]
+        with pytest.raises(Refused, match="counts again"):
+            await refuse_last_replicas(o.meta, config, node, replaced)

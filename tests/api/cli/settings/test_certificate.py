@@ -1,0 +1,60 @@
+"""`trilith certificate` on a cluster of one machine."""
+
+import pytest
+from click.testing import CliRunner
+from msgspec.structs import replace
+
+from api.cli.settings.certificate import certificate
+from cluster.config import FILE_NAME, ApiConfig, dump, load
+from cluster.identity import self_signed
+from tests.chunkd.daemon import make_config
+
+
+def configure(folder, **api):
+    (folder / FILE_NAME).write_text(dump(replace(make_config(folder), api=(ApiConfig(name="api-1", **api),))))
+
+
+def run(folder, *arguments):
+    return CliRunner().invoke(certificate, [*map(str, arguments), "--dir", str(folder)])
+
+
+@pytest.fixture
+def own(tmp_path):
+    """The files of an operator's certificate and key."""
+    files = tmp_path / "chain.pem", tmp_path / "key.pem"
+    for file, content in zip(files, self_signed("own.example"), strict=True):
+        file.write_bytes(content)
+    return files
+
+
+def test_the_cluster_issues_a_certificate_and_keeps_its_authority_until_told(tmp_path):
+    configure(tmp_path)
+    assert "has no certificate" in run(tmp_path, "list").stderr
+    assert "names    a.example\n" in run(tmp_path, "renew", "a.example").stdout
+    assert load(tmp_path / FILE_NAME).s3.public_listen == "0.0.0.0"
+    authority = (tmp_path / "tls/public-ca.pem").read_bytes()
+    assert "names    a.example, 192.0.2.1\n" in run(tmp_path, "renew", "192.0.2.1").stdout
+    assert (tmp_path / "tls/public-ca.pem").read_bytes() == authority
+    assert "edge" not in run(tmp_path, "renew", "192.0.2.1").stderr
+    renewed = run(tmp_path, "renew", "--new-authority")
+    assert "names    a.example, 192.0.2.1\n" in renewed.stdout
+    assert "Give each edge a new token" in renewed.stderr
+    assert (tmp_path / "tls/public-ca.pem").read_bytes() != authority
+
+
+def test_an_own_certificate_replaces_that_of_each_api_and_is_not_renewed_by_mistake(tmp_path, own):
+    configure(tmp_path, tls_cert="/etc/old.pem", tls_key="/etc/old.key")
+    assert "issuer   CN=own.example" in run(tmp_path, "set", *own).stdout
+    config = load(tmp_path / FILE_NAME)
+    assert (config.api[0].tls_cert, config.api[0].tls_key) == ("tls/public.pem", "tls/public.key")
+    assert not config.s3.public_listen
+    assert "NoAuthority" in run(tmp_path, "renew", "a.example").stderr
+    assert (tmp_path / "tls/public.pem").read_bytes() == own[0].read_bytes()
+
+
+def test_a_key_that_does_not_fit_changes_nothing(tmp_path, own):
+    configure(tmp_path)
+    own[1].write_bytes(self_signed("other")[1])
+    assert "BadKeys" in run(tmp_path, "set", *own).stderr
+    assert not (tmp_path / "tls/public.pem").exists()
+    assert not load(tmp_path / FILE_NAME).s3.public_listen

@@ -1,0 +1,279 @@
+"""Three hosts in one process, with real TLS. The first runs the member and the disk, and each has an API's keys."""
+
+import shutil
+from contextlib import asynccontextmanager, closing
+
+import msgspec
+import pytest
+import trio
+from msgspec.structs import replace
+
+from api.cli.hosts.invitation import certificate_for
+from api.host_sync.follower import TrustFollower
+from api.host_sync.items import CERTIFICATE, CERTIFICATE_USE, CLUSTER_KEY, ROOT_KEY, SETTING, read_item
+from api.host_sync.registration import deadline, own_gate, read_trust, register_keys, withdraw_host
+from api.host_sync.sharing import APPLIED_FILE, own_recipient, share
+from api.operator.status.host_sync import trust_notes
+from chunkd.server import ChunkServer
+from cluster.config import FILE_NAME, ApiConfig, dump, load
+from cluster.errors import Refused, Unavailable
+from cluster.identity import (
+    Credentials,
+    load_identity,
+    make_ca,
+    make_cluster_key,
+    make_node_certificate,
+    read_credentials,
+    write_credentials,
+)
+from cluster.local import public
+from cluster.node_keys.registry import Register
+from cluster.ports import free_ports
+from metaraft.backup.restore import reset
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.commands.node_keys import SetRegister, SetSharedFiles
+from metaraft.protocol.commands.steward import RaiseLevel
+from metaraft.protocol.model import Disk
+from metaraft.rows.memory import MemoryRows
+from metaraft.rows.node_keys import TRUST
+from metaraft.server.member import Member
+from metaraft.storage.member_folder import prepare
+from tests.chunkd.daemon import make_config, node_store
+from tests.chunkd.sparse_disk import SparseDisk
+from tests.polling import until
+
+NODES = ("m1", "n1", "api-1", "api-2", "api-3")
+SECRET = "a-new-secret-of-the-root-key"
+
+
+class Host:
+    def __init__(self, config, name):
+        self.config, self.name, self.folder = config, name, config.path(".")
+        self.me = load_identity(config, name)
+        self.meta = MetaClient(config, self.me)
+
+    async def follow(self, rounds=1):
+        for _ in range(rounds):
+            await TrustFollower(self.config, self.meta, self.me).round()
+
+    async def share(self, changes, known=None):
+        return await share(self.config, self.meta, own_recipient(self.config), changes, known)
+
+    async def replace_root(self):
+        write_credentials(self.folder / "credentials.json", Credentials("ROOT", SECRET))
+        return await self.share({ROOT_KEY: read_item(self.config, ROOT_KEY)})
+
+    @property
+    def secret(self):
+        return read_credentials(self.folder / "credentials.json").secret_key
+
+    async def notes(self):
+        return trust_notes(await read_trust(self.config, self.meta), NODES)
+
+
+@asynccontextmanager
+async def three_hosts(root, level=3, *, has_disk=True):
+    """As a cluster that was set up by hand: all have the same file, and only the first has the CA's key."""
+    made, ports = make_config(root), free_ports(2)
+    made = replace(
+        made,
+        founding_level=level,
+        member=(replace(made.member[0], listen=f"tcp:127.0.0.1:{ports[0]}"),),
+        chunkd=(replace(made.chunkd[0], listen=f"tcp:127.0.0.1:{ports[1]}"),),
+        api=tuple(ApiConfig(name=name) for name in NODES[2:]),
+        limits=replace(made.limits, map_bytes=1 << 26, free_bytes_min=0, free_percent_min=0),
+        timings=replace(made.timings, connect_s=30.0, metadata_deadline_s=30.0, reconnect_s=0.1),
+    )
+    hosts, first = [], root / "api-1"
+    make_ca(first / "tls", made.cluster_id)
+    make_cluster_key(first / "cluster.key")
+    for name, role in zip(NODES, ("metaraft", "chunkd", "api", "api", "api"), strict=True):
+        make_node_certificate(first / "tls", name, role)
+    for name in NODES[2:]:
+        if (folder := root / name) != first:
+            (folder / "tls").mkdir(parents=True)
+            for file in ("tls/ca.pem", "cluster.key"):
+                shutil.copy(first / file, folder / file)
+            for file in (f"tls/{name}.pem", f"tls/{name}.key"):
+                (first / file).rename(folder / file)
+        write_credentials(folder / "credentials.json", Credentials("ROOT", "the-first-secret"))
+        (folder / FILE_NAME).write_text(dump(made))
+        hosts.append(Host(load(folder / FILE_NAME), name))
+    config = hosts[0].config
+    [member], [daemon] = config.member, config.chunkd
+    prepare(config, member)
+    with (
+        node_store(config, daemon, SparseDisk()) as store,
+        closing(Member(config, member, load_identity(config, member.name))) as served,
+    ):
+        async with trio.open_nursery() as nursery:
+            await nursery.start(served.run)
+            await nursery.start(ChunkServer(store, daemon, config, load_identity(config, daemon.name)).run)
+            for host in hosts:
+                await nursery.start(host.meta.run)
+            disk = Disk(bytes.fromhex(daemon.disk_id), daemon.name, "zone", 100, "active")
+            if has_disk:
+                await hosts[0].meta.commit(RegisterDisk(disk), deadline=deadline(config))
+            hosts[0].store, hosts[0].nursery = served.store, nursery
+            yield hosts
+            nursery.cancel_scope.cancel()
+
+
+async def settle(*hosts):
+    for _ in range(3):
+        for host in hosts:
+            await host.follow()
+
+
+async def test_a_register_that_begins_before_the_disks_are_in_the_log_has_their_keys(tmp_path):
+    async with three_hosts(tmp_path, has_disk=False) as (_, second, third):
+        await settle(second, third)
+        register = own_gate(third.config).current()
+        assert register.enforced
+        assert {entry.key.name for entry in register.active} >= set(NODES)
+
+
+async def test_the_register_starts_at_level_3_and_waits_for_a_host_that_is_down(tmp_path):
+    async with three_hosts(tmp_path, level=2) as (first, second, third):
+        await settle(first, second)
+        assert "below feature level 3" in (await first.notes())[0]
+        operator = MetaClient(first.config, load_identity(first.config, "m1"))
+        await first.nursery.start(operator.run)
+        await operator.commit(RaiseLevel(3), deadline=deadline(first.config))
+
+        await settle(first, second)
+        [note] = await first.notes()
+        assert "not locked out until the keys of api-3 are registered" in note
+        await settle(third, first, second)
+        assert await first.notes() == []
+        assert own_gate(third.config).current().enforced
+        assert (third.folder / "tls/ca.key").read_bytes() == (first.folder / "tls/ca.key").read_bytes()
+
+        make_node_certificate(third.folder / "tls", "n2", "chunkd")
+        await register_keys(third.config, third.meta, "h4", [(third.folder / "tls/n2.pem").read_bytes()])
+        assert "h4" in {entry.host for entry in (await read_trust(first.config, first.meta)).register.active}
+        await third.follow()
+        assert (await first.notes())[0].startswith("api-3 has the private keys of n2")
+
+
+async def test_s32_a_change_reaches_a_returning_host_but_no_withdrawn_one_and_no_file_in_clear(tmp_path):
+    async with three_hosts(tmp_path) as (first, second, third):
+        await settle(first, second, third)
+        before = (await read_trust(first.config, first.meta)).files
+        assert await withdraw_host(second.config, second.meta, ["api-3"], [])
+        with pytest.raises(Refused, match="have just been changed"):  # still sealed for the third host
+            await second.meta.commit(
+                SetSharedFiles(replace(before, revision=before.revision + 1)), deadline=deadline(first.config)
+            )
+
+        files = await second.replace_root()
+        await second.follow()
+        assert await second.notes() == ["127.0.0.1 has not received the present root key; it gets that when it runs"]
+        await first.follow()
+        assert (first.secret, await second.notes()) == (SECRET, [])
+
+        await until(lambda: "api-3 was withdrawn" in (third.meta.channel(1).failure or ""))
+        assert own_recipient(third.config).open(files) is None
+        authority = (first.folder / "tls/ca.key").read_bytes().splitlines()[1]
+        for file in filter(lambda file: file.is_file(), (first.folder / "m1").rglob("*")):
+            with file.open("rb") as opened:
+                content = opened.read(1 << 22)
+            assert SECRET.encode() not in content
+            assert authority not in content
+
+        register = own_gate(second.config).current()
+        await own_gate(second.config).adopt(replace(register, revision=1000, signature=b"forged"))
+        await second.follow()
+        assert own_gate(second.config).current() == register
+        revived = tuple(replace(entry, withdrawn=False) for entry in register.entries)
+        for change in ({"entries": revived}, {"enforced": False}):
+            with pytest.raises(Refused) as refused:
+                await second.meta.commit(
+                    SetRegister(replace(register, revision=register.revision + 1, **change)),
+                    deadline=deadline(first.config),
+                )
+            assert refused.value.code == "InvalidArgument"
+        with pytest.raises(Refused, match="have just been changed"):
+            await second.meta.commit(SetRegister(Register(revision=register.revision)), deadline=deadline(first.config))
+
+        restored = MemoryRows()
+        with first.store.reader() as rows:
+            for key, value in rows.scan(TRUST, b"\x61"):
+                restored.put(key, bytes(value))
+        assert list(restored.scan(TRUST, b"\x61"))
+        reset(restored)
+        assert list(restored.scan(TRUST, b"\x61")) == []
+
+
+async def test_an_edit_on_one_host_stays_and_is_reported_and_concurrent_changes_are_refused(tmp_path):
+    async with three_hosts(tmp_path) as (first, second, third):
+        await settle(first, second, third)
+        files = await first.share({SETTING + "s3.region": msgspec.json.encode("eu-1")})
+        with pytest.raises(Unavailable, match=r"another host has just changed the setting s3\.region"):
+            await second.share({SETTING + "s3.region": b'"eu-2"'}, {})
+        await second.share({SETTING + "copies": b"2"}, files.versions)
+        await settle(first, second, third)
+        file = third.folder / FILE_NAME
+        assert (load(file).s3.region, load(file).copies) == ("eu-1", 2)
+
+        file.write_text(file.read_text().replace("eu-1", "us-1"))
+        await third.follow()
+        assert load(file).s3.region == "us-1"
+        assert any(
+            "api-3 differs from the other hosts in the setting s3.region" in note for note in await first.notes()
+        )
+        (third.folder / APPLIED_FILE).unlink()
+        await third.follow()
+        assert load(file).s3.region == "eu-1"
+
+        await first.share({SETTING + "s3.of_a_later_release": b"1"})
+        await third.follow()
+        assert any(note.startswith("api-3 cannot apply the setting s3.of_a_later") for note in await first.notes())
+
+        own = third.folder / "cluster.key"
+        own.unlink()
+        make_cluster_key(own)
+        unknown = own.read_bytes()
+        await first.share({CLUSTER_KEY: read_item(first.config, CLUSTER_KEY)})
+        await third.follow()
+        assert own.read_bytes() == (first.folder / "cluster.key").read_bytes()
+        assert [copy.read_bytes() for copy in third.folder.glob("cluster.key.*")] == [unknown]
+
+
+async def test_a_joining_host_neither_brings_an_earlier_certificate_back_nor_replaces_that_of_an_operator(tmp_path):
+    async with three_hosts(tmp_path) as (first, second, third):
+        await settle(first, second, third)
+        public.issue(first.folder / "tls", ["s3.example"])
+        await first.share({CERTIFICATE: read_item(first.config, CERTIFICATE)})
+        await second.follow()
+        public.renew(first.folder / "tls", ["s3.example"])
+        await first.share({CERTIFICATE: read_item(first.config, CERTIFICATE)})
+        authority, file = (first.folder / "tls/public-ca.pem").read_bytes(), third.folder / FILE_NAME
+        own = [replace(api, tls_cert="/etc/own.pem", tls_key="/etc/own.key") for api in third.config.api]
+        file.write_text(dump(replace(third.config, api=tuple(own))))
+
+        assert (await certificate_for(second.config, second.meta, ["10.0.0.4"]))["public-ca.pem"] == authority
+        await third.follow()
+        assert public.names_of(third.folder / "tls") == ["s3.example", "10.0.0.4"]
+        assert load(file).api[2].tls_cert == "/etc/own.pem"
+        await first.share({CERTIFICATE_USE: b""})
+        await third.follow()
+        assert load(file).api[2].tls_cert == "tls/public.pem"
+
+
+async def test_a_host_that_is_up_to_date_reads_nothing_more_until_something_changes(tmp_path, monkeypatch):
+    monkeypatch.setattr("api.host_sync.follower.COMPARE_S", float("inf"))
+    async with three_hosts(tmp_path) as (first, second, third):
+        await settle(first, second, third)
+        await settle(first, second, third)
+        trust = await read_trust(second.config, second.meta)
+        assert await read_trust(second.config, second.meta, trust) is trust
+        follower = TrustFollower(second.config, second.meta, second.me)
+        await follower.round(skips_settled=True)
+        with monkeypatch.context() as patched:
+            patched.delattr("api.host_sync.follower.apply_shared")
+            await follower.round(skips_settled=True)
+        await first.replace_root()
+        await follower.round(skips_settled=True)
+        assert second.secret == SECRET

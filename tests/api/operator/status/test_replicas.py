@@ -1,0 +1,104 @@
+"""What the status knows about replicas when it reads only a sample of the chunks."""
+
+import pytest
+import trio
+
+from api.operator.status import replicas
+from metaraft.protocol.commands.chunks import DropHolder
+from metaraft.protocol.commands.disks import ChangeDisk
+from metaraft.protocol.model import Replicated
+from metaraft.protocol.queries.chunks import ListChunks
+from tests.api.operator.status.watched import disk_id, spread, watched
+from tests.polling import PATIENCE_S, until
+from tests.seeded import random_bytes
+
+
+async def test_a_stopped_disk_without_chunks_costs_no_replica() -> None:
+    async with watched() as w:
+        await w.cluster.stop("chunk-1")
+        assert "too few" not in await w.shows("degraded", 0, "chunk-1 is down")
+
+
+async def test_a_status_reads_no_chunks_while_all_is_well_and_one_page_otherwise(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(replicas, "SAMPLE_MAX", 2)
+    async with watched(5) as w:
+        queries, read = [], w.cluster.apps.meta.read
+        monkeypatch.setattr(w.cluster.apps.meta, "read", lambda query, **o: queries.append(query) or read(query, **o))
+        await w.shows("ok", 0)
+        await w.cluster.stop("chunk-1")
+        await until(lambda: len(w.cluster.apps.nodes.up()) == 2)
+        code, output = await w.status()
+        assert (code, "at least 2 chunks have too few replicas" in output) == (8, True)
+        assert [query for query in queries if isinstance(query, ListChunks)] == [ListChunks(limit=2)]
+
+
+async def test_a_sample_without_chunks_of_a_stopped_disk_proves_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(replicas, "SAMPLE_MAX", 2)
+    async with watched(chunkds=4) as w:
+        await w.commit(ChangeDisk(disk_id(4), weight=0))
+        await w.cluster.apps.read_revision()
+        await w.fill(3)
+        await w.cluster.stop("chunk-4")
+        await w.shows("degraded", 8, "chunks may have too few replicas; the steward has not counted them yet")
+
+
+async def test_a_replica_on_its_way_is_missing_only_once_its_writer_has_reported_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    spread(monkeypatch, {4: 2})
+    async with watched(chunkds=4) as w:
+        await w.commit(ChangeDisk(disk_id(4), zone="z2"))
+        await w.cluster.apps.read_revision()
+        await w.fill(1)
+        file = w.files()[0]
+        await w.commit(DropHolder(Replicated(3), bytes.fromhex(file.name), disk_id(int(file.parents[2].name[-1]))))
+        await w.shows("ok", 0)
+        [node, *_] = w.cluster.apps.nodes.up()
+        await node.note_short([bytes.fromhex(file.name)], dropped=False, deadline=trio.current_time() + PATIENCE_S)
+        await w.shows("degraded", 8, "  1 chunk has too few replicas")
+
+
+@pytest.mark.parametrize(("chunkds", "code"), [(3, 8), (4, 0)])
+async def test_a_replica_may_be_on_its_way_while_a_disk_is_down_unless_no_disk_is_left_for_it(
+    chunkds: int, code: int
+) -> None:
+    async with watched(chunkds=chunkds) as w:
+        await w.cluster.stop("chunk-1")
+        await until(lambda: len(w.cluster.apps.nodes.up()) == chunkds - 1)
+        w.cluster.apps.writer._shared.short.add = lambda _chunk_id: None  # as if the steward had taken the report
+        await w.cluster.put("/objects/k", random_bytes(5000))
+        await w.cluster.wait_for_copies("k", chunkds - 1)
+        await w.commit(DropHolder(Replicated(3), bytes.fromhex(w.files()[0].name), disk_id(4)))
+        await w.shows("degraded", code, "chunk-1 is down")
+
+
+async def test_a_bucket_with_one_copy_is_named_and_its_chunks_go_with_their_disk() -> None:
+    async with watched() as w:
+        await w.cluster.put("/buckets/scratch", b'{"copies": 1}')
+        await w.cluster.put("/buckets/scratch/objects/k", random_bytes(5000))
+        await w.shows("ok", 0, "buckets with one copy survive no loss: scratch\n")
+        await w.cluster.stop(w.files()[0].parents[2].name)
+        output = await w.shows("degraded", 8, "1 chunk cannot be read until a disk that has it is back")
+        assert "have no replica" not in output
+
+
+@pytest.mark.parametrize("level", [2, 3])
+async def test_the_steward_counts_the_crowded_chunks_beyond_the_sample(
+    level: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(replicas, "SAMPLE_MAX", 1)
+    spread(monkeypatch, {4: 2})
+    async with watched(chunkds=4, stewards=1, level=level) as w:
+        await w.commit(ChangeDisk(disk_id(1), weight=0))  # all chunks go to the other three disks
+        await w.cluster.apps.read_revision()
+        await w.fill(3)
+        await w.cluster.start("steward-1")
+        await until(
+            lambda: w.cluster.apps.nodes.space.read(deadline=trio.current_time() + PATIENCE_S),
+            lambda space: space.repair is not None and space.repair.step == "done",
+        )
+        await w.shows(
+            "degraded", 0, f"at least {'3 chunks have' if level == 3 else '1 chunk has'} several replicas on one host"
+        )

@@ -1,0 +1,61 @@
+"""What the rows say about a bucket's past, read in the plainest way."""
+
+import msgspec
+
+from metaraft.check.references import WrongCounters, compare
+from metaraft.protocol.bucket_snapshots import Point
+from metaraft.protocol.commands.bucket_snapshots import TendPast
+from metaraft.protocol.commands.chunks import Convert
+from metaraft.protocol.model import Version
+from metaraft.protocol.queries.bucket_snapshots import GetPast
+from metaraft.protocol.results import Failed
+from metaraft.rows.bucket_snapshots.timeline import revision_at
+from metaraft.rows.bucket_snapshots.versions import as_it_was
+from metaraft.rows.lookups import find_bucket
+from metaraft.rows.schema import Kind, bucket_key, object_key_of, successor
+from tests.metaraft.versions import dereference
+
+PAST_KINDS = range(Kind.PAST, Kind.TIMELINE + 1)
+
+
+def stored(meta, kind):
+    """The VERSION rows or PAST rows of the bucket `b`."""
+    start = bucket_key(1, 1, kind)
+    return [(key, msgspec.msgpack.decode(row, type=Version)) for key, row in meta.rows.scan(start, successor(start))]
+
+
+def state_at(meta, point):
+    """The versions at a point by (key, revision), or the code of the refusal."""
+    revision = revision_at(meta.rows, find_bucket(meta.rows, "b"), point)
+    if isinstance(revision, Failed):
+        return revision.code
+    return {
+        (object_key_of(key), one.revision): as_it_was(meta.rows, key, one, revision)
+        for key, one in stored(meta, Kind.VERSION) + stored(meta, Kind.PAST)
+        if one.revision <= revision and (not one.ended or revision < one.ended)
+    }
+
+
+def data_at(meta, **point):
+    """The data of the small objects at a point by key, or the code of the refusal."""
+    state = state_at(meta, Point(**point))
+    return state if isinstance(state, str) else {key: one.body.data for (key, _), one in state.items()}
+
+
+def labels(meta):
+    return [one.snapshot.label for one in meta.ask(GetPast("b")).snapshots]
+
+
+def settle(meta):
+    """Do the steward's work, and check all counters."""
+    meta.do(Convert(1))  # an entry, which carries the time
+    while meta.ask(GetPast("b")).past.due:
+        meta.do(TendPast("b"))
+    while meta.do(Convert(1000)).more or dereference(meta)[1]:
+        pass
+    assert compare(meta.rows) == WrongCounters()
+
+
+def past_rows(meta):
+    """The kinds of all rows of any bucket's past."""
+    return [Kind(key[0]) for key, _ in meta.rows.items() if key[0] in PAST_KINDS]
