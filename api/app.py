@@ -69,7 +69,7 @@ from api.origin.addresses import own_listener
 from api.origin.calls import POLLED, RegisterCalls
 from api.origin.chunks import Chunks
 from api.origin.gate import EdgeGate
-from api.origin.registry import Register
+from api.origin.registry import Registry
 from api.origin.tickets import Tickets
 from api.replication.target import probe_target
 from api.router import Router
@@ -125,7 +125,7 @@ class ObjectApp(DataPath):
     connections: Connections
     request_limit: RequestLimit
     router: Router
-    edges: Register
+    edges: Registry
     edge_gate: EdgeGate
     s3: S3
     access: BucketAccess
@@ -202,7 +202,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     iam = compose_iam(meta, keyring, sealer, config.issuers(), region=Regions(config.s3.region).of(None))
     website = WebsiteDialect(s3.dialect, operations.buckets, config.s3.websites)
     router = Router(native, s3.dialect, iam, website, config.s3.domains)
-    edges = Register(meta, deadline_s)
+    edges = Registry(meta, deadline_s)
     edge_calls = RegisterCalls(edges, config.cluster_id, data.nodes.space)
 
     def route(request: Request) -> Awaitable[Response]:

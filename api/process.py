@@ -12,7 +12,7 @@ import trio
 from api.access.call import Call
 from api.access.principal import Principal
 from api.app import Apps, compose
-from api.host_sync.follower import TrustFollower
+from api.host_sync.follower import HostSync
 from api.host_sync.restarts import wait_for_restart
 from api.operations.buckets import Buckets
 from api.server.certificates import Certificate
@@ -106,7 +106,7 @@ async def run_api(
 
     apps.links.port = ports.object.getsockname()[1]
     async with trio.open_nursery() as services:
-        for first in (apps.meta, TrustFollower(config, apps.meta, me), apps.key_updates):
+        for first in (apps.meta, HostSync(config, apps.meta, me), apps.key_updates):
             await services.start(first.run)
         for service in (apps.nodes, apps.writer, apps.reader, apps.s3.long_responses):
             await services.start(service.run)

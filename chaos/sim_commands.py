@@ -147,7 +147,9 @@ def past(seeds: str, as_json: bool) -> None:
 
     Exits with 1 on a violation.
     """
-    _run_seeds(seeds, lambda seed, lines: simulate_rewrites.simulate_past(seed, transcript=lines), as_json=as_json)
+    _run_seeds(
+        seeds, lambda seed, lines: simulate_rewrites.simulate_bucket_snapshots(seed, transcript=lines), as_json=as_json
+    )
 
 
 @click.command()

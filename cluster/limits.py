@@ -29,7 +29,7 @@ BROKER_WAIT_S = 10.0
 """How long Kafka, NATS or an AMQP broker may take to accept a connection or a message, before it is tried again."""
 
 NODE_KEYS_MAX = 2000
-"""Keys in the register: one for each process and each host. The register must fit into one command of 1 MiB."""
+"""Keys in the registry: one for each process and each host. The registry must fit into one command of 1 MiB."""
 
 SHARED_BYTES_MAX = 256 * KIB
 """All that the hosts share through the log: keys, settings and a chain of certificates (chosen)."""

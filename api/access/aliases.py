@@ -1,4 +1,4 @@
-"""What authorization must know about aliases, the read-only buckets that show a bucket's past.
+"""What authorization must know about aliases, the read-only buckets that show a bucket's snapshots and history.
 
 A request to an alias is decided as the same request to its bucket, by today's rules. It needs `READ_SNAPSHOTS` too.
 """

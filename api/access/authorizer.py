@@ -304,7 +304,7 @@ class Authorizer:
             if check.new:
                 stored = StoredObject(self._owner_of_new(caller.account, known.rules), _acl_of_new(caller, known.rules))
             elif check.alias and (needs_tags or known.rules.needs_object(check.action)):
-                return await self._by_past_object(caller, check, call, known, facts, needs_tags=needs_tags)
+                return await self._by_preserved_object(caller, check, call, known, facts, needs_tags=needs_tags)
             elif needs_tags or known.rules.needs_object(check.action):
                 named = ObjectName(check.bucket, check.key, check.version)
                 version = await call.authority.depend_on(named, partial(self._read_version, named, call))
@@ -336,7 +336,7 @@ class Authorizer:
             facts[_COPY_SOURCE] = await self._aliases.bucket_of(name, call) + slash + key
         return facts
 
-    async def _by_past_object(
+    async def _by_preserved_object(
         self, caller: Caller, check: Check, call: Call, known: _Known, facts: Facts, *, needs_tags: bool
     ) -> Decision:
         """Decides about an object in an alias. Nobody can revoke its ACL, so only grants to the bucket's owner count.

@@ -10,14 +10,14 @@ from api.cli.output import say
 from api.cli.session import operate, silent
 from api.data.nodes import Nodes
 from api.host_sync.items import read_item, write_items
-from api.host_sync.registration import Trust, own_gate, read_trust, register_keys, require_authority
+from api.host_sync.registration import SyncState, own_gate, read_sync_state, register_keys, require_authority
 from api.host_sync.sharing import apply_shared, late_hosts, opened, own_recipient, share
 from cluster.config import Config
 from cluster.errors import Unavailable
 from cluster.identity import make_node_certificate, speaks_tcp
 from cluster.local.hosts import local_nodes_only
 from cluster.local.key_files import wait_until_loaded
-from cluster.node_keys.registry import Register
+from cluster.node_keys.registry import Registry
 from cluster.ports import host_of
 from metaraft.protocol.addresses import dial_address, remembered
 from metaraft.protocol.client import MetaClient
@@ -32,7 +32,7 @@ class Sharing:
     """A command's changes of shared items. The constructor brings this host's files up to date.
 
     If the cluster is below level 3 or has no leader, the changes stay on this host: `is_shared` is false. The same
-    holds with `needs_all` until the register has all hosts. `late` names the hosts that lack the last change.
+    holds with `needs_all` until the registry has all hosts. `late` names the hosts that lack the last change.
     """
 
     def __init__(self, config: Config, *, needs_all: bool = False) -> None:
@@ -69,11 +69,11 @@ class Sharing:
     async def _begin(self, meta: MetaClient, _nodes: Nodes, *, needs_all: bool) -> None:
         config, until = self._config, trio.current_time() + HOSTS_S
         self._why_not = "the cluster is below feature level 3"
-        while (trust := await read_trust(config, meta)) is not None:
+        while (synced := await read_sync_state(config, meta)) is not None:
             recipient = own_recipient(config)
-            if opened(trust, recipient) is not None and (trust.register.enforced or not needs_all):
-                apply_shared(config, trust.files, recipient)
-                self._versions, self.is_shared = trust.files.versions, True
+            if opened(synced, recipient) is not None and (synced.registry.enforced or not needs_all):
+                apply_shared(config, synced.files, recipient)
+                self._versions, self.is_shared = synced.files.versions, True
                 return
             if trio.current_time() > until:
                 self._why_not = "some hosts have not registered their keys (see `trilith status`)"
@@ -87,9 +87,9 @@ class Sharing:
         self._versions = {**self._versions, **wanted}
         apply_shared(config, files, recipient)
         until = trio.current_time() + HOSTS_S
-        while (trust := await read_trust(config, meta)) is not None:
-            self.late = late_hosts(trust, wanted)
-            if _are_down(trust, self.late, nodes) or trio.current_time() > until:
+        while (synced := await read_sync_state(config, meta)) is not None:
+            self.late = late_hosts(synced, wanted)
+            if _are_down(synced, self.late, nodes) or trio.current_time() > until:
                 return
             await trio.sleep(_POLL_S)
 
@@ -118,12 +118,12 @@ def certify_node(config: Config, name: str, role: str, *, renew: bool = False) -
         make_node_certificate(folder, name, role, renew=renew, announce=register)
 
 
-def _host_of(config: Config, register: Register, name: str) -> str:
+def _host_of(config: Config, registry: Registry, name: str) -> str:
     """The host of a node's new key. A member may have moved since its last key was registered."""
     for member in config.member:
         if member.name == name and (host := host_of(dial_address(config, member, remembered(config)))):
             return host
-    return next((entry.host for entry in reversed(register.active) if entry.key.name == name), "")
+    return next((entry.host for entry in reversed(registry.active) if entry.key.name == name), "")
 
 
 def _has_other_hosts(config: Config) -> bool:
@@ -131,8 +131,8 @@ def _has_other_hosts(config: Config) -> bool:
     return here.nodes != config.nodes or len(own_gate(config).current().recipients) > 1
 
 
-def _are_down(trust: Trust, hosts: list[str], nodes: Nodes) -> bool:
+def _are_down(synced: SyncState, hosts: list[str], nodes: Nodes) -> bool:
     """Whether each of these hosts has a disk that is silent, and none that responds."""
     down, up = {*silent(nodes)}, {node.name for node in nodes.up()}
-    names = [{entry.key.name for entry in trust.register.active if entry.host == host} for host in hosts]
+    names = [{entry.key.name for entry in synced.registry.active if entry.host == host} for host in hosts]
     return all(theirs & down and not theirs & up for theirs in names)

@@ -12,7 +12,7 @@ from typing import Protocol
 import trio
 from msgspec.structs import replace
 
-from api.feed.watch import News
+from api.feed.watch import FeedWatch
 from api.feed.window import Window, backoff_s
 from cluster.errors import TrilithError
 from cluster.limits import Timings
@@ -69,11 +69,17 @@ class Follower:
     """The follower of one generation of a subscription, for the steward of one epoch."""
 
     def __init__(
-        self, meta: TimedMetadata, news: News, timings: Timings, epoch: int, feed: Feed, subscription: Subscription
+        self,
+        meta: TimedMetadata,
+        watch: FeedWatch,
+        timings: Timings,
+        epoch: int,
+        feed: Feed,
+        subscription: Subscription,
     ) -> None:
         self.generation = subscription.generation
         self._meta = meta
-        self._news = news
+        self._watch = watch
         self._timings = timings
         self._epoch = epoch
         self._feed = feed
@@ -148,7 +154,7 @@ class Follower:
             window.add(found.changes, handler.wants)
             self._note_progress()
             if not found.more:
-                await self._news.wait(bucket_id, position)
+                await self._watch.wait(bucket_id, position)
 
     async def _attempt(self, handler: Handler, change: Change) -> None:
         try:

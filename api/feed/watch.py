@@ -1,4 +1,4 @@
-"""Waits for changes in feeds. All tasks of a process share one query, which the leader answers when there is news."""
+"""Waits for changes in feeds. All tasks of a process share one query, which the leader answers when a feed changes."""
 
 import math
 
@@ -6,7 +6,7 @@ import trio
 
 from cluster.errors import TrilithError
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.queries.feeds import AwaitNews, FeedState, ListFeeds
+from metaraft.protocol.queries.feeds import FeedState, ListFeeds, WatchFeeds
 from metaraft.protocol.retry import ATTEMPT_S
 
 PAUSE_S = 0.02
@@ -23,7 +23,7 @@ _RETRY_S = 0.2
 _REMEMBERED_MAX = 10_000
 
 
-class News:
+class FeedWatch:
     """What a process knows of the latest changes. It has no task of its own: one of the waiting tasks asks."""
 
     def __init__(self, meta: Metadata, read_s: float) -> None:
@@ -60,7 +60,7 @@ class News:
         try:
             await trio.sleep_until(self._next_at)
             deadline = trio.current_time() + max(self._read_s, ATTEMPT_S)
-            found = await self._meta.read(AwaitNews(self._revision), deadline=deadline)
+            found = await self._meta.read(WatchFeeds(self._revision), deadline=deadline)
         except TrilithError:
             self._next_at = trio.current_time() + _RETRY_S
             return

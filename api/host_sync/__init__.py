@@ -1,1 +1,1 @@
-"""Keeps the register of keys and the shared files equal on all hosts: the changes, and each host's part in them."""
+"""Keeps the registry of keys and the shared files equal on all hosts: the changes, and each host's part in them."""

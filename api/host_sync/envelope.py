@@ -1,4 +1,4 @@
-"""Seals the shared files for the hosts of the register, and opens them on a host.
+"""Seals the shared files for the hosts of the registry, and opens them on a host.
 
 Each host has an X25519 key, `recipient.secret`, which never leaves it. Each revision of the files is encrypted with
 a new random key (AES-256-GCM). That key is wrapped for each recipient, under a key that HKDF-SHA256 derives from an
@@ -83,7 +83,7 @@ def seal(
 def _wrap(key: bytes, public: bytes) -> bytes:
     theirs, own = serialization.load_der_public_key(public), x25519.X25519PrivateKey.generate()
     if not isinstance(theirs, x25519.X25519PublicKey):
-        raise Refused("BadKeys", "the register has a recipient whose key is not one of X25519")
+        raise Refused("BadKeys", "the registry has a recipient whose key is not one of X25519")
     ephemeral = own.public_key().public_bytes_raw()
     return ephemeral + _wrapping(own.exchange(theirs), ephemeral, public).encrypt(_NONCE, key, None)
 

@@ -1,4 +1,4 @@
-"""A host's part in the register and the shared files. Each API process and each steward runs it; every step is safe
+"""A host's part in the registry and the shared files. Each API process and each steward runs it; every step is safe
 while another process takes the same one."""
 
 from pathlib import Path
@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from api.host_sync.envelope import Recipient
 from api.host_sync.items import AUTHORITY, read_item
-from api.host_sync.registration import Trust, change_register, deadline, own_gate, own_sponsor, read_trust
+from api.host_sync.registration import SyncState, change_registry, deadline, own_gate, own_sponsor, read_sync_state
 from api.host_sync.sharing import apply_shared, opened, own_recipient, share
 from api.host_sync.survey import SERVERS, survey
 from cluster.config import FILE_NAME, Config
@@ -18,7 +18,7 @@ from cluster.local.key_files import apis_with_other_keys
 from cluster.log import get_logger
 from cluster.node_keys.host_keys import HostKeys, host_keys, reloaded
 from cluster.node_keys.peer_check import stored_key
-from cluster.node_keys.registry import RECIPIENT, NodeKey, Register, with_keys_in_use
+from cluster.node_keys.registry import RECIPIENT, NodeKey, Registry, with_keys_in_use
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.node_keys import SetHostState
 from metaraft.protocol.node_keys import HostState
@@ -30,7 +30,7 @@ COMPARE_S = 10.0
 """How often the files of the host are compared with the shared ones while nothing changes (chosen)."""
 
 SURVEY_S = 5.0
-"""Pause between two surveys, while a host is missing in the register (chosen)."""
+"""Pause between two surveys, while a host is missing in the registry (chosen)."""
 
 FIRST_ROUND_S = 2.0
 """How long a starting process waits for the keys that were replaced while its host was down (chosen)."""
@@ -38,7 +38,7 @@ FIRST_ROUND_S = 2.0
 _log = get_logger("identity")
 
 
-class TrustFollower:
+class HostSync:
     """Registers this host's keys, applies the shared files, seals them for new hosts, and reports the host's state."""
 
     def __init__(self, config: Config, meta: MetaClient, me: NodeIdentity) -> None:
@@ -50,7 +50,7 @@ class TrustFollower:
         self._survey_at = -SURVEY_S
         self._registered: object = None
         self._reported: HostState | None = None
-        self._trust: Trust | None = None
+        self._synced: SyncState | None = None
         self._settled: tuple[object, float] = (None, 0.0)  # what left nothing to do, and until when that counts
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -80,20 +80,20 @@ class TrustFollower:
             self._config = await trio.to_thread.run_sync(reloaded, self._config)
             self._config_version = version
         config, meta = self._config, self._meta
-        self._trust = trust = await read_trust(config, meta, self._trust)
-        if trust is None:
+        self._synced = synced = await read_sync_state(config, meta, self._synced)
+        if synced is None:
             return
         keys, recipient = await self._own_keys()
-        inputs = (trust, keys, self._own and self._own[0])
+        inputs = (synced, keys, self._own and self._own[0])
         if skips_settled and self._settled[0] == inputs and trio.current_time() < self._settled[1]:
             return
-        if await self._register(trust.register, keys, recipient):
-            trust = await read_trust(config, meta) or trust
-        if (items := opened(trust, recipient)) is not None:
-            state = await self._follow_files(trust, recipient, items)
-            if trust.register.enforced and state in trust.hosts and not (state.problem or state.differing):
+        if await self._register(synced.registry, keys, recipient):
+            synced = await read_sync_state(config, meta) or synced
+        if (items := opened(synced, recipient)) is not None:
+            state = await self._follow_files(synced, recipient, items)
+            if synced.registry.enforced and state in synced.hosts and not (state.problem or state.differing):
                 self._settled = inputs, trio.current_time() + COMPARE_S
-        if not trust.register.enforced and trio.current_time() >= self._survey_at:
+        if not synced.registry.enforced and trio.current_time() >= self._survey_at:
             await survey(config, meta, self._me, own_sponsor(config))
             self._survey_at = trio.current_time() + SURVEY_S
 
@@ -105,35 +105,35 @@ class TrustFollower:
             self._own = await trio.to_thread.run_sync(lambda: (version, host_keys(config), own_recipient(config)))
         return self._own[1:]
 
-    async def _register(self, register: Register, own: HostKeys, recipient: Recipient) -> bool:
-        """Register the keys that this host uses. Returns whether that has changed the register."""
+    async def _register(self, registry: Registry, own: HostKeys, recipient: Recipient) -> bool:
+        """Register the keys that this host uses. Returns whether that has changed the registry."""
         clients = [key for key in own.keys if key.role not in SERVERS]
         if not clients:
             return False
         # While any certificate counts, this host may be one that was replaced. Only the survey can tell.
-        known = next(filter(None, map(register.find, clients)), None)
-        if not register.enforced and known is None and own.address:
+        known = next(filter(None, map(registry.find, clients)), None)
+        if not registry.enforced and known is None and own.address:
             return False
         host = own.address or (clients[0].name if known is None else known.host)
-        keys = [*(own.keys if register.enforced else clients), NodeKey(clients[0].name, RECIPIENT, recipient.public)]
-        if (register.signature, keys, host) == self._registered:
+        keys = [*(own.keys if registry.enforced else clients), NodeKey(clients[0].name, RECIPIENT, recipient.public)]
+        if (registry.signature, keys, host) == self._registered:
             return False
         sponsor = own_sponsor(self._config)
-        if with_keys_in_use(register, host, keys, sponsor) == register:
-            self._registered = (register.signature, keys, host)
+        if with_keys_in_use(registry, host, keys, sponsor) == registry:
+            self._registered = (registry.signature, keys, host)
             return False
-        await change_register(self._config, self._meta, lambda before: with_keys_in_use(before, host, keys, sponsor))
+        await change_registry(self._config, self._meta, lambda before: with_keys_in_use(before, host, keys, sponsor))
         return True
 
-    async def _follow_files(self, trust: Trust, recipient: Recipient, items: dict[str, bytes]) -> HostState:
-        config, meta, files = self._config, self._meta, trust.files
+    async def _follow_files(self, synced: SyncState, recipient: Recipient, items: dict[str, bytes]) -> HostState:
+        config, meta, files = self._config, self._meta, synced.files
         if AUTHORITY not in items and has_authority(config.path(config.identity.tls)):
             files = await share(config, meta, recipient, {AUTHORITY: read_item(config, AUTHORITY)})
-        elif items and files.wrapped.keys() != {entry.key.public for entry in trust.register.recipients}:
+        elif items and files.wrapped.keys() != {entry.key.public for entry in synced.registry.recipients}:
             files = await share(config, meta, recipient, {})
         state = await trio.to_thread.run_sync(apply_shared, config, files, recipient)
-        state = replace(state, foreign_keys=await trio.to_thread.run_sync(_foreign_keys, config, trust, recipient))
-        if state in trust.hosts:
+        state = replace(state, foreign_keys=await trio.to_thread.run_sync(_foreign_keys, config, synced, recipient))
+        if state in synced.hosts:
             self._reported = state
         elif state != self._reported and not await trio.to_thread.run_sync(apis_with_other_keys, config):
             await meta.commit(SetHostState(state), deadline=deadline(config))
@@ -141,9 +141,9 @@ class TrustFollower:
         return state
 
 
-def _foreign_keys(config: Config, trust: Trust, recipient: Recipient) -> tuple[str, ...]:
+def _foreign_keys(config: Config, synced: SyncState, recipient: Recipient) -> tuple[str, ...]:
     """The nodes of other hosts whose private keys are here. With those, this host could not be locked out."""
     folder = config.path(config.identity.tls)
-    own = {entry.host for entry in trust.register.recipients if entry.key.public == recipient.public}
-    others = [entry.key for entry in trust.register.active if entry.host not in own]
+    own = {entry.host for entry in synced.registry.recipients if entry.key.public == recipient.public}
+    others = [entry.key for entry in synced.registry.active if entry.host not in own]
     return tuple(sorted({key.name for key in others if key == stored_key(folder, key.name)}))

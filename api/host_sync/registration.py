@@ -1,4 +1,4 @@
-"""Changes of the register (`cluster.node_keys.registry`). They do nothing below level 3, and can be repeated."""
+"""Changes of the registry (`cluster.node_keys.registry`). They do nothing below level 3, and can be repeated."""
 
 import ssl
 import time
@@ -11,12 +11,12 @@ from msgspec.structs import replace
 from cluster.config import CHUNK_DAEMON, Config
 from cluster.errors import Refused
 from cluster.identity import operator_name, speaks_tcp
-from cluster.node_keys.peer_check import Gate, encode_register, gate_in, stored_key
-from cluster.node_keys.registry import Register, Sponsor, key_in, with_keys, without_hosts
+from cluster.node_keys.peer_check import PeerCheck, encode_registry, peer_check_in, stored_key
+from cluster.node_keys.registry import Registry, Sponsor, key_in, with_keys, without_hosts
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.node_keys import SetRegister
-from metaraft.protocol.node_keys import TRUST_LEVEL, HostState, SharedFiles
-from metaraft.protocol.queries.node_keys import GetTrust
+from metaraft.protocol.commands.node_keys import SetRegistry
+from metaraft.protocol.node_keys import NODE_KEYS_LEVEL, HostState, SharedFiles
+from metaraft.protocol.queries.node_keys import GetNodeKeys
 
 ATTEMPTS = 20
 """How often a change is tried while other hosts commit theirs first (chosen)."""
@@ -26,10 +26,10 @@ _AUTHORITY_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
-class Trust:
+class SyncState:
     """What the log has."""
 
-    register: Register
+    registry: Registry
     files: SharedFiles
     hosts: tuple[HostState, ...]
     version: int = 0
@@ -39,8 +39,8 @@ def deadline(config: Config) -> float:
     return trio.current_time() + config.timings.metadata_deadline_s
 
 
-def own_gate(config: Config) -> Gate:
-    return gate_in(config.path(config.identity.tls), config.cluster_id)
+def own_gate(config: Config) -> PeerCheck:
+    return peer_check_in(config.path(config.identity.tls), config.cluster_id)
 
 
 def own_sponsor(config: Config) -> Sponsor:
@@ -55,47 +55,47 @@ def own_sponsor(config: Config) -> Sponsor:
         raise Refused("BadKeys", f"{file} cannot be used: {error}") from error
 
 
-async def read_trust(config: Config, meta: Metadata, last: Trust | None = None) -> Trust | None:
-    """Read from the log, and update this host's copy of the register. None if the cluster has no register, because it
+async def read_sync_state(config: Config, meta: Metadata, last: SyncState | None = None) -> SyncState | None:
+    """Read from the log, and update this host's copy of the registry. None if the cluster has no registry, because it
     is below level 3 or uses Unix sockets only. The result is `last` itself if nothing has changed since.
     Raises Unavailable."""
     if not speaks_tcp(config):
         return None
-    gate = own_gate(config)
-    known = gate.current()
-    version = last.version if last is not None and last.register == known else 0
+    check = own_gate(config)
+    known = check.current()
+    version = last.version if last is not None and last.registry == known else 0
     try:
-        found = await meta.read(GetTrust(known.signature, version), deadline=deadline(config))
+        found = await meta.read(GetNodeKeys(known.signature, version), deadline=deadline(config))
     except Refused as error:
         if error.code != "BadQuery":  # the leader runs an earlier release
             raise
         return None
-    if found.level < TRUST_LEVEL:
+    if found.level < NODE_KEYS_LEVEL:
         return None
     if version and found.version == version:
         return last
-    register = known if found.register is None else replace(found.register, cluster_id=config.cluster_id)
+    registry = known if found.registry is None else replace(found.registry, cluster_id=config.cluster_id)
     # The read began after this host had `known`. So if the log's revision is not higher, the two must be equal.
-    await gate.adopt(register, forged=known if known != register and known.revision >= register.revision > 0 else None)
-    return Trust(register, found.files, found.hosts, found.version)
+    await check.adopt(registry, forged=known if known != registry and known.revision >= registry.revision > 0 else None)
+    return SyncState(registry, found.files, found.hosts, found.version)
 
 
-async def read_register(config: Config, meta: Metadata) -> Register:
-    """The register in the log; an empty one if the cluster has none. Raises Unavailable."""
-    trust = await read_trust(config, meta)
-    return Register(config.cluster_id) if trust is None else trust.register
+async def read_registry(config: Config, meta: Metadata) -> Registry:
+    """The registry in the log; an empty one if the cluster has none. Raises Unavailable."""
+    synced = await read_sync_state(config, meta)
+    return Registry(config.cluster_id) if synced is None else synced.registry
 
 
-async def change_register(config: Config, meta: Metadata, change: Callable[[Register], Register]) -> Register | None:
-    """Commit a change, and return the new register. None as for `read_trust`. Raises TrilithError."""
+async def change_registry(config: Config, meta: Metadata, change: Callable[[Registry], Registry]) -> Registry | None:
+    """Commit a change, and return the new registry. None as for `read_sync_state`. Raises TrilithError."""
     attempts = 0
-    while (trust := await read_trust(config, meta)) is not None:
-        changed = change(trust.register)
-        if changed == trust.register:
+    while (synced := await read_sync_state(config, meta)) is not None:
+        changed = change(synced.registry)
+        if changed == synced.registry:
             return changed
         changed = own_sponsor(config).next_revision(changed)
         try:
-            await meta.commit(SetRegister(changed), deadline=deadline(config))
+            await meta.commit(SetRegistry(changed), deadline=deadline(config))
         except Refused as error:
             if error.code != "TrustChanged" or (attempts := attempts + 1) == ATTEMPTS:
                 raise
@@ -112,19 +112,19 @@ async def register_keys(config: Config, meta: Metadata, host: str, certificates:
     """
     keys = [key_in(ssl.PEM_cert_to_DER_cert(certificate.decode())) for certificate in certificates]
 
-    def add(register: Register) -> Register:
-        if any(register.is_withdrawn(key) for key in keys):
+    def add(registry: Registry) -> Registry:
+        if any(registry.is_withdrawn(key) for key in keys):
             raise Refused("LockedOut", f"these keys of {host} were withdrawn; join again with an empty folder")
-        return with_keys(register, host, keys, own_sponsor(config))
+        return with_keys(registry, host, keys, own_sponsor(config))
 
-    return encode_register(await change_register(config, meta, add) or Register(config.cluster_id))
+    return encode_registry(await change_registry(config, meta, add) or Registry(config.cluster_id))
 
 
 async def withdraw_host(config: Config, meta: Metadata, addresses: Collection[str], chunkds: Collection[str]) -> bool:
     """Withdraw all keys of the host that has these addresses and chunk daemons. Returns whether that locks the host
-    out, which needs an enforced register. Raises TrilithError."""
-    register = await change_register(config, meta, lambda before: without_hosts(before, addresses, chunkds))
-    return register is not None and register.enforced
+    out, which needs an enforced registry. Raises TrilithError."""
+    registry = await change_registry(config, meta, lambda before: without_hosts(before, addresses, chunkds))
+    return registry is not None and registry.enforced
 
 
 def rotation_advice() -> str:

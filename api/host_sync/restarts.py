@@ -13,7 +13,7 @@ import trio
 
 from cluster.config import Config
 from cluster.local.supervisor import PID_FILE, RUN_NAME
-from cluster.node_keys.peer_check import gate_in
+from cluster.node_keys.peer_check import peer_check_in
 from cluster.process import read_pid
 
 TURN_S = 6.0
@@ -51,8 +51,8 @@ async def wait_for_restart(config: Config, name: str) -> None:
         await trio.sleep(_CHECK_S)
         if _STARTED < _written(run / _SERVICES) <= time.time() and read_pid(run / PID_FILE) == os.getppid():
             break
-    register = gate_in(config.path(config.identity.tls), config.cluster_id).current()
-    names = {entry.key.name for entry in register.active if entry.key.role == "api"} | {api.name for api in config.api}
+    registry = peer_check_in(config.path(config.identity.tls), config.cluster_id).current()
+    names = {entry.key.name for entry in registry.active if entry.key.role == "api"} | {api.name for api in config.api}
     await trio.sleep(TURN_S * sorted(names).index(name) if name in names else 0)
 
 

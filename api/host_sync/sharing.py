@@ -14,7 +14,7 @@ import msgspec
 
 from api.host_sync.envelope import KEY_FILE, Recipient, seal
 from api.host_sync.items import AUTHORITY, SETTING, files_of, has_item, write_items
-from api.host_sync.registration import ATTEMPTS, Trust, deadline, read_trust
+from api.host_sync.registration import ATTEMPTS, SyncState, deadline, read_sync_state
 from api.host_sync.restarts import needs_restart
 from cluster.config import Config
 from cluster.disk import write_file
@@ -52,14 +52,14 @@ def own_recipient(config: Config) -> Recipient:
         return Recipient(beside if is_usable else config.path(config.identity.tls))
 
 
-def opened(trust: Trust, recipient: Recipient) -> dict[str, bytes] | None:
+def opened(synced: SyncState, recipient: Recipient) -> dict[str, bytes] | None:
     """The items by name. None while this host waits for another to seal them for it. Raises Corrupt (BadSeal)."""
-    recipients = {entry.key.public for entry in trust.register.recipients}
+    recipients = {entry.key.public for entry in synced.registry.recipients}
     if recipient.public not in recipients:
         return None
-    if recipients.isdisjoint(trust.files.wrapped):  # nothing was shared yet, or all hosts that could open it are gone
+    if recipients.isdisjoint(synced.files.wrapped):  # nothing was shared yet, or all hosts that could open it are gone
         return {}
-    return recipient.open(trust.files)
+    return recipient.open(synced.files)
 
 
 async def share(
@@ -72,15 +72,15 @@ async def share(
     """Commit new contents of items, and seal all items for the present hosts. `known` has the versions on which the
     changes rest. Raises Unavailable (ChangedElsewhere, NotShared), TrilithError."""
     for _ in range(ATTEMPTS):
-        trust = await read_trust(config, meta)
-        if trust is None or (items := opened(trust, recipient)) is None:
+        synced = await read_sync_state(config, meta)
+        if synced is None or (items := opened(synced, recipient)) is None:
             raise Unavailable("NotShared", "this host has not received the shared keys and settings; try again")
-        before, revision = trust.files.versions, trust.files.revision + 1
+        before, revision = synced.files.versions, synced.files.revision + 1
         for name in changes:
             if known is not None and name in items and before[name] != known.get(name):
                 raise Unavailable("ChangedElsewhere", f"another host has just changed the {name}; run this again")
         versions = {name: before[name] for name in items} | dict.fromkeys(changes, revision)
-        files = seal({**items, **changes}, revision, versions, [one.key.public for one in trust.register.recipients])
+        files = seal({**items, **changes}, revision, versions, [one.key.public for one in synced.registry.recipients])
         try:
             await meta.commit(SetSharedFiles(files), deadline=deadline(config))
         except Refused as error:
@@ -115,13 +115,13 @@ def apply_shared(config: Config, files: SharedFiles, recipient: Recipient) -> Ho
     return HostState(recipient.public, applied, differing, "; ".join(problems)[:1000], needs_restart(config))
 
 
-def late_hosts(trust: Trust, versions: Mapping[str, int]) -> list[str]:
+def late_hosts(synced: SyncState, versions: Mapping[str, int]) -> list[str]:
     """The addresses of the hosts that have not reported these versions."""
-    applied = {state.recipient: state.versions for state in trust.hosts}
+    applied = {state.recipient: state.versions for state in synced.hosts}
     return sorted(
         {
             entry.host
-            for entry in trust.register.recipients
+            for entry in synced.registry.recipients
             if any(applied.get(entry.key.public, {}).get(name, 0) < version for name, version in versions.items())
         }
     )

@@ -1,7 +1,7 @@
-"""Fills a new register, and enforces it once it has the keys of every process.
+"""Fills a new registry, and enforces it once it has the keys of every process.
 
 Each member and each disk is asked for the keys of its host, at the address that the log has. So a host that was
-replaced before the register began is not registered, and a host that is down only delays the enforcement. The disks
+replaced before the registry began is not registered, and a host that is down only delays the enforcement. The disks
 of a new cluster may not be in the log yet, so they are asked at their configured addresses.
 """
 
@@ -11,13 +11,13 @@ import trio
 from msgspec.structs import replace
 
 from api.data.space import disks_in_use
-from api.host_sync.registration import change_register, deadline
+from api.host_sync.registration import change_registry, deadline
 from chunkd.protocol.messages import Method as DiskMethod
 from cluster.config import CHUNK_DAEMON, MEMBER, Config, address
 from cluster.errors import UNDECODABLE, TrilithError
 from cluster.identity import NodeIdentity
 from cluster.node_keys.host_keys import HostKeys, decode_host_keys
-from cluster.node_keys.registry import Register, Sponsor, with_keys
+from cluster.node_keys.registry import Registry, Sponsor, with_keys
 from cluster.rpc.client import Channel
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import Method as MemberMethod
@@ -28,7 +28,7 @@ SERVERS = (MEMBER, CHUNK_DAEMON)
 
 
 async def survey(config: Config, meta: MetaClient, me: NodeIdentity, sponsor: Sponsor) -> None:
-    """Register the keys that are reported. Enforce the register if nothing is missing. Raises TrilithError."""
+    """Register the keys that are reported. Enforce the registry if nothing is missing. Raises TrilithError."""
     space = (await meta.read(GetSpace(), deadline=deadline(config))).space
     places = {node.name: node.dial or node.listen for node in config.chunkd}
     disks = {disk.node: disk.address or places.get(disk.node, "") for disk in disks_in_use(space)}
@@ -53,20 +53,20 @@ async def survey(config: Config, meta: MetaClient, me: NodeIdentity, sponsor: Sp
                     connections.start_soon(channel.run)
                     asking.start_soon(ask, channel, DiskMethod.HOST_KEYS)
         connections.cancel_scope.cancel()
-    await change_register(config, meta, lambda before: with_reports(before, reports, {*members, *disks}, sponsor))
+    await change_registry(config, meta, lambda before: with_reports(before, reports, {*members, *disks}, sponsor))
 
 
-def with_reports(register: Register, reports: dict[str, HostKeys], asked: set[str], sponsor: Sponsor) -> Register:
-    """The register with the keys that nodes have reported, by their names. Pure.
+def with_reports(registry: Registry, reports: dict[str, HostKeys], asked: set[str], sponsor: Sponsor) -> Registry:
+    """The registry with the keys that nodes have reported, by their names. Pure.
 
     A node does not vouch for another member or disk, because its host may still have the key of one that has moved.
     """
-    if register.enforced:
-        return register
+    if registry.enforced:
+        return registry
     needed = set(asked)
     for name, report in sorted(reports.items()):
         keys = [key for key in report.keys if key.name == name or (key.name not in asked and key.role not in SERVERS)]
-        register = with_keys(register, report.address, keys, sponsor)
+        registry = with_keys(registry, report.address, keys, sponsor)
         needed |= {*report.clients}
-    known = {entry.key.name for entry in register.entries}
-    return replace(register, enforced=reports.keys() == asked and needed <= known)
+    known = {entry.key.name for entry in registry.entries}
+    return replace(registry, enforced=reports.keys() == asked and needed <= known)

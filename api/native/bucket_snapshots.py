@@ -22,7 +22,7 @@ from metaraft.protocol.queries.bucket_snapshots import DiffBucket, Difference
 
 
 class SnapshotHandlers:
-    """Requests on what a bucket keeps of its past."""
+    """Requests on the snapshots and history of a bucket."""
 
     def __init__(self, operations: Operations, limits: Limits) -> None:
         self._snapshots = operations.snapshots
@@ -30,7 +30,7 @@ class SnapshotHandlers:
         self._limits = limits
 
     def routes(self) -> Table:
-        """Their rows in the table of routes. All that can destroy a part of the past needs the same right."""
+        """Their rows in the table of routes. All that can destroy a preserved version needs the same right."""
         manage = "trilith:ManageSnapshots"
         return {
             "snapshots": {"GET": (READ_SNAPSHOTS, self.get, ()), "POST": (CREATE_SNAPSHOTS, self.take, ())},
@@ -131,7 +131,7 @@ def _entry(bucket: Bucket, snapshot: Snapshot, held: Usage) -> schema.SnapshotEn
 
 
 class DiffHandler:
-    """Lists differences. That needs the right to list the prefix, and the right to read the past."""
+    """Lists differences. That needs the right to list the prefix, and the right to read snapshots."""
 
     def __init__(self, operations: Operations, authorizer: Authorizer, cursors: Cursors) -> None:
         self._snapshots = operations.snapshots

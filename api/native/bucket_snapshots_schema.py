@@ -1,4 +1,4 @@
-"""The JSON of a bucket's past. Times are in ISO 8601, UTC."""
+"""The JSON of a bucket's snapshots and history. Times are in ISO 8601, UTC."""
 
 from typing import Annotated, Literal
 
@@ -56,8 +56,8 @@ class NewSchedules(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Past(msgspec.Struct):
-    """What a bucket keeps of its past, with the oldest snapshot first. `kept_objects` with `kept_bytes` have left the
-    bucket and are still stored; while it is `freeing`, some of them are no longer needed."""
+    """The snapshots and history of a bucket, with the oldest snapshot first. `kept_objects` with `kept_bytes` have left
+    the bucket and are still stored; while it is `freeing`, some of them are no longer needed."""
 
     snapshots: list[SnapshotEntry]
     schedules: list[Schedule]

@@ -128,7 +128,8 @@ class BucketHandlers:
 
     @described(body=NewScheme, returns=schema.BucketCopies)
     async def put_copies(self, request: NativeRequest) -> Response:
-        """Change the number of replicas, or the coding. A bucket with a past also needs `trilith:ManageSnapshots`."""
+        """Change the number of replicas, or the coding. A bucket with snapshots or a history also needs
+        `trilith:ManageSnapshots`."""
         scheme = await self._scheme(request, "a number of copies or a coding")
         if scheme is None:
             raise Refused("MalformedJSON", 'the body is empty; it must be like {"copies": 2} or {"coded": "4+2"}')

@@ -46,8 +46,8 @@ class JobHandlers:
     async def start(self, request: NativeRequest) -> Response:
         """Start a restore, a clone or a rename: 202. A rename of few keys is done at once and atomically: 200.
 
-        Each key needs the rights of a copy and a delete. The past needs `trilith:ReadSnapshots`, and a restore or a
-        clone of the present also `trilith:CreateSnapshots`."""
+        Each key needs the rights of a copy and a delete. A snapshot or a time needs `trilith:ReadSnapshots`, and a
+        restore or a clone of the present also `trilith:CreateSnapshots`."""
         job = await self._jobs.start(await self._scope(request), _acting(request))
         return json_response(202 if job.state == "running" else 200, job_entry(job))
 
@@ -77,8 +77,8 @@ class JobHandlers:
         order = await read_json(request.http, JobOrder, self._limits.json_body_bytes_max, what=what)  # type: ignore[arg-type]
         if order is None:
             raise Refused("MalformedJSON", 'the body is empty; it must be like {"kind": "restore", "to": "monday"}')
-        reads_past = not isinstance(order, RenameOrder)
-        await self._jobs.require_source(bucket, order.prefix, _acting(request), reads_past=reads_past)
+        reads_snapshots = not isinstance(order, RenameOrder)
+        await self._jobs.require_source(bucket, order.prefix, _acting(request), reads_snapshots=reads_snapshots)
         match order:
             case RestoreOrder(to, prefix, keep_new):
                 point = await self._snapshots.point(bucket, to, request.call)

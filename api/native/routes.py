@@ -32,8 +32,8 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/schedules                     its schedules of snapshots
     /buckets/{bucket}/history                       how long it keeps every state
     /buckets/{bucket}/alias?at=                     the alias of a snapshot or a time
-    /buckets/{bucket}/diff?from=                    what differs between two points of its past
-    /buckets/{bucket}/erase?key=                    erases a key from its past
+    /buckets/{bucket}/diff?from=                    what differs between two points in time
+    /buckets/{bucket}/erase?key=                    erases a key from snapshots and history
     /buckets/{bucket}/jobs                          list its restores, clones and renames, start one
     /buckets/{bucket}/jobs/plan                     what such a job would do
     /buckets/{bucket}/jobs/{job}                    a job

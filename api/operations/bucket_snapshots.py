@@ -1,4 +1,4 @@
-"""Takes and removes the snapshots of a bucket, sets its history and its schedules, and finds points in its past."""
+"""Takes and removes the snapshots of a bucket, sets its history and its schedules, and finds points in time."""
 
 import time
 from collections.abc import Callable
@@ -13,22 +13,23 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, EraseKey, RemoveSnapshot, SetHistory, SetSchedules
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.queries.bucket_snapshots import GetPast, PastFound
+from metaraft.protocol.queries.bucket_snapshots import GetSnapshots, SnapshotsFound
 from metaraft.protocol.results import Erased
 
 _LABELS_NAMED = 3
 
 
 class Snapshots:
-    """Operations on the past of a bucket. Each raises Refused (NoSuchBucket, LevelTooLow), and as its command."""
+    """Operations on the snapshots and history of a bucket. Each raises Refused (NoSuchBucket, LevelTooLow), and as its
+    command."""
 
     def __init__(self, meta: Metadata, clock: Callable[[], float]) -> None:
         self._meta = meta
         self._clock = clock
 
-    async def find(self, bucket: str, call: Call) -> PastFound:
-        """What a bucket keeps of its past."""
-        return await read(self._meta, GetPast(bucket), call)
+    async def find(self, bucket: str, call: Call) -> SnapshotsFound:
+        """The snapshots and history of a bucket."""
+        return await read(self._meta, GetSnapshots(bucket), call)
 
     async def take(self, bucket: str, label: str, call: Call) -> Snapshot:
         """Take a snapshot."""
@@ -40,7 +41,7 @@ class Snapshots:
         await commit(self._meta, command, call, call.commit_key("ChangePast", command.bucket, "", command))
 
     async def erase(self, bucket: str, key: str, call: Call) -> Erased:
-        """Erase a key from the past, or as many of its versions as the time of one request allows."""
+        """Erase a key from snapshots and history, or as many of its versions as the time of one request allows."""
         until, versions = listing_until(self._clock(), call), 0
         while True:
             done = await commit(self._meta, EraseKey(bucket, key), call)

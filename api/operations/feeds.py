@@ -6,7 +6,7 @@ import trio
 from msgspec.structs import replace
 
 from api.access.call import Call
-from api.feed.watch import News
+from api.feed.watch import FeedWatch
 from api.operations.commits import commit, read
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Limits
@@ -30,7 +30,7 @@ class Feeds:
         self._waiting_max = limits.watchers_max
         self._clock = clock
         self._read_s = read_s
-        self._news = News(meta, read_s)
+        self._watch = FeedWatch(meta, read_s)
         self._waits: set[trio.CancelScope] = set()
         self.is_stopping = False
 
@@ -86,6 +86,6 @@ class Feeds:
         with trio.move_on_after(max(0.0, until - self._clock())) as scope:
             self._waits.add(scope)
             try:
-                await self._news.wait(bucket.bucket_id, cursor)
+                await self._watch.wait(bucket.bucket_id, cursor)
             finally:
                 self._waits.remove(scope)

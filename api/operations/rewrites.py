@@ -1,7 +1,7 @@
 """Operations that have the steward store a bucket's existing objects anew, or say what that would take.
 
-The past of a bucket is stored like its present. So while a bucket has a snapshot or a history, each change of how its
-existing objects are stored also needs the right to remove that past.
+Preserved versions are stored like current ones. So while a bucket has a snapshot or a history, each change of how its
+existing objects are stored also needs the right to remove them.
 """
 
 from collections.abc import Callable
@@ -61,13 +61,13 @@ class Rewrites:
         """As `Buckets.set_scheme`. Also raises Refused (AccessDenied)."""
         bucket = (await self._buckets.find(name, call)).bucket
         if bucket.scheme != scheme:
-            await self._guard_past(bucket, call)
+            await self._guard_preserved(bucket, call)
         await self._buckets.set_scheme(name, scheme, call)
 
     async def require_new_key(self, name: str, call: Call) -> None:
-        """Raises Refused (NoSuchBucket, AccessDenied) unless the past of a bucket lets the caller give an existing
-        version another key."""
-        await self._guard_past((await self._buckets.find(name, call)).bucket, call)
+        """Raises Refused (NoSuchBucket, AccessDenied) unless the snapshots and history of a bucket let the caller give
+        an existing version another key."""
+        await self._guard_preserved((await self._buckets.find(name, call)).bucket, call)
 
     async def encrypt_existing(self, name: str, call: Call) -> None:
         """Have the plain versions of a bucket encrypted. The caller must be able to use the bucket's key.
@@ -76,7 +76,7 @@ class Rewrites:
         """
         bucket = (await self._buckets.find(name, call)).bucket
         if not bucket.encrypts_existing:
-            await self._guard_past(bucket, call)
+            await self._guard_preserved(bucket, call)
         await self._require_key(bucket, call)
         await commit(self._meta, EncryptExisting(name), call, call.commit_key("EncryptExisting", name, "", None))
 
@@ -87,11 +87,11 @@ class Rewrites:
         bucket = (await self._buckets.find(name, call)).bucket
         if bucket.encrypts_existing and bucket.encryption != encryption:
             if encryption is not None and encryption.mode is not None:
-                await self._guard_past(bucket, call)
+                await self._guard_preserved(bucket, call)
             await self._require_key(replace(bucket, encryption=encryption), call)
         await self._buckets.set_encryption(name, encryption, call)
 
-    async def _guard_past(self, bucket: Bucket, call: Call) -> None:
+    async def _guard_preserved(self, bucket: Bucket, call: Call) -> None:
         """A snapshot that is taken between this check and the commit needs no guard, because it is stored as if the
         change had come just before it."""
         if not (bucket.snapshot or bucket.history_ms):

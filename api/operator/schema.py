@@ -278,9 +278,9 @@ class NotificationFacts(msgspec.Struct):
 
 
 class PastFacts(msgspec.Struct):
-    """The `buckets` that keep a past, and the former versions that it keeps; the bucket `largest` keeps most. In
-    `freeing` buckets some of them are no longer needed. `late_s` is the longest time for which a scheduled snapshot has
-    been due, and `late_bucket` is its bucket."""
+    """The `buckets` that keep snapshots or a history, and the former versions that they preserve; the bucket `largest`
+    has most. In `freeing` buckets some of them are no longer needed. `late_s` is the longest time for which a scheduled
+    snapshot has been due, and `late_bucket` is its bucket."""
 
     buckets: int
     snapshots: int

@@ -6,7 +6,7 @@ from msgspec.structs import astuple, replace
 from api.data.space import SpaceView, disks_in_use, host_of_disk
 from api.http.messages import Request, Response
 from api.origin.protocol import CALL_PATH, CREDENTIAL, decode, encode
-from api.origin.registry import Register
+from api.origin.registry import Registry
 from cluster.errors import Refused
 from metaraft.protocol.commands.edges import EdgeReport
 
@@ -31,22 +31,22 @@ class Evictions(msgspec.Struct, frozen=True, array_like=True):
 class RegisterCalls:
     """Each handler takes the request of an admitted edge and its message. It raises Refused, Unavailable."""
 
-    def __init__(self, register: Register, cluster_id: str, space: SpaceView) -> None:
+    def __init__(self, registry: Registry, cluster_id: str, space: SpaceView) -> None:
         self._space = space
-        self._register = register
+        self._registry = registry
         self._cluster_id = cluster_id
 
     async def report(self, request: Request, message: bytes) -> Response:
         report = replace(decode(message, EdgeReport), address=request.client)
         if any(isinstance(count, int) and not 0 <= count < 1 << 62 for count in astuple(report)):
             raise Refused("InvalidArgument", "a count of the report is out of range")
-        await self._register.report(request.edge, report, request.deadline)
+        await self._registry.report(request.edge, report, request.deadline)
         hosts = {host_of_disk(disk) for disk in disks_in_use(await self._space.read())}
         return Response(200, body=encode(sorted(hosts - {""})))
 
     async def evictions(self, request: Request, message: bytes) -> Response:
         request.notes.operation = "EdgePoll"  # its duration is a wait
-        found = await self._register.evictions(decode(message, int))
-        await self._register.check(request.headers[CREDENTIAL], request.deadline, fresh=False)  # removed meanwhile
+        found = await self._registry.evictions(decode(message, int))
+        await self._registry.check(request.headers[CREDENTIAL], request.deadline, fresh=False)  # removed meanwhile
         body = encode(Evictions(self._cluster_id, found.revision, found.tags))
         return Response(200, body=body, length=len(body))

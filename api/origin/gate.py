@@ -14,7 +14,7 @@ from api.operations.object_reads import PlainChunks
 from api.origin.calls import EVICTIONS, REPORT, RegisterCalls
 from api.origin.chunks import Chunks
 from api.origin.protocol import BODY, CALL, CLIENT, CREDENTIAL, ERROR, MESSAGE_BYTES_MAX, PREFIX, TAGS, encode
-from api.origin.registry import Register
+from api.origin.registry import Registry
 from cluster.errors import Refused, TrilithError
 
 _READS = frozenset({"GET", "HEAD"})
@@ -24,9 +24,9 @@ _READS = frozenset({"GET", "HEAD"})
 class EdgeGate:
     """Stands before `handler`. `calls` has the handlers of the edges' own requests, by name."""
 
-    def __init__(self, handler: Handler, register: Register, chunks: Chunks, own: RegisterCalls) -> None:
+    def __init__(self, handler: Handler, registry: Registry, chunks: Chunks, own: RegisterCalls) -> None:
         self._handler = handler
-        self._register = register
+        self._registry = registry
         self.chunks = chunks
         self.calls: dict[str, Handler] = {
             "blocks": _with_message(chunks.get_blocks),
@@ -40,7 +40,7 @@ class EdgeGate:
         credential = request.headers.get(CREDENTIAL)
         if credential is None:
             return request
-        edge = await self._register.check(credential, request.deadline, fresh=request.method not in _READS)
+        edge = await self._registry.check(credential, request.deadline, fresh=request.method not in _READS)
         if CALL in request.headers:
             return replace(request, edge=edge)
         client, scheme, tls_version = _client(request.headers.get(CLIENT, ""))
@@ -57,7 +57,7 @@ class EdgeGate:
         headers = {name: value for name, value in request.headers.items() if not name.startswith(PREFIX)}
         response = await self._handler(replace(request, headers=headers))
         if request.method in _READS:
-            await self._register.check(request.headers[CREDENTIAL], request.deadline, fresh=False)
+            await self._registry.check(request.headers[CREDENTIAL], request.deadline, fresh=False)
         if request.notes.cache_tags and response.status in (200, 206, 304):
             response = response.with_headers(((TAGS, " ".join(map(str, request.notes.cache_tags))),))
         content = response.stream

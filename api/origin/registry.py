@@ -1,11 +1,11 @@
-"""The origin's side of the register: checks the credentials of edges, stores their reports, and tells them what to
+"""The origin's side of the registry: checks the credentials of edges, stores their reports, and tells them what to
 evict."""
 
 import hmac
 
 import trio
 
-from api.feed.watch import ANY_FEED, News
+from api.feed.watch import ANY_FEED, FeedWatch
 from api.origin.token import digest_of
 from cluster.errors import Refused
 from metaraft.protocol.client import AccessMetadata, Metadata
@@ -26,14 +26,14 @@ _PAUSE_S = 0.1
 """The least time between two queries for one edge, while other feeds are busy."""
 
 
-class Register:
+class Registry:
     """The edges, for one API process. Each method raises the errors of the metadata client. `read_s` is the time that
     one query gets. `waiting` is the number of requests that wait for evictions."""
 
     def __init__(self, meta: AccessMetadata, read_s: float) -> None:
         self._meta = meta
         self._read_s = read_s
-        self._news = News(meta, read_s)
+        self._watch = FeedWatch(meta, read_s)
         self._digests: dict[str, tuple[bytes, int]] = {}  # of registered edges, with the access revision
         self._reported_at: dict[str, float] = {}
         self.waiting = 0
@@ -78,7 +78,7 @@ class Register:
             try:
                 with trio.move_on_at(until):
                     await trio.sleep(_PAUSE_S)
-                    await self._news.wait(ANY_FEED, after)
+                    await self._watch.wait(ANY_FEED, after)
             finally:
                 self.waiting -= 1
 

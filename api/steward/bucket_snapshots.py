@@ -1,4 +1,4 @@
-"""The steward's job for the past of buckets: scheduled snapshots, and freeing what nothing covers.
+"""The steward's job for snapshots and histories: scheduled snapshots, and freeing what nothing covers.
 
 The state machine decides what is due and keeps the cursor, so the job has no state, and another steward neither repeats
 nor misses a snapshot. Buckets take turns, one command each.
@@ -14,14 +14,14 @@ from api.workers.worker import Job
 from cluster.errors import Refused
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.bucket_snapshots import TendPast
-from metaraft.protocol.queries.bucket_snapshots import ListPasts
+from metaraft.protocol.commands.bucket_snapshots import TendSnapshots
+from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries
 
 POLL_S = 2.0
 """How often the steward looks for buckets with work that is due (chosen)."""
 
 
-class PastTending:
+class SnapshotTending:
     """The job of one steward."""
 
     def __init__(self, meta: Metadata, timings: Timings) -> None:
@@ -49,7 +49,7 @@ class PastTending:
         after: int | None = 0
         while after is not None:
             try:
-                page = await self._meta.read(ListPasts(after), deadline=self._deadline())
+                page = await self._meta.read(ListSnapshotSummaries(after), deadline=self._deadline())
             except Refused:  # by a member of a release without snapshots
                 break
             due += [past.bucket.name for past in page.pasts if past.due]
@@ -60,7 +60,7 @@ class PastTending:
         """Send one command, and return whether the bucket has more to free."""
         try:
             async with throttled(SLEEP_PER_COMMAND):
-                return (await self._meta.commit(TendPast(bucket, epoch), deadline=self._deadline())).more
+                return (await self._meta.commit(TendSnapshots(bucket, epoch), deadline=self._deadline())).more
         except Refused as error:
             if error.code != "NoSuchBucket":
                 raise

@@ -12,12 +12,12 @@ from api.data.nodes import Nodes
 from api.data.reader import Reader
 from api.data.writer import Writer
 from api.events.notifications.delivery import Deliveries
-from api.host_sync.follower import TrustFollower
+from api.host_sync.follower import HostSync
 from api.host_sync.restarts import wait_for_restart
 from api.kms.object_keys import ObjectKeys
 from api.kms.service import KeyService
 from api.operations.object_reads import Reads
-from api.steward.bucket_snapshots import PastTending
+from api.steward.bucket_snapshots import SnapshotTending
 from api.steward.cluster_keys import FileSealer
 from api.steward.conversion import BucketConversion
 from api.steward.down_disks import DownDisks
@@ -92,7 +92,7 @@ async def run_steward(
     for_clients = partial(bucket_jobs, config, meta, keys.sealer)
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
-        await nursery.start(TrustFollower(config, meta, me).run)
+        await nursery.start(HostSync(config, meta, me).run)
         await nursery.start(keys.run)
         await nursery.start(nodes.run)
         await nursery.start(reader.run)
@@ -136,7 +136,7 @@ async def maintain(
             expiration.job(epoch),
             subscriptions.job(epoch),
             feed_trimming.job(epoch),
-            PastTending(meta, timings).job(epoch),
+            SnapshotTending(meta, timings).job(epoch),
             garbage.job(epoch),
             *(job(epoch) for job in more),
             *([] if keys is None else Rewrapping(meta, keys, timings).jobs(epoch)),

@@ -5,7 +5,7 @@ from functools import partial
 import trio
 
 from api.feed.follower import Follower, OpenHandler
-from api.feed.watch import SUBSCRIPTIONS, News, read_feeds_as_of
+from api.feed.watch import SUBSCRIPTIONS, FeedWatch, read_feeds_as_of
 from api.workers.worker import Job
 from cluster.errors import TrilithError
 from cluster.limits import Timings
@@ -26,7 +26,7 @@ class Subscriptions:
         self._meta = meta
         self._timings = timings
         self._open_handler = open_handler
-        self._news = News(meta, timings.metadata_deadline_s)
+        self._watch = FeedWatch(meta, timings.metadata_deadline_s)
 
     def job(self, epoch: int) -> Job:
         """The job for the steward of that epoch. Its one step lasts as long as the lease."""
@@ -64,11 +64,11 @@ class Subscriptions:
                     if name in stopped:  # the attempts of two generations must not overlap
                         await stopped[name].wait()
                     running[name] = (
-                        Follower(self._meta, self._news, self._timings, epoch, *wanted[name]),
+                        Follower(self._meta, self._watch, self._timings, epoch, *wanted[name]),
                         trio.CancelScope(),
                     )
                     stopped[name] = trio.Event()
                     nursery.start_soon(follow, name, *running[name])
                 await trio.sleep(PAUSE_S if feeds else POLL_S)
                 if feeds:
-                    await self._news.wait(SUBSCRIPTIONS, revision)
+                    await self._watch.wait(SUBSCRIPTIONS, revision)

@@ -26,6 +26,7 @@ from cluster.limits import GIB, KIB, Limits
 from metaraft.check.feeds import wrong_feed_rows
 from metaraft.protocol import targets as stored
 from metaraft.protocol.commands.feeds import ReplayChanges, SetSubscriptions
+from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.feed import Subscriber
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries.feeds import GetFeed
@@ -79,7 +80,7 @@ async def _play(limits: Limits, world: ClockedWorld, nursery: trio.Nursery) -> N
 
 async def _subscribe(world: ClockedWorld, meta: MetadataClient, checker: FeedChecker) -> _Targets:
     for name in ("one", "two"):
-        await meta.commit(stored.SetTarget(stored.Target(name, "webhook", "http://target")), deadline=_deadline())
+        await meta.commit(SetTarget(stored.Target(name, "webhook", "http://target")), deadline=_deadline())
     targets: _Targets = {}
     for bucket, subscribers in _SUBSCRIBERS.items():
         await meta.commit(SetSubscriptions(bucket, subscribers), deadline=_deadline())

@@ -1,7 +1,7 @@
 """Simulates rewrites for one seed: two stewards encrypt, recode and move versions that clients overwrite, copy and
 delete, while garbage is collected, stewards die or pause, and old commands arrive again.
 
-`simulate_past` adds transactions, snapshots, the window, restores and clones.
+`simulate_bucket_snapshots` adds transactions, snapshots, the history, restores and clones.
 """
 
 from collections.abc import AsyncIterator
@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from api.data.buffers import BufferPool
 from api.data.nodes import Nodes
 from api.data.writer import Writer
-from api.steward.bucket_snapshots import PastTending
+from api.steward.bucket_snapshots import SnapshotTending
 from api.steward.conversion import BucketConversion
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon
@@ -25,8 +25,8 @@ from api.steward.repair.reconciler import Reconciler
 from api.steward.rewrites import version
 from api.steward.rewrites.worker import rewriting_job
 from api.workers.worker import Job, run_jobs
-from chaos.sim.bucket_snapshots.invariants import PastState
-from chaos.sim.bucket_snapshots.workload import PastWorkload
+from chaos.sim.bucket_snapshots.invariants import SnapshotState
+from chaos.sim.bucket_snapshots.workload import SnapshotWorkload
 from chaos.sim.chunks.client import SimulatedClient
 from chaos.sim.chunks.daemon import Daemon, Disk
 from chaos.sim.chunks.metadata import MetadataClient
@@ -60,9 +60,11 @@ def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript 
     return _simulate(partial(_play, CheckedState, Workload), seed, operations, transcript)
 
 
-def simulate_past(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
-    """The same with buckets that keep their past."""
-    return _simulate(partial(_play, PastState, PastWorkload), seed, operations, transcript)
+def simulate_bucket_snapshots(
+    seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None
+) -> Outcome:
+    """The same with buckets that have snapshots and a history."""
+    return _simulate(partial(_play, SnapshotState, SnapshotWorkload), seed, operations, transcript)
 
 
 def _simulate(play: Play, seed: int, operations: int, transcript: Transcript | None) -> Outcome:
@@ -149,7 +151,7 @@ class _Cluster:
                     BucketConversion(meta, nodes, TIMINGS, repair.check_soon).job(epoch),
                     rewriting_job(meta, nodes, content, self._world.config, epoch),
                     GarbageCollector(meta, nodes, horizon, TIMINGS).job(epoch),
-                    PastTending(meta, TIMINGS).job(epoch),
+                    SnapshotTending(meta, TIMINGS).job(epoch),
                     orphans.job(),
                     *repair.jobs(epoch),
                 ]

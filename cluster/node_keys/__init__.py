@@ -1,1 +1,1 @@
-"""Which peers count: the register of public keys, its copy on each host, and the check of each connection."""
+"""Which peers count: the registry of public keys, its copy on each host, and the check of each connection."""

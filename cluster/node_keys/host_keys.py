@@ -1,4 +1,4 @@
-"""The public keys that the nodes of this host use. Members and chunk daemons report them, to fill a new register."""
+"""The public keys that the nodes of this host use. Members and chunk daemons report them, to fill a new registry."""
 
 from pathlib import Path
 

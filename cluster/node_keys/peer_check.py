@@ -1,7 +1,7 @@
-"""Checks the peers of a process against the host's copy of the register, the file `tls/register`.
+"""Checks the peers of a process against the host's copy of the registry, the file `tls/register`.
 
 All processes of a host share the file, so each can check peers from its start on, without a leader. Members copy the
-register from their database, and API processes and stewards from the leader. Besides, the two ends of each new
+registry from their database, and API processes and stewards from the leader. Besides, the two ends of each new
 connection compare their revisions (`cluster.rpc.handshake`), which is how chunk daemons and returning hosts get it.
 
 Rules:
@@ -28,15 +28,15 @@ from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
 from cluster.identity import NodeIdentity, file_version
 from cluster.log import get_logger
-from cluster.node_keys.registry import NodeKey, Register, key_in
+from cluster.node_keys.registry import NodeKey, Registry, key_in
 
 FILE_NAME = "register"
 
 CHECK_S = 0.5
 """How often a process looks whether another process has replaced the file (chosen)."""
 
-encode_register = msgspec.msgpack.Encoder().encode
-decode_register = msgspec.msgpack.Decoder(Register).decode
+encode_registry = msgspec.msgpack.Encoder().encode
+decode_registry = msgspec.msgpack.Decoder(Registry).decode
 
 _log = get_logger("identity")
 
@@ -52,38 +52,38 @@ class Link(Protocol):
     def close(self) -> None: ...
 
 
-class Gate:
-    """The copy of the register in a `tls` folder, and the connections of this process that it has admitted."""
+class PeerCheck:
+    """The copy of the registry in a `tls` folder, and the connections of this process that it has admitted."""
 
     def __init__(self, folder: Path, cluster_id: str) -> None:
         self._folder = folder
         self._file = folder / FILE_NAME
-        self._register = Register(cluster_id)
+        self._registry = Registry(cluster_id)
         self._is_stored = True
         self._version: tuple[int, int] | None = None
         self._watching = trio.lowlevel.RunVar[trio.Lock]("watching")  # a process may run trio several times
         self._links = WeakKeyDictionary[Link, NodeKey]()
 
-    def current(self) -> Register:
-        """The newest register that this host has. Costs a `stat`."""
+    def current(self) -> Registry:
+        """The newest registry that this host has. Costs a `stat`."""
         if (version := file_version(self._file)) != self._version:
             self._version = version
             stored = self._stored()
             is_replaced = self._is_stored and stored.revision > 0
-            if is_replaced or stored.revision >= self._register.revision:
+            if is_replaced or stored.revision >= self._registry.revision:
                 self._use(stored)
                 self._is_stored = True
-        return self._register
+        return self._registry
 
-    async def adopt(self, register: Register, *, forged: Register | None = None) -> None:
-        """Use a register and store it for the other processes, if it is newer than the present one, or if the present
+    async def adopt(self, registry: Registry, *, forged: Registry | None = None) -> None:
+        """Use a registry and store it for the other processes, if it is newer than the present one, or if the present
         one is `forged`."""
-        if register.revision > self.current().revision or self._register == forged:
-            self._use(register)
+        if registry.revision > self.current().revision or self._registry == forged:
+            self._use(registry)
             self._is_stored = False
             try:
-                await trio.to_thread.run_sync(self._store, register, forged)
-                self._is_stored |= self._register is register  # `current` may have read the file meanwhile
+                await trio.to_thread.run_sync(self._store, registry, forged)
+                self._is_stored |= self._registry is registry  # `current` may have read the file meanwhile
             except OSError as error:
                 _log.warning("register_not_stored", file=str(self._file), reason=str(error))
 
@@ -91,12 +91,12 @@ class Gate:
         """Admit a connection, until its peer's key is withdrawn. Raises Refused (LockedOut)."""
         self.current()
         if not self._counts(link, key):
-            why = "was withdrawn" if self._register.is_withdrawn(key) else "is not registered"
+            why = "was withdrawn" if self._registry.is_withdrawn(key) else "is not registered"
             raise Refused("LockedOut", f"the key of {key.name} {why} in this cluster")
         self._links[link] = key
 
     async def wait_changed(self, revision: int) -> None:
-        """Wait until the register has another revision. Of all waiting tasks, only one looks at the file."""
+        """Wait until the registry has another revision. Of all waiting tasks, only one looks at the file."""
         lock = self._watching.get(trio.Lock())
         self._watching.set(lock)
         if self.current().revision == revision:
@@ -110,46 +110,46 @@ class Gate:
             self.current()
             await trio.sleep(CHECK_S)
 
-    def _use(self, register: Register) -> None:
-        self._register = register
+    def _use(self, registry: Registry) -> None:
+        self._registry = registry
         for link, key in list(self._links.items()):
             if not link.closed and not self._counts(link, key):
                 _log.warning("peer_locked_out", peer=key.name)
                 link.close()
 
     def _counts(self, link: Link, key: NodeKey) -> bool:
-        if self._register.admits(key):
+        if self._registry.admits(key):
             return True
-        return not self._register.is_withdrawn(key) and _is_local(link) and key == stored_key(self._folder, key.name)
+        return not self._registry.is_withdrawn(key) and _is_local(link) and key == stored_key(self._folder, key.name)
 
-    def _stored(self) -> Register:
-        empty = Register(self._register.cluster_id)
+    def _stored(self) -> Registry:
+        empty = Registry(self._registry.cluster_id)
         try:
-            found = decode_register(self._file.read_bytes())
+            found = decode_registry(self._file.read_bytes())
         except FileNotFoundError:
             return empty
         except (OSError, *UNDECODABLE) as error:
             reason = f"{error}; other hosts are refused until a member replaces the file, or you delete it"
             _log.error("register_unreadable", file=str(self._file), reason=reason)
-            return Register(empty.cluster_id, enforced=True)
+            return Registry(empty.cluster_id, enforced=True)
         return found if found.cluster_id == empty.cluster_id else empty  # a restored cluster may reuse the folder
 
-    def _store(self, register: Register, forged: Register | None) -> None:
+    def _store(self, registry: Registry, forged: Registry | None) -> None:
         with open(self._folder / f"{FILE_NAME}.lock", "a") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            if (stored := self._stored()).revision < register.revision or stored == forged:
-                write_file(self._file, encode_register(register), 0o644)
+            if (stored := self._stored()).revision < registry.revision or stored == forged:
+                write_file(self._file, encode_registry(registry), 0o644)
 
 
-def gate_of(me: NodeIdentity) -> Gate | None:
-    """The gate of a node. None if the node has no certificate."""
-    return None if me.files is None else gate_in(me.files.folder, me.cluster_id)
+def peer_check_of(me: NodeIdentity) -> PeerCheck | None:
+    """The check of a node. None if the node has no certificate."""
+    return None if me.files is None else peer_check_in(me.files.folder, me.cluster_id)
 
 
 @cache
-def gate_in(folder: Path, cluster_id: str) -> Gate:
-    """This process's gate for a `tls` folder."""
-    return Gate(folder, cluster_id)
+def peer_check_in(folder: Path, cluster_id: str) -> PeerCheck:
+    """This process's check for a `tls` folder."""
+    return PeerCheck(folder, cluster_id)
 
 
 def stored_key(folder: Path, name: str) -> NodeKey | None:

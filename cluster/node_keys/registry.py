@@ -1,14 +1,14 @@
-"""The register: the public keys of the cluster's nodes, and the host of each. Pure.
+"""The registry: the public keys of the cluster's nodes, and the host of each. Pure.
 
-The register in the log is the original, and each host has a copy (`cluster.node_keys.peer_check`). A certificate of the
+The registry in the log is the original, and each host has a copy (`cluster.node_keys.peer_check`). A certificate of the
 cluster's CA is not enough to count as a peer, because every host has the CA's key.
 
 Rules:
 * A withdrawn key never counts again.
-* Until the register is `enforced`, every other key counts. A cluster of an earlier release first has to collect the
+* Until the registry is `enforced`, every other key counts. A cluster of an earlier release first has to collect the
   keys of all its hosts.
 * Each revision and each entry is signed by its sponsor, the node that has committed it. A host takes a revision from a
-  peer only if it trusts that sponsor. So a withdrawn host cannot pass a register of its own on through a host that has
+  peer only if it trusts that sponsor. So a withdrawn host cannot pass a registry of its own on through a host that has
   not heard of the withdrawal.
 * A host that was down follows the entries' signatures from the keys that it knows to the sponsor.
 * A chunk daemon is no sponsor.
@@ -66,7 +66,7 @@ class KeyEntry(msgspec.Struct, frozen=True, array_like=True):
     withdrawn: bool = False
 
 
-class Register(msgspec.Struct, frozen=True, array_like=True):
+class Registry(msgspec.Struct, frozen=True, array_like=True):
     """The entries in the order of their registration. `revision` rises by one with each change. `signature`
     is by the public key `sponsor`, and covers all other fields."""
 
@@ -118,16 +118,16 @@ class Sponsor:
                 return key
         raise Refused("BadKeys", "the key of this node is not an elliptic curve key, so it cannot register others")
 
-    def entry(self, register: Register, key: NodeKey, host: str) -> KeyEntry:
-        """An entry for the next revision of the register. Raises Refused (BadKeys)."""
-        revision = register.revision + 1
-        signature = self._key.sign(_signed(register, key, revision), ec.ECDSA(hashes.SHA256()))
+    def entry(self, registry: Registry, key: NodeKey, host: str) -> KeyEntry:
+        """An entry for the next revision of the registry. Raises Refused (BadKeys)."""
+        revision = registry.revision + 1
+        signature = self._key.sign(_signed(registry, key, revision), ec.ECDSA(hashes.SHA256()))
         return KeyEntry(key, host, revision, public_bytes(self._key.public_key()), signature)
 
-    def next_revision(self, register: Register) -> Register:
-        """A changed register as its next revision. Raises Refused (BadKeys)."""
-        register = replace(register, revision=register.revision + 1, sponsor=public_bytes(self._key.public_key()))
-        return replace(register, signature=self._key.sign(_signed_whole(register), ec.ECDSA(hashes.SHA256())))
+    def next_revision(self, registry: Registry) -> Registry:
+        """A changed registry as its next revision. Raises Refused (BadKeys)."""
+        registry = replace(registry, revision=registry.revision + 1, sponsor=public_bytes(self._key.public_key()))
+        return replace(registry, signature=self._key.sign(_signed_whole(registry), ec.ECDSA(hashes.SHA256())))
 
 
 def key_in(certificate: bytes) -> NodeKey:
@@ -137,31 +137,31 @@ def key_in(certificate: bytes) -> NodeKey:
 
 
 def public_bytes(key: "PublicKeyTypes") -> bytes:
-    """A public key in the form that the register has."""
+    """A public key in the form that the registry has."""
     return key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
 
 
-def with_keys(register: Register, host: str, keys: Iterable[NodeKey], sponsor: Sponsor) -> Register:
+def with_keys(registry: Registry, host: str, keys: Iterable[NodeKey], sponsor: Sponsor) -> Registry:
     """Add the keys that have no entry and are not withdrawn. Over the limit, the oldest withdrawn entries are dropped.
     Raises Refused (TooManyNodeKeys)."""
-    new = [key for key in dict.fromkeys(keys) if register.find(key) is None and not register.is_withdrawn(key)]
-    entries = [*register.entries, *(sponsor.entry(register, key, host or key.name) for key in new)]
+    new = [key for key in dict.fromkeys(keys) if registry.find(key) is None and not registry.is_withdrawn(key)]
+    entries = [*registry.entries, *(sponsor.entry(registry, key, host or key.name) for key in new)]
     while len(entries) > NODE_KEYS_MAX:
         oldest = next((entry for entry in entries if entry.withdrawn), None)
         if oldest is None:
             message = f"a cluster has at most {NODE_KEYS_MAX} keys of processes; remove the hosts that are gone"
             raise Refused("TooManyNodeKeys", message)
         entries.remove(oldest)
-    return replace(register, entries=tuple(entries))
+    return replace(registry, entries=tuple(entries))
 
 
-def with_keys_in_use(register: Register, host: str, keys: Collection[NodeKey], sponsor: Sponsor) -> Register:
+def with_keys_in_use(registry: Registry, host: str, keys: Collection[NodeKey], sponsor: Sponsor) -> Registry:
     """Record the keys that a host uses: add them, and withdraw the host's earlier keys of the same nodes.
 
     Keys that were made for an unknown host get this host. So does the key that this host has made for a member, which
     may have run on another host at that time. If the host's address has changed, all its keys get the new one.
     """
-    former = {entry.host for entry in register.recipients if entry.key in keys}
+    former = {entry.host for entry in registry.recipients if entry.key in keys}
     own = {key.public for key in keys}
 
     def belongs_here(entry: KeyEntry) -> bool:
@@ -170,7 +170,7 @@ def with_keys_in_use(register: Register, host: str, keys: Collection[NodeKey], s
 
     entries = [
         replace(entry, host=host) if belongs_here(entry) else entry
-        for entry in with_keys(register, host, keys, sponsor).entries
+        for entry in with_keys(registry, host, keys, sponsor).entries
     ]
     used = {(one.key.name, one.key.role): one for one in entries if one.key in keys and not one.withdrawn}
 
@@ -184,25 +184,25 @@ def with_keys_in_use(register: Register, host: str, keys: Collection[NodeKey], s
         )
 
     entries = [replace(entry, withdrawn=True) if is_replaced(entry) else entry for entry in entries]
-    return replace(register, entries=tuple(entries))
+    return replace(registry, entries=tuple(entries))
 
 
-def without_hosts(register: Register, hosts: Collection[str], chunkds: Collection[str]) -> Register:
+def without_hosts(registry: Registry, hosts: Collection[str], chunkds: Collection[str]) -> Registry:
     """Withdraw all keys of the hosts that have one of these addresses, or one of these chunk daemons. A node's
     name serves as the address of a key whose host is not known.
 
     Nothing changes if the keys of these daemons were withdrawn already, because a successor may have the address.
     """
-    theirs = [entry for entry in register.entries if entry.key.name in chunkds]
+    theirs = [entry for entry in registry.entries if entry.key.name in chunkds]
     if theirs and all(entry.withdrawn for entry in theirs):
-        return register
+        return registry
     gone = {*hosts, *(entry.host for entry in theirs if not entry.withdrawn)}
-    entries = (replace(entry, withdrawn=True) if entry.host in gone else entry for entry in register.entries)
-    return replace(register, entries=tuple(entries))
+    entries = (replace(entry, withdrawn=True) if entry.host in gone else entry for entry in registry.entries)
+    return replace(registry, entries=tuple(entries))
 
 
-def may_replace(known: Register, offered: Register, sender: NodeKey) -> bool:
-    """Whether a host takes the register that a peer offers, in place of the one that it knows."""
+def may_replace(known: Registry, offered: Registry, sender: NodeKey) -> bool:
+    """Whether a host takes the registry that a peer offers, in place of the one that it knows."""
     if offered.cluster_id != known.cluster_id or offered.revision <= known.revision:
         return False
     if not known.enforced:  # the host may know no sponsor yet
@@ -222,13 +222,13 @@ def _is_unplaced(entry: KeyEntry) -> bool:
     return entry.host == entry.key.name
 
 
-def _signed(register: Register, key: NodeKey, revision: int) -> bytes:
-    return msgspec.msgpack.encode(("trilith 1 node key", register.cluster_id, key, revision))
+def _signed(registry: Registry, key: NodeKey, revision: int) -> bytes:
+    return msgspec.msgpack.encode(("trilith 1 node key", registry.cluster_id, key, revision))
 
 
-def _signed_whole(register: Register) -> bytes:
-    head = (register.cluster_id, register.revision, register.enforced)
-    return msgspec.msgpack.encode(("trilith 1 register", *head, register.entries))
+def _signed_whole(registry: Registry) -> bytes:
+    head = (registry.cluster_id, registry.revision, registry.enforced)
+    return msgspec.msgpack.encode(("trilith 1 register", *head, registry.entries))
 
 
 def _is_signed(sponsor: bytes, signature: bytes, signed: bytes) -> bool:

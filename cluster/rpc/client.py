@@ -18,7 +18,7 @@ from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
-from cluster.node_keys.peer_check import CHECK_S, Gate, gate_of
+from cluster.node_keys.peer_check import CHECK_S, PeerCheck, peer_check_of
 from cluster.rpc.frames import (
     HEADER_BYTES,
     NO_TRACE,
@@ -114,19 +114,19 @@ class Channel:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Connect, and reconnect with backoff, until cancelled. Reports started at once."""
         task_status.started()
-        if (gate := gate_of(self._me)) is None:
+        if (check := peer_check_of(self._me)) is None:
             await self._keep_connected()
             return
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._pass_on_register, gate)
+            nursery.start_soon(self._pass_on_registry, check)
             await self._keep_connected()
 
-    async def _pass_on_register(self, gate: Gate) -> None:
-        """Follow the host's register, and give the peer each new revision, by the handshake of a further connection."""
-        passed = gate.current().revision
+    async def _pass_on_registry(self, check: PeerCheck) -> None:
+        """Follow the host's registry, and give the peer each new revision, by the handshake of a further connection."""
+        passed = check.current().revision
         while True:
-            await gate.wait_changed(passed)
-            revision = gate.current().revision
+            await check.wait_changed(passed)
+            revision = check.current().revision
             if not isinstance(self.dial, TcpAddress):
                 passed = revision
             elif self.connected:

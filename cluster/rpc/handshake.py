@@ -3,8 +3,8 @@
 The client sends a HELLO; the server responds with its own, or with an ERROR that says what does not match, and closes.
 Nothing else is read before that, and no frame longer than HELLO_BYTES_MAX.
 
-With TLS, the end that has the newer register of keys (`cluster.node_keys`) then sends it. An end checks the other's key
-at once if its own register is as new, and otherwise after it has received the other's.
+With TLS, the end that has the newer registry of keys (`cluster.node_keys`) then sends it. An end checks the other's key
+at once if its own registry is as new, and otherwise after it has received the other's.
 """
 
 from typing import Literal
@@ -16,7 +16,7 @@ from cluster.config import Address
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity, peer_role
 from cluster.limits import MIB
-from cluster.node_keys.peer_check import decode_register, encode_register, gate_of
+from cluster.node_keys.peer_check import decode_registry, encode_registry, peer_check_of
 from cluster.node_keys.registry import key_in, may_replace
 from cluster.rpc.frames import (
     HEADER_BYTES,
@@ -38,8 +38,8 @@ type Mode = Literal["mux", "transfer"]
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=False):
     """Body of a HELLO frame, in both directions. `expects` is the name that the peer should have; `role` is empty in
-    earlier versions. `trace_contexts`: the node accepts the messages of `cluster.rpc.trace_context`. `register` is
-    the revision of its register, or None if it exchanges none."""
+    earlier versions. `trace_contexts`: the node accepts the messages of `cluster.rpc.trace_context`. `registry` is
+    the revision of its registry, or None if it exchanges none."""
 
     cluster_id: str
     service: str
@@ -50,10 +50,10 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     protocol_max: int = PROTOCOL_VERSION
     role: str = ""
     trace_contexts: bool = False
-    register: int | None = None
+    registry: int | None = None
 
 
-_REGISTER_BYTES_MAX = MIB
+_REGISTRY_BYTES_MAX = MIB
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Hello)
@@ -100,7 +100,7 @@ async def connect(
 async def client_handshake(connection: Connection, service: str, mode: Mode, peer: str, me: NodeIdentity) -> None:
     """The client's half. Raises the server's refusal, Refused (WrongName, LockedOut), Unavailable (NotConnected)."""
     check = _KeyCheck(connection, me)
-    mine = Hello(me.cluster_id, service, mode, me.name, peer, role=me.role, register=check.revision)
+    mine = Hello(me.cluster_id, service, mode, me.name, peer, role=me.role, registry=check.revision)
     try:
         await connection.send_all(encode(Kind.HELLO, body=_encoder.encode(mine)))
         frame = await receive_frame(connection, HELLO_BYTES_MAX)
@@ -150,7 +150,7 @@ async def server_handshake(connection: Connection, service: str, me: NodeIdentit
         hello.name,
         role=me.role,
         trace_contexts=True,
-        register=check.revision,
+        registry=check.revision,
     )
     await connection.send_all(encode(Kind.HELLO, body=_encoder.encode(mine)))
     await check.exchange(hello)
@@ -164,34 +164,34 @@ class _KeyCheck:
 
     def __init__(self, connection: Connection, me: NodeIdentity) -> None:
         self._connection = connection
-        self._gate = None if connection.certificate is None else gate_of(me)
-        self._known = None if self._gate is None else self._gate.current()
+        self._check = None if connection.certificate is None else peer_check_of(me)
+        self._known = None if self._check is None else self._check.current()
         self.revision = None if self._known is None else self._known.revision
 
     def admit_unless_behind(self, theirs: Hello) -> None:
-        """Check the key, unless the other end is about to send a newer register. Raises Refused (LockedOut)."""
-        if self._gate is not None and (theirs.register or 0) <= (self.revision or 0):
-            self._gate.admit(self._connection, key_in(self._connection.certificate or b""))
+        """Check the key, unless the other end is about to send a newer registry. Raises Refused (LockedOut)."""
+        if self._check is not None and (theirs.registry or 0) <= (self.revision or 0):
+            self._check.admit(self._connection, key_in(self._connection.certificate or b""))
 
     async def exchange(self, theirs: Hello) -> None:
-        """Send the newer register, or receive it and check the key. Raises Refused (LockedOut), FrameError."""
-        if self._gate is None or self._known is None or theirs.register in (None, self.revision):
+        """Send the newer registry, or receive it and check the key. Raises Refused (LockedOut), FrameError."""
+        if self._check is None or self._known is None or theirs.registry in (None, self.revision):
             return
-        if (theirs.register or 0) < self._known.revision:
-            await self._connection.send_all(encode(Kind.HELLO, body=encode_register(self._known)))
+        if (theirs.registry or 0) < self._known.revision:
+            await self._connection.send_all(encode(Kind.HELLO, body=encode_registry(self._known)))
             return
         frame, key = (
-            await receive_frame(self._connection, _REGISTER_BYTES_MAX),
+            await receive_frame(self._connection, _REGISTRY_BYTES_MAX),
             key_in(self._connection.certificate or b""),
         )
         try:
-            offered = decode_register(b"" if frame is None else frame.body)
-            is_taken = may_replace(self._gate.current(), offered, key)
+            offered = decode_registry(b"" if frame is None else frame.body)
+            is_taken = may_replace(self._check.current(), offered, key)
         except UNDECODABLE as error:
-            raise FrameError(f"the register of {key.name} cannot be read: {error}") from error
+            raise FrameError(f"the registry of {key.name} cannot be read: {error}") from error
         if is_taken:
-            await self._gate.adopt(offered)
-        self._gate.admit(self._connection, key)
+            await self._check.adopt(offered)
+        self._check.admit(self._connection, key)
 
 
 async def send_refusal(connection: Connection, error: TrilithError) -> None:

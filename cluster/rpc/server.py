@@ -18,7 +18,7 @@ from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, U
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
-from cluster.node_keys.peer_check import gate_of
+from cluster.node_keys.peer_check import peer_check_of
 from cluster.rpc import trace_context
 from cluster.rpc.client import Channel
 from cluster.rpc.frames import (
@@ -157,8 +157,8 @@ async def serve(
     """Serve until cancelled; reports started with the actual address. Raises as `open_listener` does."""
     async with open_listener(listen, me) as listener, trio.open_nursery() as nursery:
         task_status.started(listener.address)
-        if (gate := gate_of(me)) is not None:
-            nursery.start_soon(gate.watch)
+        if (check := peer_check_of(me)) is not None:
+            nursery.start_soon(check.watch)
         free_slots = trio.Semaphore(limits.rpc_connections_max)
         server = _Server(service, listener, me, limits, timings, free_slots)
         while True:

@@ -12,7 +12,7 @@
 * State time continues from the value in the rows. As usual, the first leader moves state time forward to its wall
   clock, if that clock is ahead.
 * Each subscription of a change feed keeps its cursor, and gets a gap.
-* The register of keys and the shared files are removed. The new hosts register their own keys.
+* The registry of keys and the shared files are removed. The new hosts register their own keys.
 * The slots belong to the new members. The steward's lease is removed, so that the next steward need not wait for the
   lease to expire. The stored results of commands stay, so a client that repeats a command gets the original result.
 """

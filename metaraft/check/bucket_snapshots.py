@@ -1,4 +1,4 @@
-"""Compares the rows of each bucket's past with one another, for `trilith check`. Pure reads."""
+"""Compares the rows of each bucket's snapshots and history with one another, for `trilith check`. Pure reads."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -9,7 +9,7 @@ from metaraft.protocol.bucket_snapshots import Snapshot
 from metaraft.protocol.model import Bucket, DeleteMarker, Usage, Version
 from metaraft.rows.bucket_snapshots.snapshots import is_shown, labeled, snapshots_of, span_of
 from metaraft.rows.bucket_snapshots.timeline import Timeline, timeline_of
-from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES, decode_usage, kept_key, listing_key
+from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES, decode_usage, listing_key, preserved_usage_key
 from metaraft.rows.lookups import decode_bucket
 from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, Reader, bucket_key, prefix, space_key, successor
 
@@ -18,8 +18,8 @@ _KINDS = (Kind.PAST, Kind.FORMER, Kind.ENDED, Kind.SNAPSHOT, Kind.LABEL, Kind.KE
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 
 
-def wrong_past(rows: Reader, space: int) -> Iterator[str]:
-    """A line for each fault in the past of a bucket."""
+def wrong_snapshot_rows(rows: Reader, space: int) -> Iterator[str]:
+    """A line for each fault in the snapshots and history of a bucket."""
     with_rows = {bucket_id for kind in _KINDS for bucket_id in _bucket_ids(rows, space, kind)}
     start = space_key(space, Kind.BUCKET)
     for _, value in rows.scan(start, successor(start)):
@@ -59,7 +59,10 @@ def _faults(rows: Reader, bucket: Bucket) -> Iterator[str]:
         )
         faults["ended versions that still exist"] += rows.get(prefix(Kind.VERSION) + row_key[1:]) is not None
         if version is not None and not isinstance(version.body, DeleteMarker):
-            for key in {kept_key(bucket), kept_key(bucket, *span_of(revisions, version.revision, ended) or ())}:
+            for key in {
+                preserved_usage_key(bucket),
+                preserved_usage_key(bucket, *span_of(revisions, version.revision, ended) or ()),
+            }:
                 sizes[key] += version.size
                 objects[key] += 1
     faults["ENDED rows without their row"] = sum(1 for _ in _scan(rows, bucket, Kind.ENDED)) - indexed

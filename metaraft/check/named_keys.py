@@ -24,7 +24,7 @@ _decode_upload = msgspec.msgpack.Decoder(Upload).decode
 
 class Keyless(msgspec.Struct, frozen=True):
     """An upload (id in hex), or else a version, that needs the removed key `named_key`. `revision` is None for a null
-    version. An `ended` version is only in the past of its bucket."""
+    version. An `ended` version exists only as a preserved version."""
 
     bucket: str
     key: str

@@ -16,7 +16,7 @@ from itertools import batched, chain
 
 import msgspec
 
-from metaraft.check.bucket_snapshots import wrong_past
+from metaraft.check.bucket_snapshots import wrong_snapshot_rows
 from metaraft.check.classes import wrong_classes
 from metaraft.check.feeds import wrong_feed_rows
 from metaraft.check.iam import wrong_access_rows
@@ -77,7 +77,7 @@ class WrongCounters(msgspec.Struct):
     """The counters that are wrong. `wrong_chunks` is the number of chunks with a wrong count, and `chunks` lists the
     first of these chunks. `access` describes wrong rows of access control, `quotas` wrong quotas, `feeds`
     wrong rows of change feeds, `replication` wrong backlogs, `rewrites` wrong rows of rewrites, `classes` wrong counts
-    of storage classes, `past` wrong rows of snapshots and windows, and `lifecycle` buckets whose rows of lifecycle
+    of storage classes, `past` wrong rows of snapshots and histories, and `lifecycle` buckets whose rows of lifecycle
     rules are missing or left over."""
 
     wrong_chunks: int = 0
@@ -113,7 +113,7 @@ def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
     found.lifecycle += _wrong_lifecycle_rows(rows, space)
     found.classes += wrong_classes(rows, space)
     found.rewrites += wrong_rewrites(rows, space)
-    found.past += wrong_past(rows, space)
+    found.past += wrong_snapshot_rows(rows, space)
     for groups in batched(wrong, max(1, _AT_ONCE_MAX * len(sums) // max(1, chunks)), strict=False):
         for one in _count_each(rows, space, frozenset(groups)):
             found.wrong_chunks += 1

@@ -47,7 +47,7 @@ from metaraft.protocol.queries import QueryRequest
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.query.objects import get_object
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, LmdbReader
-from metaraft.rows.lookups import access_news
+from metaraft.rows.lookups import access_changes_since
 from metaraft.rows.schema import LEVEL, SCHEMA
 
 HEARTBEATS_MAX = 3
@@ -105,7 +105,7 @@ class DirectReader:
         try:
             with members[position].database.begin() as transaction:
                 rows = LmdbReader(transaction)
-                found = encode(get_object(rows, space, query, 0)), *access_news(rows, known)
+                found = encode(get_object(rows, space, query, 0)), *access_changes_since(rows, known)
         except (lmdb.Error, Corrupt, AssertionError, *UNDECODABLE):
             return None
         if (ended := self._clock()) > now + SLOW_S:

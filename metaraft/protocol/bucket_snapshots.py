@@ -21,7 +21,7 @@ SCHEDULES_MAX = 8
 """Schedules of one bucket (chosen)."""
 
 HISTORY_MS_MAX = 3650 * 86_400_000
-"""The longest window, and the longest period of a schedule: ten years (chosen)."""
+"""The longest history, and the longest period of a schedule: ten years (chosen)."""
 
 LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 """A label has no colon, so no time of day is a label."""
@@ -31,8 +31,8 @@ SCHEDULED = "auto-"
 
 
 class Point(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A place in a bucket's past: a snapshot by its `label` or its `revision`, or else a time in the window. The state
-    at a time includes the changes of that millisecond."""
+    """A place in a bucket's snapshots or history: a snapshot by its `label` or its `revision`, or else a time in the
+    history. The state at a time includes the changes of that millisecond."""
 
     revision: int = 0
     label: str = ""

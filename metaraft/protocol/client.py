@@ -25,7 +25,7 @@ from metaraft.protocol.feed import Origin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
 from metaraft.protocol.messages import MemberStatus, Method, decode_members, decode_status
 from metaraft.protocol.model import DEFAULT_SPACE
-from metaraft.protocol.queries.feeds import AwaitNews
+from metaraft.protocol.queries.feeds import WatchFeeds
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.retry import (
     Backoff,
@@ -315,7 +315,7 @@ class MetaClient:
                 if error.code != "NoSuchBucket":  # it may be the alias of a time that the database has not reached
                     raise
         call = Read(self._known, query, deadline=deadline, space=space)
-        return await self._run(call, trace_id, space, urgent=type(query) is not AwaitNews)
+        return await self._run(call, trace_id, space, urgent=type(query) is not WatchFeeds)
 
     async def index(self, *, deadline: float) -> int:
         """The log index that covers every command acknowledged before this call. Raises Refused, Unavailable."""

@@ -112,7 +112,7 @@ class Feed(msgspec.Struct, array_like=True):
     purged: int = 0
 
 
-class FeedNews(msgspec.Struct, array_like=True):
+class ChangedFeeds(msgspec.Struct, array_like=True):
     """What has happened lately in the feeds of a space, for those who wait.
 
     `latest` has the newest revision of each feed that has changed after the revision `floor`, by bucket id and oldest

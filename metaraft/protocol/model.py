@@ -333,7 +333,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     snapshot: int = 0
     """The revision of its newest snapshot, or 0 if it has none."""
     history_ms: int = 0
-    """The length of the window in which it keeps every state, or 0 if the window is off."""
+    """The length of the history in which it keeps every state, or 0 if the history is off."""
     busy: tuple[str, ...] = ()
     """The prefixes whose keys only a running job may change."""
 

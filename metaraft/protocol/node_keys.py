@@ -1,12 +1,12 @@
 """The files that all hosts share, and what each host has done with them. Members below level 3 lack them.
 
-A client reads the register or the shared files, changes them, and commits the whole with the next revision. Members
+A client reads the registry or the shared files, changes them, and commits the whole with the next revision. Members
 cannot read the shared files.
 """
 
 import msgspec
 
-TRUST_LEVEL = 3
+NODE_KEYS_LEVEL = 3
 
 
 class SharedFiles(msgspec.Struct, frozen=True, array_like=True):

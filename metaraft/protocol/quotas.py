@@ -1,7 +1,7 @@
 """The values of quotas.
 
 A quota limits a bucket, or all buckets of one account together. It counts the bytes of all versions and of the parts of
-uploads in progress, and the number of versions. An ended version counts while the past keeps it. Delete markers
+uploads in progress, and the number of versions. An ended version counts while it is preserved. Delete markers
 count as nothing. A command that would exceed a quota is refused with QuotaExceeded. A command that adds nothing always
 passes, even if the usage is above a lowered quota.
 """

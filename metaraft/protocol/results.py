@@ -83,7 +83,7 @@ class Restored(msgspec.Struct, frozen=True, tag="restored"):
 
 
 class Trimmed(msgspec.Struct, frozen=True, tag="trimmed"):
-    """Whether a feed, or the past of a bucket, may have more to delete."""
+    """Whether a feed, or the snapshots and history of a bucket, may have more to delete."""
 
     more: bool
 

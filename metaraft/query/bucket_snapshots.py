@@ -11,15 +11,15 @@ from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
 from metaraft.protocol.bucket_snapshots import Point
 from metaraft.protocol.model import Bucket, Version, Which
 from metaraft.protocol.queries.bucket_snapshots import (
-    BucketPast,
     DiffBucket,
     Difference,
     DiffFound,
-    GetPast,
+    GetSnapshots,
     ListedSnapshot,
-    ListPasts,
-    PastFound,
-    PastsFound,
+    ListSnapshotSummaries,
+    SnapshotsFound,
+    SnapshotSummariesFound,
+    SnapshotSummary,
 )
 from metaraft.protocol.queries.objects import (
     ListedObject,
@@ -44,7 +44,7 @@ from metaraft.rows.bucket_snapshots.timeline import (
     stored_present,
     timeline_of,
 )
-from metaraft.rows.bucket_snapshots.versions import kept_key, kept_usage, revision_of
+from metaraft.rows.bucket_snapshots.versions import preserved_usage, preserved_usage_key, revision_of
 from metaraft.rows.bucket_snapshots.view import View
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_bucket
@@ -64,16 +64,18 @@ from metaraft.rows.schema import (
 _ROWS_PER_SUMMARY = 8
 
 
-def get_past(rows: Reader, bucket: Bucket, _query: GetPast, _rows_max: int) -> PastFound:
+def get_snapshots(rows: Reader, bucket: Bucket, _query: GetSnapshots, _rows_max: int) -> SnapshotsFound:
     """The summary and all snapshots of a bucket. `SNAPSHOTS_MAX` limits the rows that this reads."""
     listed = tuple(
-        ListedSnapshot(one, kept_usage(rows, kept_key(bucket, one.revision, one.revision)))
+        ListedSnapshot(one, preserved_usage(rows, preserved_usage_key(bucket, one.revision, one.revision)))
         for one in snapshots_of(rows, bucket)
     )
-    return PastFound(_summary(rows, bucket, timeline_of(rows, bucket)), listed)
+    return SnapshotsFound(_summary(rows, bucket, timeline_of(rows, bucket)), listed)
 
 
-def list_pasts(rows: Reader, space: int, query: ListPasts, rows_max: int) -> PastsFound:
+def list_snapshot_summaries(
+    rows: Reader, space: int, query: ListSnapshotSummaries, rows_max: int
+) -> SnapshotSummariesFound:
     """One page of summaries."""
     start = bucket_key(space, min(max(query.after, 0), REVISION_MAX), Kind.TIMELINE) + b"\x00"
     limit = max(rows_max // _ROWS_PER_SUMMARY, 1)
@@ -83,15 +85,15 @@ def list_pasts(rows: Reader, space: int, query: ListPasts, rows_max: int) -> Pas
         row = rows.get(prefix(Kind.BUCKET) + key[1:])
         assert row is not None, "a timeline is deleted with its bucket"
         pasts.append(_summary(rows, decode_bucket(row), decode_timeline(value)))
-    return PastsFound(tuple(pasts), pasts[-1].bucket.bucket_id if len(page) > limit else None)
+    return SnapshotSummariesFound(tuple(pasts), pasts[-1].bucket.bucket_id if len(page) > limit else None)
 
 
-def _summary(rows: Reader, bucket: Bucket, timeline: Timeline) -> BucketPast:
+def _summary(rows: Reader, bucket: Bucket, timeline: Timeline) -> SnapshotSummary:
     state, revision = stored_present(rows, bucket.space)
-    return BucketPast(
+    return SnapshotSummary(
         bucket=bucket,
         snapshots=timeline.snapshots,
-        kept=kept_usage(rows, kept_key(bucket)),
+        kept=preserved_usage(rows, preserved_usage_key(bucket)),
         schedules=tuple(one.schedule for one in timeline.schedules),
         oldest_ms=oldest_time(bucket, timeline, state),
         next_ms=min((one.next_ms for one in timeline.schedules), default=None),
@@ -103,7 +105,7 @@ def _summary(rows: Reader, bucket: Bucket, timeline: Timeline) -> BucketPast:
 _NUL = b"\x00"
 
 
-def list_past_objects(view: View, query: ListObjects, rows_max: int) -> ObjectsFound:
+def list_view_objects(view: View, query: ListObjects, rows_max: int) -> ObjectsFound:
     """As `list_objects`, in a view."""
     prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
     marker, nul, revision = query.after.encode().partition(_NUL)
@@ -136,7 +138,7 @@ def list_past_objects(view: View, query: ListObjects, rows_max: int) -> ObjectsF
     return ObjectsFound(tuple(objects), tuple(prefixes), None, view.bucket)
 
 
-def list_past_versions(view: View, query: ListVersions, rows_max: int) -> VersionsFound:
+def list_view_versions(view: View, query: ListVersions, rows_max: int) -> VersionsFound:
     """As `list_versions`, in a view."""
     prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
     marker, nul, _ = query.after_key.encode().partition(_NUL)

@@ -14,10 +14,10 @@ from metaraft.protocol.iam import queries as access
 from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.model import Bucket, RepairProgress, SpaceInfo, UnderReplicated, Usage
 from metaraft.protocol.queries import QueryResult
-from metaraft.protocol.queries.bucket_snapshots import DiffBucket, GetPast, ListPasts
-from metaraft.protocol.queries.feeds import AwaitNews, NewsFound
+from metaraft.protocol.queries.bucket_snapshots import DiffBucket, GetSnapshots, ListSnapshotSummaries
+from metaraft.protocol.queries.feeds import ChangedFeedsFound, WatchFeeds
 from metaraft.protocol.queries.jobs import ListJobs, ListPairs
-from metaraft.protocol.queries.node_keys import GetTrust
+from metaraft.protocol.queries.node_keys import GetNodeKeys
 from metaraft.protocol.queries.quotas import CheckRoom, GetQuotas, ListQuotas
 from metaraft.protocol.queries.replication import GetReplication, ListBacklog, ListLinks
 from metaraft.protocol.queries.rewrites import GetQueued, ListQueued, ListRewrites, SurveyBucket
@@ -40,7 +40,13 @@ from metaraft.query import (
     targets,
     users,
 )
-from metaraft.query.bucket_snapshots import diff_bucket, get_past, list_past_objects, list_past_versions, list_pasts
+from metaraft.query.bucket_snapshots import (
+    diff_bucket,
+    get_snapshots,
+    list_snapshot_summaries,
+    list_view_objects,
+    list_view_versions,
+)
 from metaraft.query.jobs import list_jobs, list_pairs
 from metaraft.query.list_objects import list_objects
 from metaraft.query.list_versions import list_versions
@@ -51,7 +57,7 @@ from metaraft.rows.bucket_snapshots.view import View, view_of_alias
 from metaraft.rows.classes import all_classes
 from metaraft.rows.lookups import (
     BUCKET_NAME_CHARACTERS_MAX,
-    access_news,
+    access_changes_since,
     chunk_schemes,
     decode_bucket,
     decode_chunk,
@@ -93,7 +99,7 @@ type _Found = QueryResult | StoredObjectFound
 
 class Answer(NamedTuple):
     """An encoded `QueryResult`, the access revision of the rows that it was read from, and what has changed since the
-    access revision of the request. With `can_wait`, the client prefers a later answer that has news."""
+    access revision of the request. With `can_wait`, the client prefers a later answer that has changes."""
 
     encoded: bytes
     access_revision: int
@@ -115,8 +121,8 @@ def run_query(rows: Reader, encoded: bytes, rows_max: int) -> Answer:
         found = _FUNCTIONS[type(query)](rows, request.space, query, rows_max)
     else:
         found = _no_such_space(request.space)
-    can_wait = type(query) is AwaitNews and isinstance(found, NewsFound) and found.is_empty(query.after)
-    return Answer(encode(found), *access_news(rows, request.access_revision), can_wait)
+    can_wait = type(query) is WatchFeeds and isinstance(found, ChangedFeedsFound) and found.is_empty(query.after)
+    return Answer(encode(found), *access_changes_since(rows, request.access_revision), can_wait)
 
 
 def _usage(rows: Reader, bucket: Bucket) -> Usage:
@@ -291,8 +297,8 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.chunks.FindChunks: chunks.find_chunks,
     queries.chunks.ListChunks: chunks.list_chunks,
     queries.chunks.ListReferences: chunks.list_references,
-    queries.objects.ListObjects: _or_alias(list_objects, list_past_objects),
-    queries.objects.ListVersions: _or_alias(list_versions, list_past_versions),
+    queries.objects.ListObjects: _or_alias(list_objects, list_view_objects),
+    queries.objects.ListVersions: _or_alias(list_versions, list_view_versions),
     DiffBucket: _in_bucket(diff_bucket),
     queries.uploads.GetUpload: _in_bucket(list_uploads.get_upload),
     queries.uploads.ListParts: _in_bucket(list_uploads.list_parts),
@@ -301,7 +307,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.feeds.GetFeed: _in_bucket(feeds.get_feed),
     queries.feeds.ListFeeds: feeds.list_feeds,
     queries.feeds.ReadChanges: feeds.read_changes,
-    AwaitNews: feeds.await_news,
+    WatchFeeds: feeds.watch_feeds,
     queries.edges.ListEdges: edges.list_edges,
     queries.edges.ReadEvictions: edges.read_evictions,
     queries.lifecycle.GetLifecycle: _or_alias(lifecycle.get_lifecycle),
@@ -314,8 +320,8 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.users.ListUsers: users.list_users,
     queries.chunks.GetSpace: _get_space,
     queries.buckets.GetBucketAccess: _or_alias(identities.get_bucket_access),
-    GetPast: _in_bucket(get_past),
-    ListPasts: list_pasts,
+    GetSnapshots: _in_bucket(get_snapshots),
+    ListSnapshotSummaries: list_snapshot_summaries,
     ListJobs: list_jobs,
     ListPairs: list_pairs,
     GetQuotas: _or_alias(quotas.get_quotas),
@@ -327,7 +333,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     SurveyBucket: _in_bucket(rewrites.survey_bucket),
     GetTarget: targets.get_target,
     ListTargets: targets.list_targets,
-    GetTrust: node_keys.get_trust,
+    GetNodeKeys: node_keys.get_node_keys,
     GetReplication: _or_alias(replication.get_replication),
     ListLinks: replication.list_links,
     ListBacklog: replication.list_backlog,

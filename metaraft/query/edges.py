@@ -7,7 +7,7 @@ from metaraft.protocol.feed import Feed
 from metaraft.protocol.queries.edges import EdgesFound, EvictionsFound, ListEdges, ReadEvictions, Tag, cache_tag
 from metaraft.query.feeds import date_ms, newest_revision
 from metaraft.rows.edges import all_edges, find_edge
-from metaraft.rows.feeds import changes_after, decode_change, feed_of, feeds_from, news_of
+from metaraft.rows.feeds import changed_feeds_of, changes_after, decode_change, feed_of, feeds_from
 from metaraft.rows.lookups import access_revision
 from metaraft.rows.schema import Reader
 
@@ -22,12 +22,14 @@ def list_edges(rows: Reader, _space: int, query: ListEdges, _rows_max: int) -> E
 
 def read_evictions(rows: Reader, space: int, query: ReadEvictions, _rows_max: int) -> EvictionsFound:
     """The tags of changed keys and of purged buckets."""
-    after, revision, news = query.after, newest_revision(rows, space), news_of(rows, space)
-    if not 0 < after <= revision or after < news.dropped:
+    after, revision, changed_feeds = query.after, newest_revision(rows, space), changed_feeds_of(rows, space)
+    if not 0 < after <= revision or after < changed_feeds.dropped:
         return EvictionsFound(revision, None)
     feeds: Iterable[Feed] = feeds_from(rows, space)
-    if after >= news.floor:
-        feeds = filter(None, (feed_of(rows, space, bucket_id) for bucket_id, at in news.latest.items() if at > after))
+    if after >= changed_feeds.floor:
+        feeds = filter(
+            None, (feed_of(rows, space, bucket_id) for bucket_id, at in changed_feeds.latest.items() if at > after)
+        )
     tags: list[Tag] = []
     for feed in feeds:
         tags += _changed(rows, space, feed, after, max(0, KEYS_MAX - len(tags)))

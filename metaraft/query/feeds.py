@@ -1,4 +1,4 @@
-"""Reads of change feeds: changes after a cursor, the state of feeds and subscriptions, and the news. Pure reads."""
+"""Reads of change feeds: changes after a cursor, the state of feeds and subscriptions, and watches. Pure reads."""
 
 from bisect import bisect_left
 
@@ -10,27 +10,27 @@ from metaraft.protocol.feed import Change, Feed, SubscriptionId
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.feeds import (
     OLDEST,
-    AwaitNews,
     Backlog,
+    ChangedFeedsFound,
     ChangesFound,
     FeedFound,
     FeedsFound,
     FeedState,
     GetFeed,
     ListFeeds,
-    NewsFound,
     ReadChanges,
     SubscriptionState,
+    WatchFeeds,
 )
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows.feeds import (
+    changed_feeds_of,
     changes_after,
     decode_change,
     feed_of,
     feeds_from,
     find_subscription,
     first_change,
-    news_of,
     subscriptions_of,
 )
 from metaraft.rows.schema import REVISION_MAX, STATE_KEY, Reader, Space, State, space_key
@@ -90,11 +90,15 @@ def read_changes(rows: Reader, space: int, query: ReadChanges, rows_max: int) ->
     return ChangesFound(tuple(changes), after, revision, more=False)
 
 
-def await_news(rows: Reader, space: int, query: AwaitNews, _rows_max: int) -> NewsFound:
-    """The news, which may be empty. The member decides whether to wait."""
-    news = news_of(rows, space)
-    changed = tuple(bucket_id for bucket_id, revision in news.latest.items() if revision > query.after)
-    return NewsFound(newest_revision(rows, space), changed if query.after >= news.floor else None, news.subscriptions)
+def watch_feeds(rows: Reader, space: int, query: WatchFeeds, _rows_max: int) -> ChangedFeedsFound:
+    """The feeds that have changed, which may be none. The member decides whether to wait."""
+    changed_feeds = changed_feeds_of(rows, space)
+    changed = tuple(bucket_id for bucket_id, revision in changed_feeds.latest.items() if revision > query.after)
+    return ChangedFeedsFound(
+        newest_revision(rows, space),
+        changed if query.after >= changed_feeds.floor else None,
+        changed_feeds.subscriptions,
+    )
 
 
 def _start(rows: Reader, space: int, feed: Feed, query: ReadChanges, revision: int) -> int:

@@ -1,20 +1,20 @@
-"""The read of the register and the shared files. Pure reads."""
+"""The read of the registry and the shared files. Pure reads."""
 
 import msgspec
 
 from metaraft.protocol.node_keys import SharedFiles
-from metaraft.protocol.queries.node_keys import GetTrust, TrustFound
-from metaraft.rows.node_keys import host_states, read_register, read_shared
+from metaraft.protocol.queries.node_keys import GetNodeKeys, NodeKeysFound
+from metaraft.rows.node_keys import host_states, read_registry, read_shared
 from metaraft.rows.schema import STATE_KEY, Reader, State
 
 _decode_state = msgspec.msgpack.Decoder(State).decode
 
 
-def get_trust(rows: Reader, _space: int, query: GetTrust, _rows_max: int) -> TrustFound:
+def get_node_keys(rows: Reader, _space: int, query: GetNodeKeys, _rows_max: int) -> NodeKeysFound:
     state = State() if (row := rows.get(STATE_KEY)) is None else _decode_state(row)
     version = state.host_changes + 1
     if query.version == version:
-        return TrustFound(state.level, None, SharedFiles(), (), version)
-    register = read_register(rows)
-    is_known = query.known and register.signature == query.known
-    return TrustFound(state.level, None if is_known else register, read_shared(rows), host_states(rows), version)
+        return NodeKeysFound(state.level, None, SharedFiles(), (), version)
+    registry = read_registry(rows)
+    is_known = query.known and registry.signature == query.known
+    return NodeKeysFound(state.level, None if is_known else registry, read_shared(rows), host_states(rows), version)

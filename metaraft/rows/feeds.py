@@ -4,16 +4,16 @@ from collections.abc import Iterator
 
 import msgspec
 
-from metaraft.protocol.feed import Change, Feed, FeedNews, Subscription, SubscriptionId
+from metaraft.protocol.feed import Change, ChangedFeeds, Feed, Subscription, SubscriptionId
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import REVISION_MAX, VERSION_HEAD_BYTES, Kind, Reader, Rows, bucket_key, space_key, successor
 
-NEWS_MAX = 32
-"""Feeds that the news name (chosen). If more have changed, a waiting process reads all feeds that it follows."""
+CHANGED_FEEDS_MAX = 32
+"""Feeds that `ChangedFeeds` names (chosen). If more have changed, a waiting process reads all feeds that it follows."""
 
 decode_change = msgspec.msgpack.Decoder(Change).decode
 decode_feed = msgspec.msgpack.Decoder(Feed).decode
-_decode_news = msgspec.msgpack.Decoder(FeedNews).decode
+_decode_changed_feeds = msgspec.msgpack.Decoder(ChangedFeeds).decode
 _decode_subscription = msgspec.msgpack.Decoder(Subscription).decode
 
 
@@ -52,10 +52,10 @@ def feeds_from(rows: Reader, space: int, bucket_id: int = 0) -> Iterator[Feed]:
     return (decode_feed(value) for _, value in found)
 
 
-def news_of(rows: Reader, space: int) -> FeedNews:
-    """The news of a space, for queries."""
+def changed_feeds_of(rows: Reader, space: int) -> ChangedFeeds:
+    """The recently changed feeds of a space, for queries."""
     row = rows.get(space_key(space, Kind.FEED))
-    return FeedNews() if row is None else _decode_news(row)
+    return ChangedFeeds() if row is None else _decode_changed_feeds(row)
 
 
 def subscriptions_of(rows: Reader, space: int, bucket_id: int) -> list[Subscription]:
@@ -81,11 +81,12 @@ def put_subscription(rows: Rows, space: int, subscription: Subscription) -> None
 
 
 class FeedCache:
-    """The feeds and news that a transaction has used. Commands change them in place, and `flush` writes them."""
+    """The feeds and `ChangedFeeds` that a transaction has used. Commands change them in place, and `flush` writes
+    them."""
 
     def __init__(self, rows: Rows) -> None:
         self._rows = rows
-        self._used: dict[bytes, Feed | FeedNews] = {}
+        self._used: dict[bytes, Feed | ChangedFeeds] = {}
 
     def get(self, space: int, bucket_id: int) -> Feed | None:
         if not 0 <= bucket_id <= REVISION_MAX:
@@ -107,23 +108,23 @@ class FeedCache:
         key = bucket_key(space, feed.bucket_id, Kind.FEED)
         self._rows.delete(key)
         del self._used[key]
-        news = self.news(space)
-        news.dropped = max(news.dropped, feed.purged)
+        changed_feeds = self.changed_feeds(space)
+        changed_feeds.dropped = max(changed_feeds.dropped, feed.purged)
 
-    def news(self, space: int) -> FeedNews:
+    def changed_feeds(self, space: int) -> ChangedFeeds:
         key = space_key(space, Kind.FEED)
-        news = self._used.get(key)
-        if not isinstance(news, FeedNews):
-            news = self._used[key] = news_of(self._rows, space)
-        return news
+        changed_feeds = self._used.get(key)
+        if not isinstance(changed_feeds, ChangedFeeds):
+            changed_feeds = self._used[key] = changed_feeds_of(self._rows, space)
+        return changed_feeds
 
     def announce(self, space: int, bucket_id: int, revision: int) -> None:
-        """Note in the news that a feed has changed at a revision."""
-        news = self.news(space)
-        news.latest.pop(bucket_id, None)
-        news.latest[bucket_id] = revision
-        if len(news.latest) > NEWS_MAX:
-            news.floor = news.latest.pop(next(iter(news.latest)))
+        """Note for watches that a feed has changed at a revision."""
+        changed_feeds = self.changed_feeds(space)
+        changed_feeds.latest.pop(bucket_id, None)
+        changed_feeds.latest[bucket_id] = revision
+        if len(changed_feeds.latest) > CHANGED_FEEDS_MAX:
+            changed_feeds.floor = changed_feeds.latest.pop(next(iter(changed_feeds.latest)))
 
     def flush(self) -> None:
         for key, value in self._used.items():

@@ -72,7 +72,7 @@ def access_changes(rows: Reader) -> AccessChanges:
     return AccessChanges(access_revision(rows), () if row is None else _decode_subjects(row))
 
 
-def access_news(rows: Reader, known: int) -> tuple[int, Subjects]:
+def access_changes_since(rows: Reader, known: int) -> tuple[int, Subjects]:
     """The access revision, and what has changed after the revision `known`; nothing if that is 0."""
     revision = access_revision(rows)
     return revision, access_changes(rows).after(known) if 0 < known < revision else ()

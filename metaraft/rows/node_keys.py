@@ -1,17 +1,17 @@
-"""Rows of the register, the shared files and the states of hosts. Pure reads."""
+"""Rows of the registry, the shared files and the states of hosts. Pure reads."""
 
 import msgspec
 
-from cluster.node_keys.registry import Register
+from cluster.node_keys.registry import Registry
 from metaraft.protocol.node_keys import HostState, SharedFiles
 from metaraft.rows.schema import Kind, Reader, Rows, prefix, successor
 
 TRUST = prefix(Kind.TRUST)
-REGISTER_KEY = TRUST + b"r"
+REGISTRY_KEY = TRUST + b"r"
 SHARED_KEY = TRUST + b"s"
 _HOSTS = TRUST + b"h"
 
-_decode_register = msgspec.msgpack.Decoder(Register).decode
+_decode_registry = msgspec.msgpack.Decoder(Registry).decode
 _decode_shared = msgspec.msgpack.Decoder(SharedFiles).decode
 _decode_state = msgspec.msgpack.Decoder(HostState).decode
 
@@ -20,9 +20,9 @@ def host_key(recipient: bytes) -> bytes:
     return _HOSTS + recipient
 
 
-def read_register(rows: Reader) -> Register:
-    row = rows.get(REGISTER_KEY)
-    return Register() if row is None else _decode_register(row)
+def read_registry(rows: Reader) -> Registry:
+    row = rows.get(REGISTRY_KEY)
+    return Registry() if row is None else _decode_registry(row)
 
 
 def read_shared(rows: Reader) -> SharedFiles:

@@ -7,7 +7,7 @@ import msgspec
 from metaraft.protocol.model import Bucket, Usage
 from metaraft.protocol.quotas import OWNERS_QUOTA, Quota
 from metaraft.protocol.results import Failed, refused
-from metaraft.rows.bucket_snapshots.versions import kept_key, kept_usage
+from metaraft.rows.bucket_snapshots.versions import preserved_usage, preserved_usage_key
 from metaraft.rows.lookups import decode_bucket, decode_part_head
 from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
@@ -67,12 +67,12 @@ def upload_bytes(rows: Reader, bucket: Bucket, quota: Quota) -> int:
     """The bytes of unfinished uploads that count against one of a bucket's quotas: all that are not in versions."""
     of_bucket = bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE)
     row = rows.get(of_bucket if quota.kind == "bucket" else owner_key(bucket.space, bucket.owner))
-    buckets = [bucket] if quota.kind == "bucket" else _with_past(rows, bucket.space, bucket.owner)
-    kept = sum(kept_usage(rows, kept_key(one)).bytes for one in buckets)
+    buckets = [bucket] if quota.kind == "bucket" else _with_preserved(rows, bucket.space, bucket.owner)
+    kept = sum(preserved_usage(rows, preserved_usage_key(one)).bytes for one in buckets)
     return quota.used.bytes - kept - (0 if row is None else _decode_usage(row).bytes)
 
 
-def _with_past(rows: Reader, space: int, owner: str) -> list[Bucket]:
+def _with_preserved(rows: Reader, space: int, owner: str) -> list[Bucket]:
     start = space_key(space, Kind.TIMELINE)
     found = (rows.get(prefix(Kind.BUCKET) + key[1:]) for key, _ in rows.scan(start, successor(start)))
     return [bucket for bucket in map(decode_bucket, filter(None, found)) if bucket.owner == owner]
@@ -88,7 +88,7 @@ def buckets_under(rows: Reader, space: int, quota_key: bytes) -> list[Bucket]:
 def counted(rows: Reader, bucket: Bucket) -> Iterator[Usage]:
     """What a bucket counts against a quota, with one item for its versions and one for each further row."""
     row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE))
-    yield total((Usage() if row is None else _decode_usage(row), kept_usage(rows, kept_key(bucket))))
+    yield total((Usage() if row is None else _decode_usage(row), preserved_usage(rows, preserved_usage_key(bucket))))
     start = bucket_key(bucket.space, bucket.bucket_id, Kind.UPLOAD)
     for upload_key, _ in rows.scan(start, successor(start)):
         yield Usage()

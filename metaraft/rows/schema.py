@@ -47,12 +47,12 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | LIFECYCLE_TOTALS | space | `LifecycleTotals`, from the first scan on |
 | CLASS | name | `DefinedClass` |
 | TARGET | name | `Target` |
-| TRUST | `r`, `s`, or `h` and a public key | the `Register`; the `SharedFiles`; a `HostState` |
+| TRUST | `r`, `s`, or `h` and a public key | the `Registry`; the `SharedFiles`; a `HostState` |
 | EDGE | name | `Edge` |
 | REPLICATION | space, `r` and bucket id, or `l` and link id | the `Rules` of a bucket; a `Link` |
 | BACKLOG | space, link id, `k`, key, `0x00`, revision | `Waiting`; and an empty row under `d`, date, revision |
 | CHANGE | space, bucket id, revision | `Change` in the feed of a bucket |
-| FEED | space, bucket id | `Feed`; without a bucket id, the `FeedNews` of the space |
+| FEED | space, bucket id | `Feed`; without a bucket id, the `ChangedFeeds` of the space |
 | SUBSCRIPTION | space, bucket id, target's name | `Subscription` |
 | TRASH | space, revision | `Trash`: what a mutation removed, and whose references still count |
 | CHUNK | space, scheme, chunk id | `Chunk` |

@@ -54,7 +54,7 @@ from metaraft.server.health_reports import HealthReports, is_from_assigned
 from metaraft.server.membership_sync import MembershipSync
 from metaraft.server.proposals import not_leader
 from metaraft.server.ready_loop import ReadyLoop
-from metaraft.server.registry_copy import copy_register, send_host_keys
+from metaraft.server.registry_copy import copy_registry, send_host_keys
 from metaraft.snapshot.fetch import SnapshotFetcher
 from metaraft.snapshot.install import finish
 from metaraft.snapshot.log_retention import LogRetention
@@ -223,7 +223,7 @@ class Member:
                 listen = listen_address(config, node)
                 listening = await nursery.start(serve_node, service, listen, self._me, config)
                 nursery.start_soon(self._tend)
-                nursery.start_soon(copy_register, self.store, self._me)
+                nursery.start_soon(copy_registry, self.store, self._me)
                 nursery.start_soon(scrub_forever, self.store.scrub, config.timings.scrub_interval_s, self._note_scrub)
                 nursery.start_soon(snapshots.run)
                 nursery.start_soon(self._fetcher.run)

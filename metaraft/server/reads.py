@@ -4,7 +4,7 @@ A read waits, then joins a round of the core, which confirms that this member st
 returns the index that was committed by then. It is answered once that index is applied here. All reads that wait when a
 round starts share it. If leadership ends first, or the deadline passes, the read did not happen: retry anywhere.
 
-A query for news that finds none is **held**: it runs again after each applied entry, and shortly before its deadline.
+A watch that finds no change is **held**: it runs again after each applied entry, and shortly before its deadline.
 """
 
 import itertools

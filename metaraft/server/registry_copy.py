@@ -1,26 +1,26 @@
-"""A member's part in the register of keys (`cluster.node_keys`)."""
+"""A member's part in the registry of keys (`cluster.node_keys`)."""
 
 import trio
 
 from cluster.config import Config
 from cluster.identity import NodeIdentity
 from cluster.node_keys.host_keys import report_host_keys
-from cluster.node_keys.peer_check import CHECK_S, gate_of
+from cluster.node_keys.peer_check import CHECK_S, peer_check_of
 from cluster.rpc.server import Request
 from metaraft.protocol.authorization import PeerAuthorizer
-from metaraft.rows.node_keys import read_register
+from metaraft.rows.node_keys import read_registry
 from metaraft.storage.applier import failing_disk
 from metaraft.storage.database import Store
 
 
-async def copy_register(store: Store, me: NodeIdentity) -> None:
+async def copy_registry(store: Store, me: NodeIdentity) -> None:
     """Copy each new revision from the database to the host, until cancelled. Returns if the member has no certificate.
     Raises DiskFailed."""
-    gate = gate_of(me)
-    while gate is not None:
+    check = peer_check_of(me)
+    while check is not None:
         with failing_disk(), store.reader() as rows:
-            register = read_register(rows)
-        await gate.adopt(register)
+            registry = read_registry(rows)
+        await check.adopt(registry)
         await trio.sleep(CHECK_S)
 
 

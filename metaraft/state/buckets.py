@@ -20,7 +20,7 @@ from metaraft.protocol.results import BucketDone, Failed, Result, refused
 from metaraft.rows.bucket_snapshots.timeline import timeline_of
 from metaraft.rows.quotas import account_quota_key
 from metaraft.rows.schema import Kind, bucket_key, setting_key, successor
-from metaraft.state.bucket_snapshots.trimming import drop_past, kept_past
+from metaraft.state.bucket_snapshots.trimming import drop_preserved, still_preserved
 from metaraft.state.conversion import convert_bucket
 from metaraft.state.counters import Counters
 from metaraft.state.edges import purge_responses
@@ -117,7 +117,7 @@ def delete_bucket(counters: Counters, space: int, command: DeleteBucket) -> Resu
             return refused("BucketNotEmpty", f"the bucket {command.name!r} has {what} in it")
     if bucket.busy or timeline_of(counters.rows, bucket).pins:
         return refused("BucketNotEmpty", f"a job is running in the bucket {command.name!r}; wait for it or cancel it")
-    if (failed := kept_past(counters, bucket)) is not None:
+    if (failed := still_preserved(counters, bucket)) is not None:
         return failed
     uploads = open_uploads(counters, bucket, UPLOADS_ENDED_MAX + 1) if command.with_uploads else []
     if len(uploads) > UPLOADS_ENDED_MAX:
@@ -127,7 +127,7 @@ def delete_bucket(counters: Counters, space: int, command: DeleteBucket) -> Resu
         end_upload(counters, upload)
     for row_key in _settings(counters, bucket):
         counters.rows.delete(row_key)
-    drop_past(counters, bucket)
+    drop_preserved(counters, bucket)
     drop_lifecycle(counters, bucket)
     drop_replication(counters, bucket)
     purge_responses(counters, bucket)

@@ -6,7 +6,7 @@ Rules:
 * A version that enters a bucket with another scheme gets its own CONVERSION row. This happens to an object whose data
   was stored before the change, to a copy from another bucket, and to a completed upload. Parts are converted together
   with their upload, or when the upload is completed.
-* Ended versions are converted like the others, so the past of a bucket is as durable as its present.
+* Ended versions are converted like the others, so preserved versions are as durable as current ones.
 * Versions in several buckets may share the parts of a completed upload. Shared parts keep the scheme with the most
   replicas, until only one bucket has the parts and that bucket is converted.
 * Only the number of replicas changes here. A version that needs new files, because it must be encrypted or has a part

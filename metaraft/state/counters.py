@@ -171,7 +171,7 @@ class Counters:
         counted[1] += objects
         self.charge(bucket, size, objects)
 
-    def add_kept(self, key: bytes, size: int, objects: int) -> None:
+    def add_preserved(self, key: bytes, size: int, objects: int) -> None:
         """Add bytes and objects, which may be negative, to the KEPT row with this key."""
         counted = self._kept.setdefault(key, [0, 0])
         counted[0] += size

@@ -1,4 +1,4 @@
-"""Commands on the register of edges, and on what caches may keep of a bucket."""
+"""Commands on the registry of edges, and on what caches may keep of a bucket."""
 
 import re
 

@@ -30,7 +30,7 @@ from metaraft.protocol.commands import bucket_snapshots as past
 from metaraft.protocol.commands import jobs, replication
 from metaraft.protocol.commands import rewrites as rewriting
 from metaraft.protocol.commands.classes import AddClass, RemoveClass, SetClassDisks
-from metaraft.protocol.commands.node_keys import SetHostState, SetRegister, SetSharedFiles
+from metaraft.protocol.commands.node_keys import SetHostState, SetRegistry, SetSharedFiles
 from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.targets import RemoveTarget, SetTarget
 from metaraft.protocol.envelope import Batch, Envelope
@@ -73,7 +73,7 @@ from metaraft.state import (
 from metaraft.state import replication as links
 from metaraft.state.bucket_snapshots.history import set_history
 from metaraft.state.bucket_snapshots.snapshots import add_snapshot, remove_snapshot, set_schedules
-from metaraft.state.bucket_snapshots.trimming import erase_key, tend_past
+from metaraft.state.bucket_snapshots.trimming import erase_key, tend_snapshots
 from metaraft.state.classes import add_class, remove_class, set_class_disks
 from metaraft.state.counters import Counters, no_such_bucket
 from metaraft.state.feed import subscriptions, trimming
@@ -81,7 +81,7 @@ from metaraft.state.iam import access_keys, entities, policies, users
 from metaraft.state.iam.changes import changed_subjects
 from metaraft.state.jobs import advance_job, rename_prefix, set_job_state, start_job
 from metaraft.state.lease import fenced
-from metaraft.state.node_keys import set_host_state, set_register, set_shared_files
+from metaraft.state.node_keys import set_host_state, set_registry, set_shared_files
 from metaraft.state.transactions import check_object, rename_object, transact
 
 RESULT_KEPT_MS = 60_000
@@ -154,7 +154,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     RemoveClass: remove_class,
     SetTarget: targets.set_target,
     RemoveTarget: targets.remove_target,
-    SetRegister: set_register,
+    SetRegistry: set_registry,
     SetSharedFiles: set_shared_files,
     SetHostState: set_host_state,
     commands.objects.PutObject: objects.put_object,
@@ -186,7 +186,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     past.SetHistory: _in_bucket(set_history),
     past.SetSchedules: _in_bucket(set_schedules),
     past.EraseKey: _in_bucket(erase_key),
-    past.TendPast: fenced(_in_bucket(tend_past)),
+    past.TendSnapshots: fenced(_in_bucket(tend_snapshots)),
     replication.SetReplication: _in_bucket(links.set_replication),
     replication.AdvanceLink: fenced(links.advance_link),
     replication.NoteDelivery: fenced(links.note_delivery),

@@ -1,10 +1,10 @@
-"""Commands on the register and the shared files. Pure: see `metaraft.state.machine`."""
+"""Commands on the registry and the shared files. Pure: see `metaraft.state.machine`."""
 
 from metaraft.protocol.command_and_query import Done
-from metaraft.protocol.commands.node_keys import SetHostState, SetRegister, SetSharedFiles
+from metaraft.protocol.commands.node_keys import SetHostState, SetRegistry, SetSharedFiles
 from metaraft.protocol.results import Result, refused
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.node_keys import REGISTER_KEY, SHARED_KEY, host_key, host_states, read_register, read_shared
+from metaraft.rows.node_keys import REGISTRY_KEY, SHARED_KEY, host_key, host_states, read_registry, read_shared
 from metaraft.state.counters import Counters
 
 _RECIPIENT_BYTES_MAX = 128
@@ -13,23 +13,23 @@ _RECIPIENT_BYTES_MAX = 128
 _CHANGED = refused("TrustChanged", "the keys or the shared files of the hosts have just been changed; try again")
 
 
-def set_register(counters: Counters, space: int, command: SetRegister) -> Result:
-    """Replace the register."""
-    before, register = read_register(counters.rows), command.register
-    if register.revision != before.revision + 1:
+def set_registry(counters: Counters, space: int, command: SetRegistry) -> Result:
+    """Replace the registry."""
+    before, registry = read_registry(counters.rows), command.registry
+    if registry.revision != before.revision + 1:
         return _CHANGED
-    if before.enforced and not register.enforced:
+    if before.enforced and not registry.enforced:
         return refused("InvalidArgument", "a register that is enforced stays so")
     withdrawn = {entry.key for entry in before.entries if entry.withdrawn}
-    if any(entry.key in withdrawn for entry in register.active):
+    if any(entry.key in withdrawn for entry in registry.active):
         return refused("InvalidArgument", "a withdrawn key cannot be registered again")
-    recipients = {entry.key.public for entry in register.recipients}
+    recipients = {entry.key.public for entry in registry.recipients}
     if any(len(public) > _RECIPIENT_BYTES_MAX for public in recipients):
         return refused("InvalidArgument", f"the key of a recipient has at most {_RECIPIENT_BYTES_MAX} bytes")
     for state in host_states(counters.rows):
         if state.recipient not in recipients:
             counters.rows.delete(host_key(state.recipient))
-    counters.rows.put(REGISTER_KEY, encode_row(register))
+    counters.rows.put(REGISTRY_KEY, encode_row(registry))
     return _changed(counters, space)
 
 
@@ -56,4 +56,4 @@ def _changed(counters: Counters, space: int) -> Done:
 
 
 def _recipients(counters: Counters) -> set[bytes]:
-    return {entry.key.public for entry in read_register(counters.rows).recipients}
+    return {entry.key.public for entry in read_registry(counters.rows).recipients}

@@ -6,7 +6,7 @@ Rules:
 * A command checks everything before it writes the first row.
 * A version gets its revision and its creation time here.
 * A replaced or deleted version leaves its bucket and the usage counters at once. Its references go to a trash row,
-  unless the past of the bucket keeps the version.
+  unless a snapshot or the history preserves the version.
 """
 
 from collections.abc import Iterator

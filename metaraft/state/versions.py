@@ -12,7 +12,7 @@ Rules (S3 User Guide: 'Retaining multiple versions of objects with S3 Versioning
 * A new version that is stored otherwise than it should be gets a CONVERSION row (`metaraft.state.conversion`).
 * A version is never removed while object lock protects it (`metaraft.state.locks`).
 * Each version that is added or removed is recorded in the bucket's feed, if that is on (`metaraft.state.feed`).
-* A version that a snapshot or the window covers is kept when it is removed (`metaraft.state.bucket_snapshots`).
+* A version that a snapshot or the history covers is preserved when it is removed (`metaraft.state.bucket_snapshots`).
 * Each version adds its bytes and one object to the usage of its bucket and owner; a delete marker adds nothing.
 """
 
@@ -28,7 +28,7 @@ from metaraft.protocol.iam.model import GRANTS_MAX, Acl
 from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Parts, Version, Versioning, Which
 from metaraft.protocol.results import Failed, ObjectDone, refused
 from metaraft.protocol.rewrites import goal_of
-from metaraft.rows.bucket_snapshots.versions import Heads, is_covered, past_key
+from metaraft.rows.bucket_snapshots.versions import Heads, is_covered, preserved_key
 from metaraft.rows.bucket_snapshots.view import view_of_alias
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.quotas import over_quota
@@ -330,7 +330,7 @@ def remove_version(counters: Counters, place: Place, newest: Found, found: Found
 
 
 def _keep_heads(counters: Counters, place: Place, newest: Found | None, ending: Found | None, revision: int) -> None:
-    """Keep the heads of a key before a change, if a reader of the past could find them only by reading many rows.
+    """Keep the heads of a key before a change, if a reader of a point could find them only by reading many rows.
 
     That is so for the current version if an ended version is newer. It is so for a null version that ends now, if any
     other version is newer.
@@ -340,7 +340,7 @@ def _keep_heads(counters: Counters, place: Place, newest: Found | None, ending: 
         return
     ends_older_null = ending is not None and ending.version.null and ending != newest
     stop = versions_stop(place.versions) if newest is None else newest.row_key
-    if ends_older_null or rows.first(past_key(place.versions), past_key(stop)) is not None:
+    if ends_older_null or rows.first(preserved_key(place.versions), preserved_key(stop)) is not None:
         null = _null_version(counters, place, newest)
         heads = Heads(*(0 if one is None else one.version.revision for one in (newest, null)))
         keep_heads(counters, bucket, place.versions, heads, revision)

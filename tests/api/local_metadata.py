@@ -22,7 +22,7 @@ from metaraft.protocol.levels import version_needed
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.results import Failed, Result
 from metaraft.protocol.retry import level_too_low
-from metaraft.rows.lookups import access_changes, access_news, access_revision
+from metaraft.rows.lookups import access_changes, access_changes_since, access_revision
 from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import Metadata
 
@@ -153,5 +153,5 @@ class LaggingMetadata(FakeMetadata):
 
     def answer(self, query: Query) -> QueryResult:
         """The response to a query."""
-        self._known = self._known.extended(*access_news(self.state.rows, self._known.revision))
+        self._known = self._known.extended(*access_changes_since(self.state.rows, self._known.revision))
         return super().answer(query)

@@ -1,4 +1,4 @@
-"""Hosts in network namespaces that joined at level 2: the register starts while one is down, each host can do
+"""Hosts in network namespaces that joined at level 2: the registry starts while one is down, each host can do
 everything, changes reach all hosts, and the first host is locked out after its replacement."""
 
 import json

@@ -153,9 +153,9 @@ CREATE_SNAPSHOTS = "trilith:CreateSnapshots"
 MANAGE_SNAPSHOTS = "trilith:ManageSnapshots"
 
 SNAPSHOT_ACTIONS = frozenset({READ_SNAPSHOTS, CREATE_SNAPSHOTS, MANAGE_SNAPSHOTS})
-"""The actions on a bucket's past. They are none of S3, so that policies which were written for the present do not grant
-them: neither `s3:*` nor `NotAction` does. `*` does in an identity policy. A bucket policy grants only `READ_SNAPSHOTS`,
-and only by name, because `s3:*` allows replacing that policy."""
+"""The actions on a bucket's snapshots and history. They are none of S3, so that policies which were written for the
+present do not grant them: neither `s3:*` nor `NotAction` does. `*` does in an identity policy. A bucket policy grants
+only `READ_SNAPSHOTS`, and only by name, because `s3:*` allows replacing that policy."""
 
 _BY_LOWER = {action.lower(): action for action in ACTIONS}
 

@@ -1,1 +1,1 @@
-"""The commands for the past of a bucket: snapshots, history, differences and undo."""
+"""The commands for bucket snapshots, the history, differences and undo."""

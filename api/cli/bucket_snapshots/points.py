@@ -1,4 +1,4 @@
-"""Finds the point in a bucket's past that a user has typed: the label of a snapshot, or a time."""
+"""Finds the point in a bucket's snapshots or history that a user has typed: the label of a snapshot, or a time."""
 
 from api.cli.times import EXAMPLES, read_time
 from api.client.http import Client, decode
@@ -8,7 +8,7 @@ from api.native.bucket_snapshots_schema import Past
 from cluster.errors import Refused
 
 
-def past_of(client: Client, bucket: str) -> Past:
+def snapshots_and_history(client: Client, bucket: str) -> Past:
     """The snapshots, the schedules and the history of a bucket."""
     return decode(client.call("GET", f"{bucket_path(bucket)}/snapshots"), Past)
 
@@ -17,7 +17,7 @@ def resolve(client: Client, bucket: str, typed: str) -> str:
     """The point as the server takes it: a label, or a time in UTC. If a snapshot has the text as its label, the text
     means that snapshot. Raises Refused (InvalidTime).
     """
-    if ":" not in typed and any(one.label == typed for one in past_of(client, bucket).snapshots):
+    if ":" not in typed and any(one.label == typed for one in snapshots_and_history(client, bucket).snapshots):
         return typed
     time_ms = read_time(typed)
     if time_ms is None:

@@ -1,8 +1,8 @@
-"""The part of `trilith bucket remove` for a bucket that keeps a past."""
+"""The part of `trilith bucket remove` for a bucket that keeps snapshots or a history."""
 
 import time
 
-from api.cli.bucket_snapshots.points import past_of
+from api.cli.bucket_snapshots.points import snapshots_and_history
 from api.cli.bucket_snapshots.settings import remove_snapshot, set_keeping
 from api.cli.output import say
 from api.client.http import Client
@@ -14,16 +14,16 @@ _STALLED_S = 120
 
 
 def require_removal(client: Client, bucket: str) -> None:
-    """Raises Refused unless the key may remove the past of a bucket. It sets the schedules that the bucket has, which
-    needs the same rights and changes nothing."""
-    set_keeping(client, bucket, None, past_of(client, bucket).schedules)
+    """Raises Refused unless the key may remove the snapshots and history of a bucket. It sets the schedules that the
+    bucket has, which needs the same rights and changes nothing."""
+    set_keeping(client, bucket, None, snapshots_and_history(client, bucket).schedules)
 
 
-def remove_with_past(client: Client, bucket: str) -> None:
-    """Remove the past of an empty bucket, and the bucket once the steward has freed that past. Raises Unavailable
-    (PastNotFreed) if the steward makes no progress."""
+def remove_with_snapshots(client: Client, bucket: str) -> None:
+    """Remove the snapshots and history of an empty bucket, and the bucket once the steward has freed the preserved
+    versions. Raises Unavailable (PastNotFreed) if the steward makes no progress."""
     set_keeping(client, bucket, 0, [])
-    for snapshot in past_of(client, bucket).snapshots:
+    for snapshot in snapshots_and_history(client, bucket).snapshots:
         remove_snapshot(client, bucket, snapshot.label)
     left, deadline = None, 0.0
     while True:
@@ -32,7 +32,7 @@ def remove_with_past(client: Client, bucket: str) -> None:
         except Unavailable as error:
             if error.code != "PastNotFreed":
                 raise
-            if (kept := past_of(client, bucket).kept_objects) != left:
+            if (kept := snapshots_and_history(client, bucket).kept_objects) != left:
                 say(f"waiting until {kept:,} former objects are freed")
                 left, deadline = kept, time.monotonic() + _STALLED_S
             elif time.monotonic() > deadline:

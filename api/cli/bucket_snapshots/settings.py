@@ -1,4 +1,5 @@
-"""The options of `trilith bucket set` for the history and the schedules, and the lines that show a bucket's past."""
+"""The options of `trilith bucket set` for the history and the schedules, and the lines that show a bucket's snapshots
+and history."""
 
 from collections.abc import Callable
 from typing import Any
@@ -70,9 +71,9 @@ def remove_snapshot(client: Client, bucket: str, label: str) -> None:
     client.call("DELETE", f"{bucket_path(bucket)}/snapshots/{label}").body()
 
 
-def describe_past(past: Past) -> list[str]:
-    """One line for each schedule, one for the history, and one for the former objects. A bucket without a past has no
-    lines."""
+def describe_snapshots(past: Past) -> list[str]:
+    """One line for each schedule, one for the history, and one for the former objects. A bucket without snapshots or a
+    history has no lines."""
     lines = [_schedule(one) for one in past.schedules]
     if past.history is not None:
         lines.append(f"{_history(past.history.window_s)}, since {shown(past.history.since)}")

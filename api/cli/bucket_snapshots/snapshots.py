@@ -3,8 +3,8 @@
 import click
 import msgspec
 
-from api.cli.bucket_snapshots.points import past_of, resolve
-from api.cli.bucket_snapshots.settings import describe_past, remove_snapshot
+from api.cli.bucket_snapshots.points import resolve, snapshots_and_history
+from api.cli.bucket_snapshots.settings import describe_snapshots, remove_snapshot
 from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster, yes_option
 from api.cli.output import command, confirm, human_bytes, print_json, say
 from api.cli.shell.names import complete_bucket
@@ -66,7 +66,7 @@ def snapshots(name: str, directory: str | None, endpoint: str | None, as_json: b
     A snapshot holds the replaced and deleted objects that no other snapshot has.
     """
     with client_of(directory, endpoint) as client:
-        past = past_of(client, name)
+        past = snapshots_and_history(client, name)
     if as_json:
         print_json({"bucket": name, **msgspec.to_builtins(past)})
         return
@@ -77,7 +77,7 @@ def snapshots(name: str, directory: str | None, endpoint: str | None, as_json: b
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
         click.echo("  ".join(map(str.ljust, row, widths)).rstrip())
-    for line in describe_past(past) or ["no snapshots"]:
+    for line in describe_snapshots(past) or ["no snapshots"]:
         click.echo(line)
 
 

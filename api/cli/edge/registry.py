@@ -1,4 +1,4 @@
-"""`trilith edge add`, `list` and `remove`: the register of edges at the origin."""
+"""`trilith edge add`, `list` and `remove`: the registry of edges at the origin."""
 
 from urllib.parse import quote, urlsplit
 

@@ -33,7 +33,7 @@ from api.cli.options import directory_argument
 from api.cli.output import command, print_error, say, unwrap_interrupt
 from api.client.endpoint import directory_of
 from api.data.nodes import Nodes
-from api.host_sync.registration import read_register
+from api.host_sync.registration import read_registry
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused, TrilithError
 from cluster.local.hosts import is_named, is_this_host
@@ -273,7 +273,7 @@ def _missing(folder: Path, names: Sequence[str]) -> int:
     async def known(meta: MetaClient, nodes: Nodes) -> set[str]:
         members = await read_members(meta, config)
         info = await nodes.space.read(since=trio.current_time())
-        locked_out = (await read_register(config, meta)).withdrawn_hosts
+        locked_out = (await read_registry(config, meta)).withdrawn_hosts
         return {*hosts_of_disks(info).values(), *(member.host for member in members), *locked_out}
 
     return len(set(names) - session.operate(config, known))

@@ -21,7 +21,7 @@ from api.cli.hosts.places import LostHost, MemberPlace, hosts_of_disks, member_t
 from api.cli.hosts.protocol import DISKS_MAX, PORTS, ROLES, Grant, Join, Joined, Noted, Request, Response
 from api.data.nodes import Nodes
 from api.host_sync.items import CERTIFICATE, read_item
-from api.host_sync.registration import own_gate, read_trust, register_keys, withdraw_host
+from api.host_sync.registration import own_gate, read_sync_state, register_keys, withdraw_host
 from api.host_sync.sharing import apply_shared, own_recipient, share
 from cluster.config import CHUNK_DAEMON, ApiConfig, Config, Identity, StewardConfig, address, dump
 from cluster.disk import write_file
@@ -29,7 +29,7 @@ from cluster.errors import Refused
 from cluster.identity import certify, read_cluster_keys, read_credentials, read_public_key
 from cluster.local import public
 from cluster.local.hosts import local_nodes_only
-from cluster.node_keys.peer_check import FILE_NAME as REGISTER_FILE
+from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import HOST_PORT, HOST_PORTS, is_loopback, join_listen, parse_listen
 from metaraft.members.resize import next_name
 from metaraft.protocol.addresses import remembered, with_members
@@ -143,7 +143,7 @@ class Invitation:
         grant = await trio.to_thread.run_sync(self._make_grant, join, place, members)
         files = await certificate_for(self._config, self._meta, sorted(self._places))
         certificates = map(str.encode, grant.certificates.values())
-        files[REGISTER_FILE] = await register_keys(self._config, self._meta, join.address, certificates)
+        files[REGISTRY_FILE] = await register_keys(self._config, self._meta, join.address, certificates)
         return msgspec.structs.replace(grant, tls_files=files)
 
     def _choose(self, join: Join, members: Collection[MemberPlace], chunkds: Iterable[str]) -> Place:
@@ -194,8 +194,8 @@ class Invitation:
 async def certificate_for(config: Config, meta: MetaClient, hosts: list[str]) -> dict[str, bytes]:
     """The files of the certificate for clients. If the cluster issues it, all hosts get one for these `hosts` too.
     Raises TrilithError, OSError."""
-    folder, trust = config.path(config.identity.tls), await read_trust(config, meta)
-    shared = trust.files if trust is not None and trust.files.versions else None
+    folder, synced = config.path(config.identity.tls), await read_sync_state(config, meta)
+    shared = synced.files if synced is not None and synced.files.versions else None
     if shared is not None:  # this host may not have the latest certificate yet
         await trio.to_thread.run_sync(apply_shared, config, shared, own_recipient(config))
     if public.has_authority(folder):

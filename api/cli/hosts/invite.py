@@ -39,7 +39,7 @@ from api.cli.options import Duration, config_of, dir_option
 from api.cli.output import command, human_seconds, say
 from api.cli.session import operate
 from api.data.nodes import Nodes
-from api.host_sync.registration import read_register, require_authority, rotation_advice
+from api.host_sync.registration import read_registry, require_authority, rotation_advice
 from cluster.config import Config
 from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
@@ -185,7 +185,7 @@ async def _invite(
     info = await nodes.space.read(since=trio.current_time())
     lost = None if replace is None else find_lost(replace, members, info, nodes.status())
     if lost is not None:
-        require_own_keys(await read_register(config, meta), members, lost.addresses)
+        require_own_keys(await read_registry(config, meta), members, lost.addresses)
     invitation = Invitation(config, meta, nodes, hosts=hosts, lost=lost, report=say, members=wanted)
     token, context = make()
     _, _, _, place = listen_address(token.host, token.port)

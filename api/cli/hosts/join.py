@@ -52,7 +52,7 @@ from cluster.local.create import ensure_private_folder, require_utf8_path
 from cluster.local.hints import status
 from cluster.local.public import PUBLIC_FILES
 from cluster.local.supervisor import PID_FILE, RUN_NAME
-from cluster.node_keys.peer_check import FILE_NAME as REGISTER_FILE
+from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import host_ports, listen_address, require_reachable_name
 from cluster.process import read_pid
 from metaraft.protocol.client import MetaClient
@@ -214,7 +214,7 @@ def _write_files(folder: Path, state: State, grant: Grant) -> None:
     """Write the files that are missing. Existing ones stay, because the operator may have changed them."""
     tls = folder / "tls"
     ensure_private_folder(tls)
-    for name in (*PUBLIC_FILES, REGISTER_FILE):
+    for name in (*PUBLIC_FILES, REGISTRY_FILE):
         if name in grant.tls_files and not (tls / name).exists():
             write_file(tls / name, grant.tls_files[name], 0o600 if name.endswith(".key") else 0o644)
     files = [(tls / "ca.pem", grant.authority, 0o644)]

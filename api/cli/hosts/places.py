@@ -12,7 +12,7 @@ from api.data.space import disks_in_use, disks_of_node, host_of_disk
 from cluster.config import Address, Config, MemberConfig, TcpAddress, address
 from cluster.errors import Refused, Unavailable
 from cluster.local.sections import move_member, write_members
-from cluster.node_keys.registry import Register
+from cluster.node_keys.registry import Registry
 from cluster.ports import host_of
 from metaraft.protocol.addresses import dial_address, remembered, with_members
 from metaraft.protocol.client import MetaClient, Metadata
@@ -118,7 +118,7 @@ def find_lost(host: str, members: Collection[MemberPlace], info: SpaceInfo, stat
     return lost
 
 
-def require_own_keys(register: Register, members: Collection[MemberPlace], leaving: Collection[str]) -> None:
+def require_own_keys(register: Registry, members: Collection[MemberPlace], leaving: Collection[str]) -> None:
     """Raises Refused (HostNeeded) if a member that stays has only keys of the `leaving` hosts, as after a move with a
     copied key. It would be locked out with them."""
     for member in members:

@@ -9,7 +9,7 @@ from api.data.layout import name_order
 from api.data.space import host_of_disk
 from cluster.config import TcpAddress
 from cluster.errors import Refused
-from cluster.node_keys.registry import Register
+from cluster.node_keys.registry import Registry
 from cluster.ports import HOST_PORT, HOST_PORTS
 from cluster.text import plural
 from metaraft.protocol.model import Disk
@@ -38,13 +38,13 @@ def plan_removal(
     disks: Sequence[Disk],
     working: Collection[bytes],
     copies: int,
-    register: Register,
+    registry: Registry,
 ) -> RemovalPlan:
     """Plan the removal of the host with this address or zone. `disks` include the removed ones, and `working` has the
     ids of those that work. `copies` is the largest number that a bucket has. Raises Refused (UnknownHost, HostNeeded).
     """
     in_use = [disk for disk in disks if disk.state != "removed"]
-    host = _find(name, members, in_use, disks, register)
+    host = _find(name, members, in_use, disks, registry)
     own = [disk for disk in in_use if host_of_disk(disk) == host]
     is_up = any(disk.disk_id in working for disk in own) or any(one.up and one.host == host for one in members)
     advice = "Add a host first, with `trilith host add`" if is_up else f"Run `trilith host replace {host}` instead"
@@ -53,25 +53,25 @@ def plan_removal(
     reason = _disks_needed(own, staying, copies) or _members_needed(members, successors)
     if reason is not None:
         raise Refused("HostNeeded", f"without {host}, {reason}. {advice}")
-    require_own_keys(register, members, [host])
+    require_own_keys(registry, members, [host])
     return RemovalPlan(host, tuple(own), tuple(disk.node for disk in disks if host_of_disk(disk) == host), successors)
 
 
 def _find(
-    name: str, members: Sequence[MemberPlace], in_use: Sequence[Disk], disks: Sequence[Disk], register: Register
+    name: str, members: Sequence[MemberPlace], in_use: Sequence[Disk], disks: Sequence[Disk], registry: Registry
 ) -> str:
     """The address of a host. Its removed disks identify a host whose removal was interrupted at the end. Only the
-    register knows a host that has neither disk nor member, such as one that has begun to join."""
+    registry knows a host that has neither disk nor member, such as one that has begun to join."""
 
     def in_zone(some: Sequence[Disk]) -> set[str]:
         return {host_of_disk(disk) for disk in some if disk.zone == name} - {""}
 
     chunkds = {disk.node for disk in in_use}
-    # The register may have another name for a host with a disk or a member. That name must not skip their move.
-    serving = {entry.host for entry in register.active if entry.key.name in chunkds} | {one.name for one in members}
-    registered = {entry.host for entry in register.active} - serving
+    # The registry may have another name for a host with a disk or a member. That name must not skip their move.
+    serving = {entry.host for entry in registry.active if entry.key.name in chunkds} | {one.name for one in members}
+    registered = {entry.host for entry in registry.active} - serving
     known = {*map(host_of_disk, in_use), *(member.host for member in members), *registered} - {""}
-    gone = {*map(host_of_disk, disks), *register.withdrawn_hosts} - {""}
+    gone = {*map(host_of_disk, disks), *registry.withdrawn_hosts} - {""}
     found = {name} & (known | gone) or in_zone(in_use) or in_zone(disks)
     if len(found) == 1:
         return found.pop()

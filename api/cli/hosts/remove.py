@@ -27,7 +27,7 @@ from api.cli.options import config_of, dir_option, plan_option, yes_option
 from api.cli.output import command, confirm, human_bytes, say
 from api.cli.session import operate
 from api.data.nodes import Nodes, NodeState
-from api.host_sync.registration import read_register, rotation_advice, withdraw_host
+from api.host_sync.registration import read_registry, rotation_advice, withdraw_host
 from cluster.config import Config, TcpAddress
 from cluster.errors import Refused, Unavailable
 from cluster.local.hints import status
@@ -89,7 +89,7 @@ async def _plan(config: Config, host: str, meta: MetaClient, nodes: Nodes) -> Re
         if state.status is not None and _works(state)
     }
     copies, _ = await copies_needed(meta, config)
-    plan = plan_removal(host, members, info.disks, free.keys(), copies, await read_register(config, meta))
+    plan = plan_removal(host, members, info.disks, free.keys(), copies, await read_registry(config, meta))
     disks = list(info.disks)
     for disk in plan.disks:
         closed = msgspec.structs.replace(disk, weight=0)
@@ -135,7 +135,7 @@ async def _remove(config: Config, host: str, meta: MetaClient, nodes: Nodes, *, 
     if not lose_chunks and (restored := await restore_if_needed(meta, config, sorted(earlier))) is not None:
         raise last_replicas(removed[restored])
     # Without the disks that are withdrawn already, the keys of a successor that never finished joining go too.
-    counting = {entry.key.name for entry in (await read_register(config, meta)).active}
+    counting = {entry.key.name for entry in (await read_registry(config, meta)).active}
     return await withdraw_host(config, meta, [host, *plan.members], counting.intersection(plan.chunkds))
 
 

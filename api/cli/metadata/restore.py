@@ -54,8 +54,8 @@ def restore(
     with locked(folder / RUN_NAME):
         if (folder / FILE_NAME).exists():
             raise Refused("ClusterExists", f"{folder} has a cluster already; a snapshot makes a new one")
-        kept_key = folder / Identity().cluster_key
-        key_file = cluster_key_file or (kept_key if kept_key.exists() else None)
+        preserved_usage_key = folder / Identity().cluster_key
+        key_file = cluster_key_file or (preserved_usage_key if preserved_usage_key.exists() else None)
         found = verify_backup(file, key_file)
         _check_named_keys(found, key_file, may_lose=lose_encrypted)
         snapshot = msgspec.convert(found.snapshot, Snapshot, from_attributes=True)

@@ -7,7 +7,7 @@ import click
 import msgspec
 
 from api.cli.bucket_snapshots import settings
-from api.cli.bucket_snapshots.removal import remove_with_past, require_removal
+from api.cli.bucket_snapshots.removal import remove_with_snapshots, require_removal
 from api.cli.grammar import variant
 from api.cli.objects.bucket_encryption import describe_encryption, set_encryption, takes_default_encryption
 from api.cli.objects.caching import describe_caching, set_caching, takes_caching
@@ -91,7 +91,7 @@ def rb(
             require_removal(client, bucket)
         removed = _empty(client, names.Name(bucket, ""), locked, bypass=bypass) if recursive else 0
         if not locked.errors:
-            remove_with_past(client, bucket) if keeps_past else client.call("DELETE", bucket_path(bucket)).body()
+            remove_with_snapshots(client, bucket) if keeps_past else client.call("DELETE", bucket_path(bucket)).body()
     if as_json:
         print_json(
             {"bucket": bucket, "objects_removed": removed} | ({"failed": locked.as_json()} if locked.errors else {})
@@ -241,7 +241,7 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
     _print_quotas(found)
     _print_copies(found)
     click.echo(f"  versioning {shown(found['versioning'])}")
-    for line in settings.describe_past(msgspec.convert(found["past"], Past)) if "past" in found else ():
+    for line in settings.describe_snapshots(msgspec.convert(found["past"], Past)) if "past" in found else ():
         click.echo(f"  {line}")
     _print_feed(found)
     _print_caching(found)

@@ -1,7 +1,7 @@
 """The responses that an edge keeps in memory, and their eviction by tags. No I/O.
 
 A response reflects every change before its request was sent, but perhaps none after that. An eviction may overtake it.
-So a response is kept only if none of its tags was evicted while its request was in progress.
+So a response is cached only if none of its tags was evicted while its request was in progress.
 """
 
 from collections import OrderedDict
@@ -18,7 +18,7 @@ _ENTRY_BYTES, _HEADER_BYTES, _REFERENCE_BYTES = 1500, 200, 300
 
 
 @record
-class Kept:
+class CachedResponse:
     """A whole response, whose request was sent at `since` on trio's clock."""
 
     answer: Answer
@@ -35,20 +35,20 @@ class Fill:
     evicted: list[frozenset[int] | None] = field(default_factory=list)
 
 
-class KeptResponses:
+class CachedResponses:
     """Keeps responses by key. Above `bytes_max` it drops those that were used least recently."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self.memory_bytes = 0
-        self._entries: OrderedDict[Hashable, Kept] = OrderedDict()
+        self._entries: OrderedDict[Hashable, CachedResponse] = OrderedDict()
         self._by_tag: dict[int, set[Hashable]] = {}
         self._fills: set[Fill] = set()
 
-    def get(self, key: Hashable) -> Kept | None:
-        if (kept := self._entries.get(key)) is not None:
+    def get(self, key: Hashable) -> CachedResponse | None:
+        if (cached := self._entries.get(key)) is not None:
             self._entries.move_to_end(key)
-        return kept
+        return cached
 
     @contextmanager
     def filling(self) -> Iterator[Fill]:
@@ -60,22 +60,22 @@ class KeptResponses:
         finally:
             self._fills.remove(fill)
 
-    def maybe_keep(self, key: Hashable, kept: Kept, fill: Fill) -> None:
+    def maybe_add(self, key: Hashable, cached: CachedResponse, fill: Fill) -> None:
         """Keep the response of a fill that is still open, unless it was evicted on its way."""
-        if any(tags is None or not tags.isdisjoint(kept.tags) for tags in fill.evicted):
+        if any(tags is None or not tags.isdisjoint(cached.tags) for tags in fill.evicted):
             return
         self.drop(key)
-        self._entries[key] = kept
-        self.memory_bytes += kept.memory_bytes
-        for tag in kept.tags:
+        self._entries[key] = cached
+        self.memory_bytes += cached.memory_bytes
+        for tag in cached.tags:
             self._by_tag.setdefault(tag, set()).add(key)
         while self.memory_bytes > self._bytes_max:
             self.drop(next(iter(self._entries)))
 
     def drop(self, key: Hashable) -> None:
-        if (kept := self._entries.pop(key, None)) is not None:
-            self.memory_bytes -= kept.memory_bytes
-            for tag in set(kept.tags):
+        if (cached := self._entries.pop(key, None)) is not None:
+            self.memory_bytes -= cached.memory_bytes
+            for tag in set(cached.tags):
                 self._by_tag[tag].remove(key)
                 if not self._by_tag[tag]:
                     del self._by_tag[tag]

@@ -1,17 +1,17 @@
-"""Follows the origin's evictions with one long poll, and knows whether the kept responses are current."""
+"""Follows the origin's evictions with one long poll, and knows whether the cached responses are current."""
 
 import math
 
 import trio
 
-from api.edge.public.cached import KeptResponses
+from api.edge.public.cached import CachedResponses
 from api.edge.upstream.hosts import Upstream
 from api.origin.calls import EVICTIONS, Evictions
 from api.origin.protocol import decode, encode
 from cluster.errors import TrilithError
 
 SILENT_S = 3.0
-"""Kept responses are current for this long after the last poll that was answered began. The origin answers within a
+"""Cached responses are current for this long after the last poll that was answered began. The origin answers within a
 second, so two polls fit."""
 
 _PAUSE_S = 0.1
@@ -21,11 +21,11 @@ _RETRY_S = 0.5
 
 
 class Follower:
-    """Evicts from `kept` while `run` is running."""
+    """Evicts from `cached` while `run` is running."""
 
-    def __init__(self, upstream: Upstream, kept: KeptResponses) -> None:
+    def __init__(self, upstream: Upstream, cached: CachedResponses) -> None:
         self._upstream = upstream
-        self._kept = kept
+        self._cached = cached
         self._cursor = Evictions("", 0, None)
         self._current_until = -math.inf
 
@@ -44,12 +44,12 @@ class Follower:
             except TrilithError as error:
                 self._current_until = -math.inf
                 if error.code in ("EdgeRefused", "InvalidEdgeToken"):
-                    self._kept.evict(None)
+                    self._cached.evict(None)
                 await trio.sleep(_RETRY_S)
                 continue
             if found.cluster_id != self._cursor.cluster_id:  # a restored backup undoes changes, and has a new id
-                self._kept.evict(None)
+                self._cached.evict(None)
             elif found.tags != ():
-                self._kept.evict(found.tags)
+                self._cached.evict(found.tags)
             self._cursor, self._current_until = found, began + SILENT_S
             await trio.sleep_until(began + _PAUSE_S)

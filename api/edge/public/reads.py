@@ -1,7 +1,7 @@
-"""Answers public reads from kept responses, as a shared cache of RFC 9111 with stale-if-error of RFC 5861.
+"""Answers public reads from cached responses, as a shared cache of RFC 9111 with stale-if-error of RFC 5861.
 
-The origin marks the responses that may be kept (`api.access.sharing`). A kept response is used only if all its bytes
-are cached. While the edge does not hear of evictions, a kept response can only stand in for an error.
+The origin marks the responses that may be cached (`api.access.sharing`). A cached response is used only if all its
+bytes are cached. While the edge does not hear of evictions, a cached response can only stand in for an error.
 """
 
 import math
@@ -13,7 +13,7 @@ import trio
 
 from api.edge.cache.cache import Cache
 from api.edge.cache.forwarder import Answer, Forwarder
-from api.edge.public.cached import Kept, KeptResponses, memory_of
+from api.edge.public.cached import CachedResponse, CachedResponses, memory_of
 from api.edge.public.follower import Follower
 from api.edge.public.warming import WARM_BYTES_MAX, WARM_HEADER
 from api.edge.upstream.hosts import Upstream
@@ -25,14 +25,14 @@ from api.origin.protocol import DOWNLOAD_S, TAGS
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import MIB
 
-KEPT_BYTES_MAX = 64 * MIB
-"""Memory for kept responses: about 15,000 of them (chosen)."""
+CACHED_BYTES_MAX = 64 * MIB
+"""Memory for cached responses: about 15,000 of them (chosen)."""
 
 BRIDGE_AFTER_S = 3.0
 """How long a request waits for the origin, if a stale response may stand in for it (chosen)."""
 
 _FRESH_S_MAX = DOWNLOAD_S // 2
-"""The ticket of a kept response must still last for a download."""
+"""The ticket of a cached response must still last for a download."""
 
 _SELECTING = frozenset({"range", "if-range", *CONDITION_HEADERS})
 _CHECKSUM_MODE = "x-amz-checksum-mode"
@@ -57,8 +57,8 @@ class PublicReads:
     def __init__(self, forwarder: Forwarder, upstream: Upstream, cache: Cache) -> None:
         self._forwarder = forwarder
         self._cache = cache
-        self.kept = KeptResponses(KEPT_BYTES_MAX)
-        self.follower = Follower(upstream, self.kept)
+        self.cached = CachedResponses(CACHED_BYTES_MAX)
+        self.follower = Follower(upstream, self.cached)
         self.local = 0
 
     async def handle(self, request: Request) -> Response:
@@ -69,26 +69,26 @@ class PublicReads:
             return self._maybe_fresh(request, key) or await self._forward(request, key)
         response = await self._forwarder.handle(request)
         if request.method not in ("GET", "HEAD", "OPTIONS") and response.status < 400:
-            self.kept.evict([_url_tag(request)])  # the client reads its own write (RFC 9111 4.4)
+            self.cached.evict([_url_tag(request)])  # the client reads its own write (RFC 9111 4.4)
         return response
 
     def _maybe_fresh(self, request: Request, key: _Key) -> Response | None:
-        kept = self.kept.get(key)
-        if kept is None or not self.follower.is_current:
+        cached = self.cached.get(key)
+        if cached is None or not self.follower.is_current:
             return None
         asked = parse_directives(request.headers.get("cache-control", ""))
         age_max_s = parse_seconds(asked["max-age"]) if "max-age" in asked else math.inf
-        if "no-cache" in asked or _age_s(kept) >= min(kept.lifetime.fresh_s, age_max_s, _FRESH_S_MAX):
+        if "no-cache" in asked or _age_s(cached) >= min(cached.lifetime.fresh_s, age_max_s, _FRESH_S_MAX):
             return None
-        return self._maybe_respond(request, kept, "hit")
+        return self._maybe_respond(request, cached, "hit")
 
-    def _stand_in(self, key: _Key) -> Kept | None:
-        kept = self.kept.get(key)
-        return kept if kept is not None and _age_s(kept) < kept.lifetime.bridging_s else None
+    def _stand_in(self, key: _Key) -> CachedResponse | None:
+        cached = self.cached.get(key)
+        return cached if cached is not None and _age_s(cached) < cached.lifetime.bridging_s else None
 
     def _maybe_bridge(self, request: Request, key: _Key) -> Response | None:
-        kept = self._stand_in(key)
-        return None if kept is None else self._maybe_respond(request, kept, "hit; detail=stale-if-error")
+        cached = self._stand_in(key)
+        return None if cached is None else self._maybe_respond(request, cached, "hit; detail=stale-if-error")
 
     async def _forward(self, request: Request, key: _Key) -> Response:
         answer = None
@@ -108,19 +108,19 @@ class PublicReads:
         return self._forwarder.respond(answer)
 
     async def _ask(self, request: Request, key: _Key) -> Answer:
-        """Forward a request. Its answer replaces the kept one."""
+        """Forward a request. Its answer replaces the cached one."""
         since = trio.current_time()
-        with self.kept.filling() as fill:
+        with self.cached.filling() as fill:
             answer = await self._forwarder.ask(request)
             response = answer.response
             if response.status < 500 and response.status not in (412, 416):
-                self.kept.drop(key)
+                self.cached.drop(key)
             if response.status == 200 and _is_whole(request) and _may_keep(answer):
                 lifetime = shared_lifetime(dict(response.headers), time.time())
                 tags = (*map(int, answer.marks[TAGS].split()), _url_tag(request))
                 size = memory_of(answer, sum(len(part or "") for part in key))
                 if lifetime is not None:
-                    self.kept.maybe_keep(key, Kept(answer, tags, lifetime, since, size), fill)
+                    self.cached.maybe_add(key, CachedResponse(answer, tags, lifetime, since, size), fill)
         return answer
 
     async def _keep_whole(self, request: Request, key: _Key) -> None:
@@ -135,9 +135,9 @@ class PublicReads:
             except TrilithError:
                 return
 
-    def _maybe_respond(self, request: Request, kept: Kept, status: str) -> Response | None:
+    def _maybe_respond(self, request: Request, cached: CachedResponse, status: str) -> Response | None:
         """None if the origin must respond: for missing bytes, a failed condition or an invalid range."""
-        whole, references = kept.answer.response, kept.answer.references
+        whole, references = cached.answer.response, cached.answer.references
         headers = [header for header in whole.headers if header[0] not in _OF_ONE_REQUEST]
         fields, size, span = dict(headers), whole.length or 0, None
         version = fields["etag"].strip('"'), parse_date_ms(fields["last-modified"]) or 0
@@ -163,9 +163,9 @@ class PublicReads:
         else:
             return None
         self.local += 1
-        request.notes.operation, age_s = request.method, int(_age_s(kept))
+        request.notes.operation, age_s = request.method, int(_age_s(cached))
         return self._forwarder.respond(
-            answer, span, status=f"{status}; ttl={kept.lifetime.fresh_s - age_s}", age_s=age_s
+            answer, span, status=f"{status}; ttl={cached.lifetime.fresh_s - age_s}", age_s=age_s
         )
 
 
@@ -194,8 +194,8 @@ def _may_keep(answer: Answer) -> bool:
     return is_marked and shared_lifetime(dict(response.headers), time.time()) is not None
 
 
-def _age_s(kept: Kept) -> float:
-    return trio.current_time() - kept.since
+def _age_s(cached: CachedResponse) -> float:
+    return trio.current_time() - cached.since
 
 
 async def _drained(forwarder: Forwarder, answer: Answer) -> Response:

@@ -35,7 +35,7 @@ class Jobs:
         self._keyring = keyring
         self._batches = Batches(meta, access.authorizer, keys)
 
-    async def require_source(self, bucket: str, prefix: str, acting: Acting, *, reads_past: bool) -> None:
+    async def require_source(self, bucket: str, prefix: str, acting: Acting, *, reads_snapshots: bool) -> None:
         """Raises Refused unless the caller may learn which keys and points a job could read."""
         if acting.call.principal.kind == "anonymous":
             raise denied(acting.call.principal, "")
@@ -43,7 +43,7 @@ class Jobs:
         await self._meta.require_level(3, "a job")
         if bucket not in acting.call.admitted and parse_alias(bucket) is not None:
             raise Refused("InvalidArgument", "a job takes the name of a bucket and a point in its past, not an alias")
-        if reads_past:
+        if reads_snapshots:
             await self._authorizer.require(READ_SNAPSHOTS, bucket, "", *acting)
 
     async def plan(self, scope: Scope, after: str, acting: Acting) -> Batch:
@@ -154,7 +154,7 @@ class Jobs:
     async def _may_list(self, scope: Scope, acting: Acting) -> bool:
         quiet = Acting(replace(acting.call, notes=Notes(), admitted={}, rows={}), acting.context)
         try:
-            await self.require_source(scope.bucket, scope.prefix, quiet, reads_past=scope.point is not None)
+            await self.require_source(scope.bucket, scope.prefix, quiet, reads_snapshots=scope.point is not None)
         except Refused as error:
             if error.code not in ("AccessDenied", "Unauthorized", "NoSuchBucket"):
                 raise

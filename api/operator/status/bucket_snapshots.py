@@ -8,7 +8,7 @@ from cluster.errors import TrilithError
 from cluster.limits import MIB
 from cluster.text import plural
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.queries.bucket_snapshots import BucketPast, ListPasts
+from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries, SnapshotSummary
 
 LATE_S = 60
 """A schedule that is this late is stuck (chosen: a new steward takes over in seconds)."""
@@ -16,11 +16,11 @@ LATE_S = 60
 
 async def read_past(meta: Metadata, deadline: float) -> PastFacts | None:
     """The facts, or None if the metadata does not respond."""
-    pasts: list[BucketPast] = []
+    pasts: list[SnapshotSummary] = []
     after: int | None = 0
     while after is not None:
         try:
-            page = await meta.read(ListPasts(after), deadline=deadline)
+            page = await meta.read(ListSnapshotSummaries(after), deadline=deadline)
         except TrilithError:
             return None
         pasts += page.pasts
@@ -28,7 +28,7 @@ async def read_past(meta: Metadata, deadline: float) -> PastFacts | None:
     return past_facts(pasts, int(time.time() * 1000))
 
 
-def past_facts(pasts: Sequence[BucketPast], now_ms: int) -> PastFacts:
+def past_facts(pasts: Sequence[SnapshotSummary], now_ms: int) -> PastFacts:
     """The sums over all buckets."""
     largest = max(pasts, key=lambda one: one.kept.bytes, default=None)
     latest = max(pasts, key=lambda one: _late_s(one, now_ms), default=None)
@@ -46,12 +46,12 @@ def past_facts(pasts: Sequence[BucketPast], now_ms: int) -> PastFacts:
     )
 
 
-def _late_s(past: BucketPast, now_ms: int) -> int:
+def _late_s(past: SnapshotSummary, now_ms: int) -> int:
     return 0 if past.next_ms is None else max(0, now_ms - past.next_ms) // 1000
 
 
 def past_notes(facts: PastFacts) -> list[str]:
-    """The lines of the status; none if no bucket keeps a past."""
+    """The lines of the status; none if no bucket keeps snapshots or a history."""
     if not facts.buckets:
         return []
     keepers = f"{plural(facts.snapshots, 'snapshot')} and {plural(facts.histories, 'history', 'histories')}"

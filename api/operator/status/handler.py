@@ -15,7 +15,7 @@ from api.data.layout import Layout, Site, capacity_of, name_order, usable_bytes
 from api.data.nodes import Nodes, NodeState
 from api.data.space import METADATA_SHARE, disks_in_use, host_of_disk, is_absent
 from api.feed.watch import read_feeds
-from api.host_sync.registration import read_trust
+from api.host_sync.registration import read_sync_state
 from api.kms.problems import KeyProblems
 from api.openapi.operations import described
 from api.operations.quotas import all_quotas
@@ -234,7 +234,7 @@ class Status:
             names = [node.name for nodes in (facts.members, facts.chunkds, facts.services) for node in nodes]
             with trio.move_on_after(METADATA_SHARE * self._config.timings.metadata_deadline_s):
                 with contextlib.suppress(TrilithError):
-                    facts.notes += trust_notes(await read_trust(reloaded(self._config), self._meta), names)
+                    facts.notes += trust_notes(await read_sync_state(reloaded(self._config), self._meta), names)
 
     async def _add_lifecycle(self, facts: StatusFacts) -> None:
         timings = self._config.timings

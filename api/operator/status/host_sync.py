@@ -1,26 +1,26 @@
-"""The notes on the register of keys and on the files that all hosts share. Pure."""
+"""The notes on the registry of keys and on the files that all hosts share. Pure."""
 
 from collections.abc import Collection
 
-from api.host_sync.registration import Trust
+from api.host_sync.registration import SyncState
 from api.host_sync.sharing import APPLIED_FILE, late_hosts
-from metaraft.protocol.node_keys import TRUST_LEVEL
+from metaraft.protocol.node_keys import NODE_KEYS_LEVEL
 
 _NOT_LOCKED_OUT = "a host that is removed is not locked out"
 
 
-def trust_notes(trust: Trust | None, nodes: Collection[str]) -> list[str]:
-    """The notes for a cluster of several hosts. `nodes` names its processes. `trust` is None below level 3."""
-    if trust is None:
-        return [f"{_NOT_LOCKED_OUT} below feature level {TRUST_LEVEL}; `trilith level --raise` raises the level"]
+def trust_notes(synced: SyncState | None, nodes: Collection[str]) -> list[str]:
+    """The notes for a cluster of several hosts. `nodes` names its processes. `synced` is None below level 3."""
+    if synced is None:
+        return [f"{_NOT_LOCKED_OUT} below feature level {NODE_KEYS_LEVEL}; `trilith level --raise` raises the level"]
     notes = []
-    if not trust.register.enforced:
-        missing = sorted({*nodes} - {entry.key.name for entry in trust.register.entries})
+    if not synced.registry.enforced:
+        missing = sorted({*nodes} - {entry.key.name for entry in synced.registry.entries})
         waits = f"the keys of {', '.join(missing)} are registered" if missing else "all members and disks respond"
         notes.append(f"{_NOT_LOCKED_OUT} until {waits}; each host must run this release")
-    states = {state.recipient: state for state in trust.hosts}
-    late = {name: late_hosts(trust, {name: version}) for name, version in trust.files.versions.items()}
-    for entry in trust.register.recipients:
+    states = {state.recipient: state for state in synced.hosts}
+    late = {name: late_hosts(synced, {name: version}) for name, version in synced.files.versions.items()}
+    for entry in synced.registry.recipients:
         host, state = entry.host, states.get(entry.key.public)
         if state is not None and state.problem:
             notes.append(f"{host} cannot apply the {state.problem}")

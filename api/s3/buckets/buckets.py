@@ -120,7 +120,7 @@ class BucketHandlers:
         """Whether the bucket exists, and its region."""
         bucket = await self._find(request)
         headers = [("x-amz-access-point-alias", "false"), (ACCEPTS_REPLICAS, "true")]
-        if (bucket.snapshot or bucket.history_ms) and request.bucket == bucket.name:  # an alias has no past
+        if (bucket.snapshot or bucket.history_ms) and request.bucket == bucket.name:  # an alias has no snapshots
             headers.append((KEEPS_PAST, "true"))
         return empty_response(self.regions.header(bucket), *headers)
 

@@ -1,1 +1,1 @@
-"""The simulator of snapshots, the window, transactions and restores, on the cluster of `chaos.sim.rewrites`."""
+"""The simulator of snapshots, the history, transactions and restores, on the cluster of `chaos.sim.rewrites`."""

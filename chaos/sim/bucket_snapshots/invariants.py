@@ -1,6 +1,6 @@
-"""Invariants of snapshots, the window, transactions and jobs, besides those of rewrites.
+"""Invariants of snapshots, the history, transactions and jobs, besides those of rewrites.
 
-* A snapshot, and each time in the window, shows exactly the versions and tags that the bucket had then. Each of these
+* A snapshot, and each time in the history, shows exactly the versions and tags that the bucket had then. Each of these
   versions has its first content, and the disks have its chunks.
 * A transaction does what its operations do in turn, or changes no row.
 * A restore or a clone gives each key the object of its point, unless a client has written the key meanwhile.
@@ -32,12 +32,12 @@ from chaos.sim.rewrites.invariants import CheckedState
 from chaos.sim.rewrites.workload import KEYS
 from metaraft.protocol.bucket_snapshots import Point, alias_of
 from metaraft.protocol.commands import AnyCommand
-from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, EraseKey, RemoveSnapshot, SetHistory, TendPast
+from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, EraseKey, RemoveSnapshot, SetHistory, TendSnapshots
 from metaraft.protocol.commands.jobs import AdvanceJob, StartJob
 from metaraft.protocol.commands.transactions import RenameObject, Transact
 from metaraft.protocol.jobs import JobDone
 from metaraft.protocol.model import Bucket, Coded, DeleteMarker, Usage, Version, Which
-from metaraft.protocol.queries.bucket_snapshots import DiffBucket, DiffFound, GetPast, PastFound
+from metaraft.protocol.queries.bucket_snapshots import DiffBucket, DiffFound, GetSnapshots, SnapshotsFound
 from metaraft.protocol.queries.jobs import JobsFound, ListJobs, ListPairs
 from metaraft.protocol.queries.objects import (
     GetObject,
@@ -53,12 +53,22 @@ from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, object_key_of, prefix
 from metaraft.state.bucket_snapshots import trimming
 
 _WATCHED = (Kind.BUCKET, Kind.VERSION, Kind.PAST, Kind.FORMER, Kind.SNAPSHOT, Kind.TICK)
-_COUNTED = (AddSnapshot, RemoveSnapshot, SetHistory, EraseKey, TendPast, Transact, RenameObject, StartJob, AdvanceJob)
+_COUNTED = (
+    AddSnapshot,
+    RemoveSnapshot,
+    SetHistory,
+    EraseKey,
+    TendSnapshots,
+    Transact,
+    RenameObject,
+    StartJob,
+    AdvanceJob,
+)
 _BATCHES = (1, 3, 250)
 """Rows that one command trims, so that other commands come between its batches."""
 
 _NEAR_MS = 30_000
-"""Times up to so long before the window are read too. They may be refused, but never be wrong."""
+"""Times up to so long before the history are read too. They may be refused, but never be wrong."""
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 
@@ -73,8 +83,8 @@ class _Job(NamedTuple):
     erased: int
 
 
-class PastState(CheckedState):
-    """The metadata. After each change it reads one point of the past, at random, and compares it with the model."""
+class SnapshotState(CheckedState):
+    """The metadata. After each change it reads one point in time, at random, and compares it with the model."""
 
     def __init__(self, world: World, ciphertexts: Ciphertexts, disks: Sequence[Disk]) -> None:
         super().__init__(world, ciphertexts, disks)
@@ -93,7 +103,7 @@ class PastState(CheckedState):
             self._read_points(command.bucket)
         rows = self._lasting_rows() if isinstance(command, Transact | StartJob) else None
         before = {name: past.present for name, past in self._pasts.items()}
-        batch = self._random.choice(_BATCHES) if isinstance(command, TendPast) else trimming.BATCH_ROWS
+        batch = self._random.choice(_BATCHES) if isinstance(command, TendSnapshots) else trimming.BATCH_ROWS
         with patch.object(trimming, "BATCH_ROWS", batch):
             result, self._now_ms = super().apply(command, envelope), self._world.now_ms
         if isinstance(command, _COUNTED):
@@ -145,9 +155,9 @@ class PastState(CheckedState):
     def _lasting_rows(self) -> list[tuple[bytes, bytes]]:
         return [row for row in self.rows.items() if row[0][0] not in (Kind.STATE, Kind.RESULTS)]
 
-    def _summary(self, name: str) -> PastFound:
-        found = self.answer(GetPast(name))
-        assert isinstance(found, PastFound), "no bucket is deleted"
+    def _summary(self, name: str) -> SnapshotsFound:
+        found = self.answer(GetSnapshots(name))
+        assert isinstance(found, SnapshotsFound), "no bucket is deleted"
         return found
 
     def _note_present(self) -> None:
@@ -215,10 +225,10 @@ class PastState(CheckedState):
             if isinstance(page := self.answer(ListPairs(job.scope, job.base, KEYS[-1])), Failed):
                 self._world.fail("restore", f"{job} cannot read its points: {page}")
 
-    # ---- the past
+    # ---- snapshots and history
 
     def _points(self, name: str) -> list[Point | None]:
-        """The present, the snapshots, the start of the window, and the times just before and at some recent change."""
+        """The present, the snapshots, the start of the history, and the times just before and at some recent change."""
         past = self._pasts[name]
         oldest_ms = past.oldest_ms(self._now_ms)
         since_ms = oldest_ms - self._random.choice((0, _NEAR_MS))

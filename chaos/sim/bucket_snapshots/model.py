@@ -1,5 +1,5 @@
-"""A model of a bucket's past that copies the whole bucket after each change, and of what transactions and jobs do to
-the present. It knows nothing of rows."""
+"""A model of a bucket's snapshots and history that copies the whole bucket after each change, and of what transactions
+and jobs do to the present. It knows nothing of rows."""
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
@@ -72,11 +72,11 @@ class Past:
         self.snapshots = {one: self.snapshots.get(one, len(self._copies) - 1) for one in revisions}
 
     def set_history(self, history_ms: int, now_ms: int) -> None:
-        """A longer window does not bring back what has left the shorter one."""
+        """A longer history does not bring back what has left the shorter one."""
         self._history_ms, self._since_ms = history_ms, self.oldest_ms(now_ms)
 
     def oldest_ms(self, now_ms: int) -> int:
-        """The window has the times from this one until before the present."""
+        """The history has the times from this one until before the present."""
         return max(self._since_ms, now_ms - self._history_ms)
 
     def erase(self, key: str) -> None:

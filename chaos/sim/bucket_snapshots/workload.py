@@ -1,4 +1,5 @@
-"""Adds transactions and renames to the clients of rewrites, and an operator who keeps, restores and erases the past."""
+"""Adds transactions and renames to the clients of rewrites, and an operator who takes snapshots, restores and
+erases."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
@@ -15,7 +16,7 @@ from metaraft.protocol.commands.objects import Condition, DeleteObject, PutObjec
 from metaraft.protocol.commands.transactions import CheckObject, Operation, RenameObject, Transact
 from metaraft.protocol.jobs import BucketJob, Scope, Starter
 from metaraft.protocol.model import Parts
-from metaraft.protocol.queries.bucket_snapshots import GetPast, PastFound
+from metaraft.protocol.queries.bucket_snapshots import GetSnapshots, SnapshotsFound
 from metaraft.protocol.queries.jobs import ListJobs, ListPairs
 from metaraft.protocol.queries.objects import ListObjects
 
@@ -26,7 +27,7 @@ WINDOWS_MS = (0, 0, 5000, 20_000, 60_000)
 CLONES = ("clone-1", "clone-2")
 
 
-class PastWorkload(Workload):
+class SnapshotWorkload(Workload):
     """The clients of one process."""
 
     def acts(self) -> list[Act]:
@@ -43,7 +44,7 @@ class PastWorkload(Workload):
             await self._advance(jobs[0])
         for name in BUCKETS:
             await self._commit(SetSchedules(name, ()))
-            for listed in (await self._read(GetPast(name))).snapshots:
+            for listed in (await self._read(GetSnapshots(name))).snapshots:
                 if self._world.chance(0.5):
                     await self._commit(RemoveSnapshot(name, listed.snapshot.label))
 
@@ -91,13 +92,13 @@ class PastWorkload(Workload):
         await self._commit(DeleteObject(name, key))
 
     async def _copy_back(self, name: str, key: str) -> None:
-        """Copy an object out of the past, which may be trimmed meanwhile."""
-        found = await self._read(GetPast(self._random.choice(BUCKETS)))
+        """Copy an object out of a snapshot or the history, which may be trimmed meanwhile."""
+        found = await self._read(GetSnapshots(self._random.choice(BUCKETS)))
         if (point := self._point(found)) is not None:
             await self._commit(await self._copy_of(alias_of(found.past.bucket, point), key, name, key))
             self._world.counts["copies from the past"] += 1
 
-    def _point(self, found: PastFound) -> Point | None:
+    def _point(self, found: SnapshotsFound) -> Point | None:
         points = [Point(one.snapshot.revision) for one in found.snapshots]
         if (oldest_ms := found.past.oldest_ms) is not None:
             points += 2 * [Point(time_ms=self._random.randint(oldest_ms, self._world.now_ms))]
@@ -110,9 +111,9 @@ class PastWorkload(Workload):
         while True:
             await self._world.clock.sleep(4 * self._random.random())
             with suppress(TrilithError):
-                await self._keep(await self._read(GetPast(self._random.choice(BUCKETS))))
+                await self._keep(await self._read(GetSnapshots(self._random.choice(BUCKETS))))
 
-    async def _keep(self, found: PastFound) -> None:
+    async def _keep(self, found: SnapshotsFound) -> None:
         random, bucket = self._random, found.past.bucket
         name, draw = bucket.name, random.random()
         if len(found.snapshots) > random.randint(0, 2 * SNAPSHOTS):
@@ -132,7 +133,7 @@ class PastWorkload(Workload):
         elif bucket.versioning != "off" or draw < 0.86:
             await self._commit(SetVersioning(name, random.choice(("enabled", "suspended"))))
 
-    async def _start(self, found: PastFound, clone: str = "") -> None:
+    async def _start(self, found: SnapshotsFound, clone: str = "") -> None:
         """Start a restore, or a clone of that name."""
         name = found.past.bucket.name
         scope = Scope("clone" if clone else "restore", name, self._point(found), "", clone or name, "")

@@ -14,7 +14,7 @@ from cluster.errors import OutcomeUnknown
 from metaraft.protocol.bucket_snapshots import Point, alias_of
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands import AnyCommand
-from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot, TendPast
+from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot, TendSnapshots
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.chunks import Ack, Dereference, MarkGarbage, StoredChunk
 from metaraft.protocol.commands.disks import RegisterDisk
@@ -171,10 +171,10 @@ class Workload:
     def _snapshot(self) -> AnyCommand:
         bucket, label = self._random.choice(BUCKETS), self._random.choice(LABELS)
         add = AddSnapshot(bucket, label)
-        choices: list[AnyCommand] = [add, add, RemoveSnapshot(bucket, label), TendPast(bucket)]
+        choices: list[AnyCommand] = [add, add, RemoveSnapshot(bucket, label), TendSnapshots(bucket)]
         return self._random.choice(choices)
 
-    def _get_past(self) -> AnyQuery:
+    def _get_snapshots(self) -> AnyQuery:
         """Read from one of the last snapshots that the client has taken."""
         return GetObject(self._random.choice(self._aliases[-2:] or BUCKETS), self._random.choice(KEYS))
 
@@ -301,7 +301,7 @@ _KINDS: dict[Make, int] = {
     Workload._transact: 8,
     Workload._rename: 3,
     Workload._snapshot: 5,
-    Workload._get_past: 4,
+    Workload._get_snapshots: 4,
     Workload._upload: 18,
     Workload._dereference: 5,
     Workload._mark_garbage: 2,

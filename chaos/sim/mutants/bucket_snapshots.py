@@ -1,5 +1,5 @@
-"""Mutants of the rules of transactions, snapshots and restores: see `chaos.sim.mutants`. The simulator of the past must
-find them, and that of the metadata those that depend on members and on direct reads."""
+"""Mutants of the rules of transactions, snapshots and restores: see `chaos.sim.mutants`. The simulator of snapshots
+must find them, and that of the metadata those that depend on members and on direct reads."""
 
 from functools import partial
 from typing import Any
@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.sim.mutants.mutant import mutant
-from chaos.sim.simulate_rewrites import simulate_past
+from chaos.sim.simulate_rewrites import simulate_bucket_snapshots
 from metaraft.protocol.commands.transactions import RenameObject, Transact
 from metaraft.protocol.jobs import mark_of
 from metaraft.protocol.model import Inline
@@ -23,7 +23,7 @@ from metaraft.state.jobs import Steps
 from metaraft.state.transactions import UndoLog
 from metaraft.state.trash import release_body
 
-_past_mutant = partial(mutant, simulator=simulate_past)
+_snapshot_mutant = partial(mutant, simulator=simulate_bucket_snapshots)
 
 _ATOMIC = "transactions: all or nothing"
 _EXACT = "the past: a point shows what the bucket had"
@@ -49,12 +49,12 @@ def _(original: Any, self: Counters) -> None:
         original(self)
 
 
-@_past_mutant("keeps half a transaction", UndoLog, "undo", _ATOMIC)
+@_snapshot_mutant("keeps half a transaction", UndoLog, "undo", _ATOMIC)
 def _(*_: Any) -> None:
     """a refused transaction keeps its first operations"""
 
 
-@_past_mutant("ignores a check", operations, "unmet", _ATOMIC)
+@_snapshot_mutant("ignores a check", operations, "unmet", _ATOMIC)
 def _(*_: Any) -> None:
     """the condition of a check or a rename does not stop its transaction"""
 
@@ -63,7 +63,7 @@ def _release_no_body(original: Any, counters: Counters, bucket: Any, found: Any)
     return original(counters, bucket, found._replace(version=replace(found.version, body=Inline(b""))))
 
 
-@_past_mutant("keeps no references", versions, "_remove", _EXACT, (trimming, "release_version", _release_no_body))
+@_snapshot_mutant("keeps no references", versions, "_remove", _EXACT, (trimming, "release_version", _release_no_body))
 def _(original: Any, counters: Counters, place: Any, found: Any, revision: int) -> Any:
     """a version that is kept sends its references to the trash at once, and not when it is trimmed"""
     released = original(counters, place, found, revision)
@@ -71,53 +71,53 @@ def _(original: Any, counters: Counters, place: Any, found: Any, revision: int) 
     return release_body(counters, place.bucket.space, found.version.body) if is_kept else released
 
 
-@_past_mutant("trims under a snapshot", trimming, "is_shown", _EXACT)
+@_snapshot_mutant("trims under a snapshot", trimming, "is_shown", _EXACT)
 def _(original: Any, rows: Any, revisions: list[int], *rest: Any) -> Any:
     """trimming ignores the oldest snapshot"""
     return original(rows, revisions[1:], *rest)
 
 
-@_past_mutant("trims within the window", history, "oldest_time", _EXACT)
+@_snapshot_mutant("trims within the window", history, "oldest_time", _EXACT)
 def _(original: Any, bucket: Any, *rest: Any) -> Any:
-    """trimming takes the window for half as long as it is"""
+    """trimming takes the history for half as long as it is"""
     return original(replace(bucket, history_ms=bucket.history_ms // 2), *rest)
 
 
-@_past_mutant("reads one revision too far", View, "__init__", _EXACT)
+@_snapshot_mutant("reads one revision too far", View, "__init__", _EXACT)
 def _(original: Any, self: View, rows: Any, bucket: Any, revision: int | None) -> None:
     """a point also shows the first change after it"""
     original(self, rows, bucket, revision and revision + 1)
 
 
-@_past_mutant("reads one millisecond too early", timeline, "_revision_at_time", _EXACT)
+@_snapshot_mutant("reads one millisecond too early", timeline, "_revision_at_time", _EXACT)
 def _(original: Any, rows: Any, bucket: Any, time_ms: int, *rest: Any) -> Any:
     """a time lacks the changes of its own millisecond"""
     earlier = original(rows, bucket, time_ms - 1, *rest)
     return earlier if isinstance(earlier, int) else original(rows, bucket, time_ms, *rest)
 
 
-@_past_mutant("forgets former tags", objects, "keep_former", _EXACT)
+@_snapshot_mutant("forgets former tags", objects, "keep_former", _EXACT)
 def _(*_: Any) -> None:
     """new tags appear in older snapshots"""
 
 
-@_past_mutant("trims without the trash", trimming, "add_trash", _FREED)
+@_snapshot_mutant("trims without the trash", trimming, "add_trash", _FREED)
 def _(*_: Any) -> None:
     """a version that is trimmed keeps its references"""
 
 
-@_past_mutant("trims nothing after a removal", snapshots, "with_sweep", _FREED)
+@_snapshot_mutant("trims nothing after a removal", snapshots, "with_sweep", _FREED)
 def _(_original: Any, unchanged: Any, *_: Any) -> Any:
     """what only a removed snapshot showed stays"""
     return unchanged
 
 
-@_past_mutant("restores over a newer write", Steps, "take", "restore: a later write stays")
+@_snapshot_mutant("restores over a newer write", Steps, "take", "restore: a later write stays")
 def _(original: Any, self: Steps, step: Any, counts: Any) -> Any:
     """a restore replaces what a client has written since its start"""
     return original(self, replace(step, target=mark_of(object_in(self.views()[1], step.key))), counts)
 
 
-@_past_mutant("pins no point", jobs, "put_timeline", "restore: its point stays until it ends")
+@_snapshot_mutant("pins no point", jobs, "put_timeline", "restore: its point stays until it ends")
 def _(*_: Any) -> None:
     """the snapshot or the time that a job reads may be trimmed"""

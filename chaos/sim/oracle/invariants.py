@@ -20,7 +20,7 @@ import msgspec
 
 from chaos.sim.oracle.journal_model import Twin, WatchedJournal
 from chaos.sim.oracle.model import same
-from chaos.sim.oracle.model_bucket_snapshots import PastModel
+from chaos.sim.oracle.model_bucket_snapshots import SnapshotModel
 from chaos.sim.oracle.model_queries import agrees, expected_answer
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.queries import AnyQuery, QueryResult
@@ -70,7 +70,7 @@ class InvariantChecker:
         self._hashes: dict[int, int] = {}
         self._expected: dict[int, list[tuple[bytes, Result]]] = {}
         self._results: dict[int, list[bytes]] = {}
-        self._models: list[tuple[int, PastModel]] = [(1, PastModel())]
+        self._models: list[tuple[int, SnapshotModel]] = [(1, SnapshotModel())]
         self._places: dict[bytes, int] = {}
         self._given: dict[bytes, dict[bytes, int]] = {}
         self._denied: set[bytes] = set()

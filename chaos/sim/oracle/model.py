@@ -195,11 +195,11 @@ class Model:
             return refused("BucketNotEmpty")
         for _, upload_id in sorted(uploads):
             self._end_upload(upload_id)
-        self._free_past(name)
+        self._free_preserved(name)
         del self.buckets[name]
         return Done(self._revise())
 
-    def _free_past(self, bucket: str) -> None:
+    def _free_preserved(self, bucket: str) -> None:
         """Release the ended versions that no snapshot has. This model keeps none."""
 
     def put_object(self, command: PutObject) -> Result:

@@ -11,7 +11,7 @@ from chaos.sim.oracle.model import Model, refused
 from metaraft.protocol.bucket_snapshots import Snapshot
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands import AnyCommand
-from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot, TendPast
+from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot, TendSnapshots
 from metaraft.protocol.commands.buckets import DeleteBucket
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.transactions import CheckObject, RenameObject, Transact
@@ -35,7 +35,7 @@ class _Kept(NamedTuple):
     version: Version
 
 
-class PastModel(Model):
+class SnapshotModel(Model):
     """The metadata at one index."""
 
     taken: tuple[Taken, ...] = ()
@@ -46,14 +46,14 @@ class PastModel(Model):
         match command:
             case Transact():
                 return self._transact(command)
-            case CheckObject() | RenameObject() | AddSnapshot() | RemoveSnapshot() | TendPast():
+            case CheckObject() | RenameObject() | AddSnapshot() | RemoveSnapshot() | TendSnapshots():
                 return self._in_bucket(command) if command.bucket in self.buckets else refused("NoSuchBucket")
             case DeleteBucket(name) if self._snapshots(name):
                 return refused("BucketNotEmpty")
             case _:
                 return super().apply(command)
 
-    def _in_bucket(self, command: CheckObject | RenameObject | AddSnapshot | RemoveSnapshot | TendPast) -> Result:
+    def _in_bucket(self, command: CheckObject | RenameObject | AddSnapshot | RemoveSnapshot | TendSnapshots) -> Result:
         match command:
             case CheckObject():
                 return self._check(command)
@@ -63,9 +63,9 @@ class PastModel(Model):
                 return self._add_snapshot(command)
             case RemoveSnapshot():
                 return self._remove_snapshot(command)
-            case TendPast():
+            case TendSnapshots():
                 self._revise()
-                self._free_past(command.bucket)
+                self._free_preserved(command.bucket)
                 return Trimmed(more=False)
 
     # ---- transactions
@@ -141,7 +141,7 @@ class PastModel(Model):
         else:
             super()._end_version(bucket, key, version)
 
-    def _free_past(self, bucket: str) -> None:
+    def _free_preserved(self, bucket: str) -> None:
         for kept in self._ended:
             if kept.bucket == bucket and not self._is_shown(kept):
                 self._ended = tuple(one for one in self._ended if one is not kept)

@@ -6,7 +6,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.sim.oracle.model import CHUNK_BYTES, ROWS_MAX, names_of, refused, same
-from chaos.sim.oracle.model_bucket_snapshots import PastModel
+from chaos.sim.oracle.model_bucket_snapshots import SnapshotModel
 from metaraft.protocol.bucket_snapshots import Point, alias_of
 from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Parts, SpaceInfo, UploadedPart, Usage, Version
 from metaraft.protocol.queries import AnyQuery, QueryResult
@@ -16,20 +16,20 @@ from metaraft.protocol.queries.objects import GetObject, ListedObject, ListObjec
 from metaraft.protocol.queries.uploads import ListParts, PartsListed
 
 
-def agrees(model: PastModel, query: AnyQuery, answer: QueryResult) -> bool:
+def agrees(model: SnapshotModel, query: AnyQuery, answer: QueryResult) -> bool:
     """Whether the model gives this answer. It does not know when a version of a snapshot has ended."""
     if isinstance(answer, ObjectFound) and answer.version.ended:
         answer = replace(answer, version=replace(answer.version, ended=0))
     return same(expected_answer(model, query), answer)
 
 
-def expected_answer(model: PastModel, query: AnyQuery) -> QueryResult:
+def expected_answer(model: SnapshotModel, query: AnyQuery) -> QueryResult:
     """The model's answer."""
     found: QueryResult = _QUERIES[type(query)](model, query)
     return found
 
 
-def _objects_of(model: PastModel, name: str) -> tuple[Bucket | None, Mapping[str, Version]]:
+def _objects_of(model: SnapshotModel, name: str) -> tuple[Bucket | None, Mapping[str, Version]]:
     """The bucket that a name or an alias stands for, and the objects under that name."""
     if name in model.buckets:
         return model.buckets[name], {key: version for (bucket, key), version in model.objects.items() if bucket == name}
@@ -39,7 +39,7 @@ def _objects_of(model: PastModel, name: str) -> tuple[Bucket | None, Mapping[str
     return None, {}
 
 
-def _get_bucket(model: PastModel, query: GetBucket) -> QueryResult:
+def _get_bucket(model: SnapshotModel, query: GetBucket) -> QueryResult:
     bucket = model.buckets.get(query.name)
     if bucket is None:
         return refused("NoSuchBucket")
@@ -47,11 +47,11 @@ def _get_bucket(model: PastModel, query: GetBucket) -> QueryResult:
     return BucketFound(bucket, Usage(sum(sizes), len(sizes)))
 
 
-def _list_buckets(model: PastModel, _query: ListBuckets) -> QueryResult:
+def _list_buckets(model: SnapshotModel, _query: ListBuckets) -> QueryResult:
     return BucketsFound(tuple(model.buckets[name] for name in sorted(model.buckets)), more=False)
 
 
-def _get_object(model: PastModel, query: GetObject) -> QueryResult:
+def _get_object(model: SnapshotModel, query: GetObject) -> QueryResult:
     """The current version, its parts if it came from an upload, and the holders of its chunks."""
     bucket, versions = _objects_of(model, query.bucket)
     if bucket is None:
@@ -73,16 +73,16 @@ def _get_object(model: PastModel, query: GetObject) -> QueryResult:
     return ObjectFound(bucket, version, holders, parts, key=key, alias=query.bucket * (query.bucket != bucket.name))
 
 
-def _get_holders(model: PastModel, query: GetHolders) -> QueryResult:
+def _get_holders(model: SnapshotModel, query: GetHolders) -> QueryResult:
     return HoldersFound({name: model.chunks[name] for name in query.chunk_ids if name in model.chunks})
 
 
-def _get_space(model: PastModel, _query: GetSpace) -> QueryResult:
+def _get_space(model: SnapshotModel, _query: GetSpace) -> QueryResult:
     disks = tuple(model.disks[disk_id] for disk_id in sorted(model.disks))
     return SpaceFound(SpaceInfo(1, model.revision, model.horizon, disks, clock=model.clock))
 
 
-def _list_parts(model: PastModel, query: ListParts) -> QueryResult:
+def _list_parts(model: SnapshotModel, query: ListParts) -> QueryResult:
     bucket = model.buckets.get(query.bucket)
     if bucket is None:
         return refused("NoSuchBucket")
@@ -93,7 +93,7 @@ def _list_parts(model: PastModel, query: ListParts) -> QueryResult:
     return PartsListed(bucket, begun.upload, tuple(heads[: query.limit]), more=len(heads) > query.limit)
 
 
-def _list_objects(model: PastModel, query: ListObjects) -> QueryResult:
+def _list_objects(model: SnapshotModel, query: ListObjects) -> QueryResult:
     """A page of keys and common prefixes."""
     bucket, versions = _objects_of(model, query.bucket)
     if bucket is None:
@@ -137,7 +137,7 @@ def _listed(key: str, version: Version) -> ListedObject:
     )
 
 
-_QUERIES: dict[type[Any], Callable[[PastModel, Any], QueryResult]] = {
+_QUERIES: dict[type[Any], Callable[[SnapshotModel, Any], QueryResult]] = {
     GetBucket: _get_bucket,
     ListBuckets: _list_buckets,
     GetObject: _get_object,

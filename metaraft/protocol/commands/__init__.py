@@ -12,7 +12,7 @@ The field `epoch` of a command is the epoch of the steward's lease. The command 
 steward has acquired the lease since. The epoch 0 marks a command that does not come from a steward.
 """
 
-from metaraft.protocol.commands.bucket_snapshots import PastCommand
+from metaraft.protocol.commands.bucket_snapshots import SnapshotCommand
 from metaraft.protocol.commands.buckets import BucketCommand
 from metaraft.protocol.commands.chunks import ChunkCommand
 from metaraft.protocol.commands.classes import ClassCommand
@@ -23,7 +23,7 @@ from metaraft.protocol.commands.jobs import JobCommand
 from metaraft.protocol.commands.lifecycle import LifecycleCommand
 from metaraft.protocol.commands.locks import LockCommand
 from metaraft.protocol.commands.named_keys import NamedKeyCommand
-from metaraft.protocol.commands.node_keys import TrustCommand
+from metaraft.protocol.commands.node_keys import NodeKeyCommand
 from metaraft.protocol.commands.objects import ObjectCommand
 from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.replication import ReplicationCommand
@@ -48,12 +48,12 @@ type AnyCommand = (
     | FeedCommand
     | LifecycleCommand
     | LockCommand
-    | PastCommand
+    | SnapshotCommand
     | JobCommand
     | ReplicationCommand
     | NamedKeyCommand
     | RewriteCommand
     | SetQuota
     | TargetCommand
-    | TrustCommand
+    | NodeKeyCommand
 )

@@ -1,4 +1,4 @@
-"""Commands on the snapshots, the window and the schedules of a bucket. Each may be refused with NoSuchBucket."""
+"""Commands on the snapshots, the history and the schedules of a bucket. Each may be refused with NoSuchBucket."""
 
 from metaraft.protocol.bucket_snapshots import Schedule
 from metaraft.protocol.command_and_query import Command, Done
@@ -15,8 +15,8 @@ class AddSnapshot(Command[SnapshotAdded], frozen=True, tag="add_snapshot"):
 
 
 class RemoveSnapshot(Command[Done], frozen=True, tag="remove_snapshot"):
-    """Remove a snapshot. `TendPast` then frees what only this snapshot covered. Refused: NoSuchSnapshot; JobConflict
-    while a job reads it."""
+    """Remove a snapshot. `TendSnapshots` then frees what only this snapshot covered. Refused: NoSuchSnapshot;
+    JobConflict while a job reads it."""
 
     bucket: str
     label: str
@@ -25,7 +25,7 @@ class RemoveSnapshot(Command[Done], frozen=True, tag="remove_snapshot"):
 
 
 class SetHistory(Command[Done], frozen=True, tag="set_history"):
-    """Keep every state of a bucket for this long, from now on; 0 turns the window off. Refused: InvalidArgument;
+    """Keep every state of a bucket for this long, from now on; 0 turns the history off. Refused: InvalidArgument;
     JobConflict for 0 while a job reads a time."""
 
     bucket: str
@@ -45,7 +45,7 @@ class SetSchedules(Command[Done], frozen=True, tag="set_schedules"):
 
 
 class EraseKey(Command[Erased], frozen=True, tag="erase_key"):
-    """Remove the ended versions of a key from all snapshots and from the window, a batch at a time, the oldest first.
+    """Remove the ended versions of a key from all snapshots and from the history, a batch at a time, the oldest first.
 
     Refused: InvalidKey; KeyInUse if the bucket still has a version of the key that a snapshot shows, or that is older
     than an ended one. That version must be deleted first, which object lock may forbid.
@@ -64,8 +64,8 @@ class EraseKey(Command[Erased], frozen=True, tag="erase_key"):
         return (self.key,)
 
 
-class TendPast(Command[Trimmed], frozen=True, tag="tend_past"):
-    """Do what is due in a bucket: take and remove scheduled snapshots, move the window on, and free a batch of what
+class TendSnapshots(Command[Trimmed], frozen=True, tag="tend_past"):
+    """Do what is due in a bucket: take and remove scheduled snapshots, move the history on, and free a batch of what
     nothing covers. The rows alone decide what is due, so a repetition does no harm."""
 
     bucket: str
@@ -74,4 +74,4 @@ class TendPast(Command[Trimmed], frozen=True, tag="tend_past"):
     level_min, heavy, grows = 3, True, False
 
 
-type PastCommand = AddSnapshot | RemoveSnapshot | SetHistory | SetSchedules | EraseKey | TendPast
+type SnapshotCommand = AddSnapshot | RemoveSnapshot | SetHistory | SetSchedules | EraseKey | TendSnapshots

@@ -28,9 +28,9 @@ class CreateBucket(Command[BucketDone], frozen=True, tag="create_bucket"):
 
 class DeleteBucket(Command[Done], frozen=True, tag="delete_bucket"):
     """Delete an empty bucket with its settings. A bucket with versions, delete markers, snapshots or ended versions
-    in its window is not empty. Uploads in progress count as contents too, unless `with_uploads` is set, which aborts
+    in its history is not empty. Uploads in progress count as contents too, unless `with_uploads` is set, which aborts
     them. Refused: NoSuchBucket, BucketNotEmpty. Unavailable: TooManyUploads and PastNotFreed (the bucket has more
-    uploads, or more of an uncovered past, than one command may delete)."""
+    uploads, or more uncovered versions, than one command may delete)."""
 
     name: str
     with_uploads: bool = False

@@ -1,4 +1,4 @@
-"""Commands on the register of edges, and on what caches may keep of a bucket. Members below level 3 lack them."""
+"""Commands on the registry of edges, and on what caches may keep of a bucket. Members below level 3 lack them."""
 
 import msgspec
 

@@ -7,7 +7,7 @@ most `limit` entries, read a bounded number of rows, and say where to continue.
 import msgspec
 
 from metaraft.protocol.iam.queries import AccessQuery, AccessQueryResult
-from metaraft.protocol.queries.bucket_snapshots import DiffBucket, DiffFound, PastQuery, PastResult
+from metaraft.protocol.queries.bucket_snapshots import DiffBucket, DiffFound, SnapshotQuery, SnapshotResult
 from metaraft.protocol.queries.buckets import BucketQuery, BucketResult
 from metaraft.protocol.queries.chunks import ChunkQuery, ChunkResult
 from metaraft.protocol.queries.edges import EdgeQuery, EdgeResult
@@ -15,7 +15,7 @@ from metaraft.protocol.queries.feeds import FeedQuery, FeedResult
 from metaraft.protocol.queries.jobs import JobQuery, JobResult
 from metaraft.protocol.queries.lifecycle import LifecycleQuery, LifecycleResult
 from metaraft.protocol.queries.named_keys import NamedKeyQuery, NamedKeyResult
-from metaraft.protocol.queries.node_keys import GetTrust, TrustFound
+from metaraft.protocol.queries.node_keys import GetNodeKeys, NodeKeysFound
 from metaraft.protocol.queries.objects import ObjectQuery, ObjectResult
 from metaraft.protocol.queries.quotas import QuotaQuery, QuotasFound
 from metaraft.protocol.queries.replication import ReplicationQuery, ReplicationResult
@@ -39,8 +39,8 @@ type AnyQuery = (
     | NamedKeyQuery
     | AccessQuery
     | TargetQuery
-    | GetTrust
-    | PastQuery
+    | GetNodeKeys
+    | SnapshotQuery
     | JobQuery
     | QuotaQuery
     | RewriteQuery
@@ -62,8 +62,8 @@ type QueryResult = (
     | LifecycleResult
     | ReplicationResult
     | TargetsFound
-    | TrustFound
-    | PastResult
+    | NodeKeysFound
+    | SnapshotResult
     | JobResult
     | QuotasFound
     | RewriteResult

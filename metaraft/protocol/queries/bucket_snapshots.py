@@ -10,13 +10,13 @@ from metaraft.protocol.model import Bucket, Usage
 from metaraft.protocol.queries.objects import ListedObject
 
 
-class BucketPast(msgspec.Struct, frozen=True, array_like=True):
-    """A summary of the past of one bucket.
+class SnapshotSummary(msgspec.Struct, frozen=True, array_like=True):
+    """A summary of the snapshots and history of one bucket.
 
     * `kept` has the size and number of the ended versions that are still stored, without delete markers.
-    * `oldest_ms` is the earliest time that the window can show, or None if the window is off.
+    * `oldest_ms` is the earliest time that the history can show, or None if the history is off.
     * `next_ms` is the date from which the next scheduled snapshot is due, or None without a schedule.
-    * `trimming`: some of the kept versions may be covered by nothing. `due`: `TendPast` has work.
+    * `trimming`: some of the kept versions may be covered by nothing. `due`: `TendSnapshots` has work.
     """
 
     bucket: Bucket
@@ -30,41 +30,41 @@ class BucketPast(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ListedSnapshot(msgspec.Struct, frozen=True, array_like=True):
-    """A snapshot, and the ended versions that no other snapshot shows. Its removal frees these, unless the window still
-    covers them."""
+    """A snapshot, and the ended versions that no other snapshot shows. Its removal frees these, unless the history
+    still covers them."""
 
     snapshot: Snapshot
     held: Usage
 
 
-class PastFound(msgspec.Struct, frozen=True, tag="past_found"):
-    """The summary of a bucket's past, and all its snapshots, the oldest first."""
+class SnapshotsFound(msgspec.Struct, frozen=True, tag="past_found"):
+    """The summary of a bucket's snapshots and history, and all its snapshots, the oldest first."""
 
-    past: BucketPast
+    past: SnapshotSummary
     snapshots: tuple[ListedSnapshot, ...]
 
 
-class GetPast(Query[PastFound], frozen=True, tag="get_past"):
-    """What a bucket keeps of its past. Refused: NoSuchBucket."""
+class GetSnapshots(Query[SnapshotsFound], frozen=True, tag="get_past"):
+    """The snapshots and history of a bucket. Refused: NoSuchBucket."""
 
     bucket: str
 
 
-class PastsFound(msgspec.Struct, frozen=True, tag="pasts_found"):
+class SnapshotSummariesFound(msgspec.Struct, frozen=True, tag="pasts_found"):
     """One page of summaries. The next page starts after the bucket id `next_after`, which is None at the end."""
 
-    pasts: tuple[BucketPast, ...]
+    pasts: tuple[SnapshotSummary, ...]
     next_after: int | None = None
 
 
-class ListPasts(Query[PastsFound], frozen=True, tag="list_pasts"):
-    """The buckets that have snapshots, a window, a schedule or something left to free, in the order of their ids."""
+class ListSnapshotSummaries(Query[SnapshotSummariesFound], frozen=True, tag="list_pasts"):
+    """The buckets that have snapshots, a history, a schedule or something left to free, in the order of their ids."""
 
     after: int = 0
 
 
-type PastQuery = GetPast | ListPasts
-type PastResult = PastFound | PastsFound
+type SnapshotQuery = GetSnapshots | ListSnapshotSummaries
+type SnapshotResult = SnapshotsFound | SnapshotSummariesFound
 
 
 class Difference(msgspec.Struct, frozen=True, array_like=True):

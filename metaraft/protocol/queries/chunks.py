@@ -78,7 +78,7 @@ class NamedChunksFound(msgspec.Struct, frozen=True, tag="named_chunks_found"):
 
 class Reference(msgspec.Struct, frozen=True, array_like=True):
     """Some or all of the chunks that one version references under one scheme. If `upload_id` is not empty, the
-    references belong to that upload in progress instead. An `ended` version is only in the past of its bucket."""
+    references belong to that upload in progress instead. An `ended` version exists only as a preserved version."""
 
     bucket: str
     key: str

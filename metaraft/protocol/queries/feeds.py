@@ -73,7 +73,7 @@ class ChangesFound(msgspec.Struct, frozen=True, tag="changes_found"):
     more: bool
 
 
-class NewsFound(msgspec.Struct, frozen=True, tag="news_found"):
+class ChangedFeedsFound(msgspec.Struct, frozen=True, tag="news_found"):
     """The ids of the buckets whose feeds have changed up to `revision`; None if any may have. `subscriptions` is the
     revision at which a subscription was last changed by anybody but its follower."""
 
@@ -115,13 +115,13 @@ class ReadChanges(Query[ChangesFound], frozen=True, tag="read_changes"):
     subscription: tuple[str, int] | None = None
 
 
-class AwaitNews(Query[NewsFound], frozen=True, tag="await_news"):
+class WatchFeeds(Query[ChangedFeedsFound], frozen=True, tag="await_news"):
     """What has happened in all feeds after a revision. If nothing has, the leader holds the response back until
     something happens, for about a second at most."""
 
     after: int
 
 
-type FeedQuery = GetFeed | ListFeeds | ReadChanges | AwaitNews
+type FeedQuery = GetFeed | ListFeeds | ReadChanges | WatchFeeds
 
-type FeedResult = FeedFound | FeedsFound | ChangesFound | NewsFound
+type FeedResult = FeedFound | FeedsFound | ChangesFound | ChangedFeedsFound

@@ -15,7 +15,7 @@ class RewritesFound(msgspec.Struct, frozen=True, tag="rewrites_found"):
 
 
 class ListedQueued(msgspec.Struct, frozen=True, array_like=True):
-    """A queued version. It may have ended, and be only in the past of its bucket."""
+    """A queued version. It may have ended, and exist only as a preserved version."""
 
     key: str
     revision: int

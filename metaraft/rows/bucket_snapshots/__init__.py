@@ -1,4 +1,4 @@
-"""The rows of a bucket's past, which `metaraft.state.bucket_snapshots` writes. Pure reads.
+"""The rows of a bucket's snapshots and history, which `metaraft.state.bucket_snapshots` writes. Pure reads.
 
 Each key starts with the kind, the space and the bucket id:
 
@@ -14,5 +14,5 @@ Each key starts with the kind, the space and the bucket id:
 | KEPT | | `Usage` of all PAST rows, unless it is 0 |
 | KEPT | two revisions | `Usage` of the PAST rows whose newest and oldest snapshots these are, unless it is 0 |
 | TICK | an era's revision, a time | the revision before the first change of the bucket at that time |
-| TIMELINE | | `Timeline`, while the bucket has a schedule, a window or any of the other rows |
+| TIMELINE | | `Timeline`, while the bucket has a schedule, a history or any of the other rows |
 """

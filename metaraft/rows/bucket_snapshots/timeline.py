@@ -1,7 +1,7 @@
-"""The timeline of a bucket: maps a point in its past to a revision, and says what work is due. Pure reads.
+"""The timeline of a bucket: maps a point in time to a revision, and says what work is due. Pure reads.
 
-While the window is on, the first change of the bucket in each millisecond writes a TICK row. So the state at a time is
-the state at the revision in the first tick after that time, and readers of the past compare revisions only.
+While the history is on, the first change of the bucket in each millisecond writes a TICK row. So the state at a time is
+the state at the revision in the first tick after that time, and readers of a point compare revisions only.
 """
 
 from datetime import UTC, datetime, timedelta
@@ -21,7 +21,7 @@ _DATE_MS_MAX = 253_402_300_799_999  # the end of the year 9999
 
 
 class Era(msgspec.Struct, frozen=True, array_like=True):
-    """A part of the window in which the date did not go back. It began at `since_ms`, after `revision`."""
+    """A part of the history in which the date did not go back. It began at `since_ms`, after `revision`."""
 
     revision: int
     since_ms: int
@@ -48,12 +48,13 @@ class Scheduled(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Timeline(msgspec.Struct, frozen=True, array_like=True):
-    """The state of a bucket's window, schedules and trimming.
+    """The state of a bucket's history, schedules and trimming.
 
-    * `eras` is empty while the window is off. The window covers the rows that ended after the revision `floor`.
+    * `eras` is empty while the history is off. The history covers the rows that ended after the revision `floor`.
     * `latest_ms` is the latest date in the last era.
     * `sweep` has the rows that may have been uncovered: those that ended after one revision and up to the other.
-    * `pins` has the points that running jobs read. Their snapshots stay, and the window does not move past their times.
+    * `pins` has the points that running jobs read. Their snapshots stay, and the history does not move past their
+      times.
     """
 
     snapshots: int = 0
@@ -65,7 +66,7 @@ class Timeline(msgspec.Struct, frozen=True, array_like=True):
     pins: tuple[Point, ...] = ()
 
     def is_set_back(self, date_ms: int) -> bool:
-        """Whether the date has gone back so far that the window needs a new era."""
+        """Whether the date has gone back so far that the history needs a new era."""
         return bool(self.eras) and self.latest_ms > date_ms + TOLERANCE_MS
 
 
@@ -131,7 +132,7 @@ def _revision_at_time(rows: Reader, bucket: Bucket, time_ms: int, state: State, 
 
 
 def oldest_time(bucket: Bucket, timeline: Timeline, state: State) -> int | None:
-    """The earliest time that the window shows, or None if it is off."""
+    """The earliest time that the history shows, or None if it is off."""
     if not timeline.eras:
         return None
     pinned = (point.time_ms for point in timeline.pins if not point.revision)
@@ -139,8 +140,8 @@ def oldest_time(bucket: Bucket, timeline: Timeline, state: State) -> int | None:
 
 
 def located(rows: Reader, bucket: Bucket, timeline: Timeline, time_ms: int, revision: int) -> tuple[int, bool]:
-    """The revision at a time in the window, and whether that is certain. It is not if the next change of the bucket got
-    its date from a clock that was set back later. `revision` is the present one."""
+    """The revision at a time in the history, and whether that is certain. It is not if the next change of the bucket
+    got its date from a clock that was set back later. `revision` is the present one."""
     eras = timeline.eras
     place = sum(era.since_ms <= time_ms for era in eras) - 1
     tick = rows.first(tick_key(bucket, eras[place], time_ms + 1), successor(_ticks_key(bucket, eras[place])))
@@ -160,7 +161,7 @@ def first_tick(rows: Reader, bucket: Bucket) -> tuple[bytes, int] | None:
 
 
 def is_due(rows: Reader, bucket: Bucket, timeline: Timeline, state: State, revision: int) -> bool:
-    """Whether `TendPast` has work in a bucket. `revision` is the present one."""
+    """Whether `TendSnapshots` has work in a bucket. `revision` is the present one."""
     if timeline.sweep is not None or timeline.is_set_back(state.date_ms):
         return True
     if any(one.is_due(state.date_ms) for one in timeline.schedules):

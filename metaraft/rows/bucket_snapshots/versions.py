@@ -39,19 +39,19 @@ _PAST, _FORMER = prefix(Kind.PAST), prefix(Kind.FORMER)
 
 
 def is_covered(bucket: Bucket, revision: int) -> bool:
-    """Whether the version with this revision must be kept if it ends now."""
+    """Whether the version with this revision must be preserved if it ends now."""
     return revision < bucket.snapshot or bucket.history_ms > 0
 
 
 def stored_version(rows: Reader, row_key: bytes) -> tuple[bytes, bytes] | None:
     """The VERSION row, or else the PAST row, whose key differs from `row_key` at most in its kind."""
-    for key in (prefix(Kind.VERSION) + row_key[1:], past_key(row_key)):
+    for key in (prefix(Kind.VERSION) + row_key[1:], preserved_key(row_key)):
         if (value := rows.get(key)) is not None:
             return key, value
     return None
 
 
-def past_key(version_row: bytes) -> bytes:
+def preserved_key(version_row: bytes) -> bytes:
     """Key of the PAST row for the key of a VERSION row; likewise for a prefix of such keys."""
     return _PAST + version_row[1:]
 
@@ -92,7 +92,7 @@ def heads_row(versions: bytes) -> bytes:
 
 
 def heads_after(rows: Reader, versions: bytes, revision: int) -> Heads | None:
-    """The `Heads` that the first change of a key after a revision has kept."""
+    """The `Heads` that the first change of a key after a revision has preserved."""
     row = first_former(rows, heads_row(versions), revision)
     return None if row is None else _decode_heads(row[1])
 
@@ -108,13 +108,13 @@ def ended_key(bucket: Bucket, revision: int) -> bytes:
     return bucket_key(bucket.space, bucket.bucket_id, Kind.ENDED) + revision.to_bytes(REVISION_BYTES)
 
 
-def kept_key(bucket: Bucket, *snapshots: int) -> bytes:
+def preserved_usage_key(bucket: Bucket, *snapshots: int) -> bytes:
     """Key of the KEPT row of a bucket, or of the one for the revisions of a newest and an oldest snapshot."""
     revisions = b"".join(revision.to_bytes(REVISION_BYTES) for revision in snapshots)
     return bucket_key(bucket.space, bucket.bucket_id, Kind.KEPT) + revisions
 
 
-def kept_usage(rows: Reader, key: bytes) -> Usage:
+def preserved_usage(rows: Reader, key: bytes) -> Usage:
     """The sums of the KEPT row with this key."""
     row = rows.get(key)
     return Usage() if row is None else decode_usage(row)

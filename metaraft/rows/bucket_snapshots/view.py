@@ -22,7 +22,7 @@ from metaraft.rows.bucket_snapshots.versions import (
     as_it_was,
     ended_of,
     heads_after,
-    past_key,
+    preserved_key,
     revision_of,
 )
 from metaraft.rows.lookups import decode_bucket, no_bucket
@@ -83,7 +83,7 @@ class View:
         self.revision = REVISION_MAX if revision is None else revision
         self.base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
         self._live = _Cursor(rows, self.base)
-        self._past = None if revision is None else _Cursor(rows, past_key(self.base))
+        self._past = None if revision is None else _Cursor(rows, preserved_key(self.base))
 
     def step(self, start: bytes, stop: bytes) -> Step | None:
         """The first row of [start, stop) in either kind. Costs at most two seeks."""

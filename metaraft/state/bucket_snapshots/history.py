@@ -1,4 +1,4 @@
-"""The window of a bucket: turns it on and off, notes the time of each change, and moves it on. Pure."""
+"""The history of a bucket: turns it on and off, notes the time of each change, and moves it on. Pure."""
 
 from msgspec.structs import replace
 
@@ -20,12 +20,12 @@ from metaraft.rows.encoding import encode_row
 from metaraft.state.counters import Counters
 
 ERAS_MAX = 16
-"""How often the date may go back within a window before the window loses its oldest part (chosen)."""
+"""How often the date may go back within a history before the history loses its oldest part (chosen)."""
 
 
 def set_history(counters: Counters, bucket: Bucket, command: SetHistory) -> Result:
-    """Set the length of the window. A window that is turned on begins now, and a longer one does not reach further back
-    than the former one did."""
+    """Set the length of the history. A history that is turned on begins now, and a longer one does not reach further
+    back than the former one did."""
     if not 0 <= command.history_ms <= HISTORY_MS_MAX:
         return refused("InvalidArgument", f"a history lasts at most {HISTORY_MS_MAX // 86_400_000} days")
     if command.history_ms == bucket.history_ms:
@@ -44,7 +44,7 @@ def set_history(counters: Counters, bucket: Bucket, command: SetHistory) -> Resu
 
 
 def note_time(counters: Counters, bucket: Bucket, revision: int) -> None:
-    """Note the date of the change `revision` in a bucket whose window is on. A date that is a little before an earlier
+    """Note the date of the change `revision` in a bucket whose history is on. A date that is a little before an earlier
     one counts as that earlier one."""
     timeline = _in_era(timeline_of(counters.rows, bucket), counters.state.date_ms, revision - 1)
     time_ms = max(timeline.latest_ms, counters.state.date_ms)
@@ -55,7 +55,7 @@ def note_time(counters: Counters, bucket: Bucket, revision: int) -> None:
 
 
 def moved_on(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timeline:
-    """The timeline without the part of the window that has expired. The present command must have taken a revision."""
+    """The timeline without the part of the history that has expired. The present command must have taken a revision."""
     revision = counters.revision(bucket.space)
     timeline = _in_era(timeline, counters.state.date_ms, revision)
     oldest_ms = oldest_time(bucket, timeline, counters.state)

@@ -11,9 +11,9 @@ from metaraft.rows.bucket_snapshots.versions import (
     first_former,
     former_key,
     heads_row,
-    kept_key,
     listing_key,
-    past_key,
+    preserved_key,
+    preserved_usage_key,
 )
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Kind, bucket_key, successor
@@ -24,12 +24,12 @@ from metaraft.state.counters import Counters
 
 def keep_version(counters: Counters, bucket: Bucket, version_row: bytes, version: Version, ended: int) -> None:
     """Write the PAST row of a covered version whose VERSION row the mutation `ended` has deleted."""
-    rows, row_key = counters.rows, past_key(version_row)
+    rows, row_key = counters.rows, preserved_key(version_row)
     rows.insert(row_key, encode_row(replace(version, ended=ended)))
     rows.insert(ended_key(bucket, ended), row_key)
     is_shown = version.revision < bucket.snapshot
     span = (bucket.snapshot, first_snapshot(rows, bucket, version.revision)) if is_shown else None
-    count_kept(counters, bucket, version, span, 1)
+    count_preserved(counters, bucket, version, span, 1)
     conversions = bucket_key(bucket.space, bucket.bucket_id, Kind.CONVERSION)
     if rows.first(conversions, successor(conversions)) is not None:  # it may not have reached the version yet
         convert_version(counters, bucket, row_key, version.revision)
@@ -47,7 +47,7 @@ def keep_former(counters: Counters, bucket: Bucket, version_row: bytes, old: Ver
 
 
 def keep_heads(counters: Counters, bucket: Bucket, versions: bytes, heads: Heads, changed: int) -> None:
-    """Keep the heads that a key had before the mutation `changed`, if a snapshot or the window shows them."""
+    """Keep the heads that a key had before the mutation `changed`, if a snapshot or the history shows them."""
     rows, version_row = counters.rows, heads_row(versions)
     if bucket.history_ms or first_former(rows, version_row, bucket.snapshot) is None:
         row_key = former_key(version_row, changed)
@@ -55,12 +55,14 @@ def keep_heads(counters: Counters, bucket: Bucket, versions: bytes, heads: Heads
         rows.insert(listing_key(bucket, row_key, changed), row_key)
 
 
-def count_kept(counters: Counters, bucket: Bucket, version: Version, span: tuple[int, int] | None, sign: int) -> None:
+def count_preserved(
+    counters: Counters, bucket: Bucket, version: Version, span: tuple[int, int] | None, sign: int
+) -> None:
     """Count a PAST row that is written (1) or deleted (-1). `span` has the newest and oldest snapshot that show it."""
     if isinstance(version.body, DeleteMarker):
         return
     size = sign * version.size
     counters.charge(bucket, size, sign)
-    counters.add_kept(kept_key(bucket), size, sign)
+    counters.add_preserved(preserved_usage_key(bucket), size, sign)
     if span is not None:
-        counters.add_kept(kept_key(bucket, *span), size, sign)
+        counters.add_preserved(preserved_usage_key(bucket, *span), size, sign)

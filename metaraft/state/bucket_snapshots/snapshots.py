@@ -20,7 +20,7 @@ from metaraft.protocol.model import Bucket, Usage
 from metaraft.protocol.results import Failed, Result, SnapshotAdded, refused
 from metaraft.rows.bucket_snapshots.snapshots import label_key, labeled, snapshot_key, snapshots_of
 from metaraft.rows.bucket_snapshots.timeline import Scheduled, date_of, timeline_of
-from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES, decode_usage, kept_key
+from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES, decode_usage, preserved_usage_key
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Kind, bucket_key, successor
 from metaraft.state.bucket_snapshots.history import put_timeline, with_sweep
@@ -103,15 +103,15 @@ def _remove(counters: Counters, bucket: Bucket, snapshot: Snapshot) -> int:
 def _pass_on(counters: Counters, bucket: Bucket, removed: int, older: int, newer: list[int]) -> None:
     """Move the sums of the KEPT rows that name a removed snapshot to the snapshots next to it."""
     counters.flush()  # the rows lack the changes of this transaction
-    rows, start = counters.rows, kept_key(bucket, removed)
+    rows, start = counters.rows, preserved_usage_key(bucket, removed)
     for key, value in list(rows.scan(start, successor(start))):
         rows.delete(key)
         if (oldest := int.from_bytes(key[-REVISION_BYTES:])) != removed:
-            counters.add_kept(kept_key(bucket, older, oldest), *astuple(decode_usage(value)))
+            counters.add_preserved(preserved_usage_key(bucket, older, oldest), *astuple(decode_usage(value)))
     for newest in newer:
-        if (row := rows.get(kept_key(bucket, newest, removed))) is not None:
-            rows.delete(kept_key(bucket, newest, removed))
-            counters.add_kept(kept_key(bucket, newest, newer[0]), *astuple(decode_usage(row)))
+        if (row := rows.get(preserved_usage_key(bucket, newest, removed))) is not None:
+            rows.delete(preserved_usage_key(bucket, newest, removed))
+            counters.add_preserved(preserved_usage_key(bucket, newest, newer[0]), *astuple(decode_usage(row)))
 
 
 # ---- schedules

@@ -1,4 +1,4 @@
-"""Frees the past: what nothing covers, one key on request, and the rest when a bucket is deleted. Pure."""
+"""Frees preserved versions: what nothing covers, one key on request, and the rest when a bucket is deleted. Pure."""
 
 from bisect import bisect_left
 from itertools import islice
@@ -6,7 +6,7 @@ from itertools import islice
 import msgspec
 from msgspec.structs import replace
 
-from metaraft.protocol.commands.bucket_snapshots import EraseKey, TendPast
+from metaraft.protocol.commands.bucket_snapshots import EraseKey, TendSnapshots
 from metaraft.protocol.model import Bucket, Version
 from metaraft.protocol.results import Erased, Failed, Result, Trimmed, refused
 from metaraft.rows.bucket_snapshots.snapshots import is_shown, snapshots_of, span_of
@@ -17,7 +17,7 @@ from metaraft.rows.bucket_snapshots.versions import (
     former_key,
     heads_row,
     listing_key,
-    past_key,
+    preserved_key,
     revision_of,
 )
 from metaraft.rows.schema import (
@@ -32,7 +32,7 @@ from metaraft.rows.schema import (
     versions_stop,
 )
 from metaraft.state.bucket_snapshots.history import moved_on, put_timeline
-from metaraft.state.bucket_snapshots.preserving import count_kept
+from metaraft.state.bucket_snapshots.preserving import count_preserved
 from metaraft.state.bucket_snapshots.snapshots import follow_schedules
 from metaraft.state.counters import Counters
 from metaraft.state.trash import add_trash
@@ -45,8 +45,8 @@ BATCH_ROWS = 250
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 
 
-def tend_past(counters: Counters, bucket: Bucket, _command: TendPast) -> Result:
-    """Follow the schedules, move the window on, and sweep a batch."""
+def tend_snapshots(counters: Counters, bucket: Bucket, _command: TendSnapshots) -> Result:
+    """Follow the schedules, move the history on, and sweep a batch."""
     rows = counters.rows
     counters.revise(bucket.space)
     bucket = follow_schedules(counters, bucket)
@@ -89,7 +89,7 @@ def _drop(counters: Counters, bucket: Bucket, row_key: bytes, snapshots: list[in
         return
     version = _decode_version(value)
     rows.delete(ended_key(bucket, version.ended))
-    count_kept(counters, bucket, version, span_of(snapshots, version.revision, version.ended), -1)
+    count_preserved(counters, bucket, version, span_of(snapshots, version.revision, version.ended), -1)
     released = release_version(counters, bucket, Found(row_key, version))
     trash = Trash(bucket.bucket_id, object_key_of(row_key), version.revision, *released)
     add_trash(counters, bucket.space, counters.revise(bucket.space), trash)
@@ -100,12 +100,12 @@ def erase_key(counters: Counters, bucket: Bucket, command: EraseKey) -> Result:
     because readers rely on them while any PAST row is left.
 
     No version of the bucket is touched, so object lock has nothing to check. The oldest go first and no older version
-    remains, so no point of the past shows a version as current that was not current then.
+    remains, so no point in time shows a version as current that was not current then.
     """
     place = place_of(bucket, command.key)
     if isinstance(place, Failed):
         return place
-    rows, ended = counters.rows, past_key(place.versions)
+    rows, ended = counters.rows, preserved_key(place.versions)
     if command.revision:
         return _erase_version(counters, bucket, ended, command.revision)
     newest = rows.first(ended, versions_stop(ended))
@@ -142,8 +142,9 @@ def _erase_version(counters: Counters, bucket: Bucket, ended: bytes, revision: i
     return Erased(1, more=False)
 
 
-def kept_past(counters: Counters, bucket: Bucket) -> Failed | None:
-    """The refusal BucketNotEmpty or PastNotFreed if its past keeps an empty bucket from being deleted, or None."""
+def still_preserved(counters: Counters, bucket: Bucket) -> Failed | None:
+    """The refusal BucketNotEmpty or PastNotFreed if snapshots or the history keep an empty bucket from being deleted,
+    or None."""
     if bucket.snapshot:
         return refused("BucketNotEmpty", f"the bucket {bucket.name!r} has snapshots; remove them first")
     ended, ticks = (len(_first_rows(counters, bucket, kind, BATCH_ROWS + 1)) for kind in (Kind.ENDED, Kind.TICK))
@@ -154,8 +155,8 @@ def kept_past(counters: Counters, bucket: Bucket) -> Failed | None:
     return None
 
 
-def drop_past(counters: Counters, bucket: Bucket) -> None:
-    """Delete the rest of the past of a bucket that `kept_past` lets go."""
+def drop_preserved(counters: Counters, bucket: Bucket) -> None:
+    """Delete the rest of the snapshots and history of a bucket that `still_preserved` lets go."""
     for _, row_key in _first_rows(counters, bucket, Kind.ENDED, BATCH_ROWS):
         _drop(counters, bucket, row_key, [])
     for key, _ in _first_rows(counters, bucket, Kind.TICK, BATCH_ROWS):

@@ -150,7 +150,7 @@ def end_feed(counters: Counters, bucket: Bucket) -> None:
 
 def revise_subscriptions(counters: Counters, space: int) -> int:
     """Take a revision for a change of subscriptions, of which the steward must learn."""
-    revision = counters.feeds.news(space).subscriptions = counters.revise(space)
+    revision = counters.feeds.changed_feeds(space).subscriptions = counters.revise(space)
     return revision
 
 

@@ -16,7 +16,7 @@ from api.s3.protocol.operations import OPERATIONS
 from cluster.errors import Unavailable
 from cluster.limits import Limits
 from metaraft.protocol.bucket_snapshots import Point, alias_of
-from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot, SetHistory, TendPast
+from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot, SetHistory, TendSnapshots
 from metaraft.protocol.commands.buckets import SetVersioning
 from metaraft.protocol.queries.buckets import GetBucket
 from tests.api.edge.running_edge import running_edge
@@ -129,7 +129,7 @@ async def test_a_download_that_loses_its_snapshot_fails_and_never_continues_with
         async with opened(objects.content(found, Span(0, 3), call)) as pieces:
             assert b"".join([bytes(piece) async for piece in pieces]) == b"old"
         await commit(meta, RemoveSnapshot("plain", "s"))
-        await commit(meta, TendPast("plain"))
+        await commit(meta, TendSnapshots("plain"))
         with pytest.raises(Unavailable, match="deleted while it was read"):
             async with opened(objects.content(found, Span(0, 3), call)) as pieces:
                 await anext(pieces)

@@ -1,4 +1,4 @@
-"""Who may read the past: today's rules of the bucket decide, and one more action is needed."""
+"""Who may read snapshots: today's rules of the bucket decide, and one more action is needed."""
 
 from tests.api.bucket_snapshots.test_aliases import snapshot
 from tests.api.s3.example_requests import NO_BLOCK, OWNERSHIP, TAGS

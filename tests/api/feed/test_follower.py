@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from api.feed import follower
-from api.feed.watch import News
+from api.feed.watch import FeedWatch
 from api.steward.feed_trimming import FeedTrimming, _shares
 from api.steward.subscriptions import Subscriptions
 from api.workers.worker import run_jobs
@@ -117,7 +117,7 @@ async def test_a_follower_gets_no_write_that_follows_a_change_of_its_subscriptio
         await consumer.commit(SwitchFeed("default", on=True))  # the feed stays on without a subscription
         (state,) = await consumer.feeds()
         old = follower.Follower(
-            meta, News(meta, PATIENCE_S), timings, 0, state.feed, state.subscriptions[0].subscription
+            meta, FeedWatch(meta, PATIENCE_S), timings, 0, state.feed, state.subscriptions[0].subscription
         )
         if changed == "target":
             (target,) = (await meta.read(GetTarget("hook"), deadline=trio.current_time() + PATIENCE_S)).targets
@@ -212,7 +212,7 @@ async def test_an_idle_follower_waits_at_a_real_leader_and_does_not_poll(monkeyp
         async def noting(query, **options):
             began = trio.current_time()
             found = await read(query, **options)
-            if type(query).__name__ == "AwaitNews":
+            if type(query).__name__ == "WatchFeeds":
                 asked.append((trio.current_time() - began, found.bucket_ids))
             return found
 
@@ -220,7 +220,7 @@ async def test_an_idle_follower_waits_at_a_real_leader_and_does_not_poll(monkeyp
         await until(lambda: asked)
         await consumer.put("b")
         await until(lambda: consumer.got == ["a", "b"])
-        assert all(waited_s > 1 for waited_s, news in asked if not news)
+        assert all(waited_s > 1 for waited_s, watch in asked if not watch)
 
 
 def test_only_the_largest_feeds_are_cut_to_fit_the_cap():

@@ -9,9 +9,9 @@ import trio
 from msgspec.structs import replace
 
 from api.cli.hosts.invitation import certificate_for
-from api.host_sync.follower import TrustFollower
+from api.host_sync.follower import HostSync
 from api.host_sync.items import CERTIFICATE, CERTIFICATE_USE, CLUSTER_KEY, ROOT_KEY, SETTING, read_item
-from api.host_sync.registration import deadline, own_gate, read_trust, register_keys, withdraw_host
+from api.host_sync.registration import deadline, own_gate, read_sync_state, register_keys, withdraw_host
 from api.host_sync.sharing import APPLIED_FILE, own_recipient, share
 from api.operator.status.host_sync import trust_notes
 from chunkd.server import ChunkServer
@@ -27,12 +27,12 @@ from cluster.identity import (
     write_credentials,
 )
 from cluster.local import public
-from cluster.node_keys.registry import Register
+from cluster.node_keys.registry import Registry
 from cluster.ports import free_ports
 from metaraft.backup.restore import reset
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.disks import RegisterDisk
-from metaraft.protocol.commands.node_keys import SetRegister, SetSharedFiles
+from metaraft.protocol.commands.node_keys import SetRegistry, SetSharedFiles
 from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.model import Disk
 from metaraft.rows.memory import MemoryRows
@@ -55,7 +55,7 @@ class Host:
 
     async def follow(self, rounds=1):
         for _ in range(rounds):
-            await TrustFollower(self.config, self.meta, self.me).round()
+            await HostSync(self.config, self.meta, self.me).round()
 
     async def share(self, changes, known=None):
         return await share(self.config, self.meta, own_recipient(self.config), changes, known)
@@ -69,7 +69,7 @@ class Host:
         return read_credentials(self.folder / "credentials.json").secret_key
 
     async def notes(self):
-        return trust_notes(await read_trust(self.config, self.meta), NODES)
+        return trust_notes(await read_sync_state(self.config, self.meta), NODES)
 
 
 @asynccontextmanager
@@ -126,15 +126,15 @@ async def settle(*hosts):
             await host.follow()
 
 
-async def test_a_register_that_begins_before_the_disks_are_in_the_log_has_their_keys(tmp_path):
+async def test_a_registry_that_begins_before_the_disks_are_in_the_log_has_their_keys(tmp_path):
     async with three_hosts(tmp_path, has_disk=False) as (_, second, third):
         await settle(second, third)
-        register = own_gate(third.config).current()
-        assert register.enforced
-        assert {entry.key.name for entry in register.active} >= set(NODES)
+        registry = own_gate(third.config).current()
+        assert registry.enforced
+        assert {entry.key.name for entry in registry.active} >= set(NODES)
 
 
-async def test_the_register_starts_at_level_3_and_waits_for_a_host_that_is_down(tmp_path):
+async def test_the_registry_starts_at_level_3_and_waits_for_a_host_that_is_down(tmp_path):
     async with three_hosts(tmp_path, level=2) as (first, second, third):
         await settle(first, second)
         assert "below feature level 3" in (await first.notes())[0]
@@ -152,7 +152,7 @@ async def test_the_register_starts_at_level_3_and_waits_for_a_host_that_is_down(
 
         make_node_certificate(third.folder / "tls", "n2", "chunkd")
         await register_keys(third.config, third.meta, "h4", [(third.folder / "tls/n2.pem").read_bytes()])
-        assert "h4" in {entry.host for entry in (await read_trust(first.config, first.meta)).register.active}
+        assert "h4" in {entry.host for entry in (await read_sync_state(first.config, first.meta)).registry.active}
         await third.follow()
         assert (await first.notes())[0].startswith("api-3 has the private keys of n2")
 
@@ -160,7 +160,7 @@ async def test_the_register_starts_at_level_3_and_waits_for_a_host_that_is_down(
 async def test_s32_a_change_reaches_a_returning_host_but_no_withdrawn_one_and_no_file_in_clear(tmp_path):
     async with three_hosts(tmp_path) as (first, second, third):
         await settle(first, second, third)
-        before = (await read_trust(first.config, first.meta)).files
+        before = (await read_sync_state(first.config, first.meta)).files
         assert await withdraw_host(second.config, second.meta, ["api-3"], [])
         with pytest.raises(Refused, match="have just been changed"):  # still sealed for the third host
             await second.meta.commit(
@@ -182,20 +182,20 @@ async def test_s32_a_change_reaches_a_returning_host_but_no_withdrawn_one_and_no
             assert SECRET.encode() not in content
             assert authority not in content
 
-        register = own_gate(second.config).current()
-        await own_gate(second.config).adopt(replace(register, revision=1000, signature=b"forged"))
+        registry = own_gate(second.config).current()
+        await own_gate(second.config).adopt(replace(registry, revision=1000, signature=b"forged"))
         await second.follow()
-        assert own_gate(second.config).current() == register
-        revived = tuple(replace(entry, withdrawn=False) for entry in register.entries)
+        assert own_gate(second.config).current() == registry
+        revived = tuple(replace(entry, withdrawn=False) for entry in registry.entries)
         for change in ({"entries": revived}, {"enforced": False}):
             with pytest.raises(Refused) as refused:
                 await second.meta.commit(
-                    SetRegister(replace(register, revision=register.revision + 1, **change)),
+                    SetRegistry(replace(registry, revision=registry.revision + 1, **change)),
                     deadline=deadline(first.config),
                 )
             assert refused.value.code == "InvalidArgument"
         with pytest.raises(Refused, match="have just been changed"):
-            await second.meta.commit(SetRegister(Register(revision=register.revision)), deadline=deadline(first.config))
+            await second.meta.commit(SetRegistry(Registry(revision=registry.revision)), deadline=deadline(first.config))
 
         restored = MemoryRows()
         with first.store.reader() as rows:
@@ -267,9 +267,9 @@ async def test_a_host_that_is_up_to_date_reads_nothing_more_until_something_chan
     async with three_hosts(tmp_path) as (first, second, third):
         await settle(first, second, third)
         await settle(first, second, third)
-        trust = await read_trust(second.config, second.meta)
-        assert await read_trust(second.config, second.meta, trust) is trust
-        follower = TrustFollower(second.config, second.meta, second.me)
+        synced = await read_sync_state(second.config, second.meta)
+        assert await read_sync_state(second.config, second.meta, synced) is synced
+        follower = HostSync(second.config, second.meta, second.me)
         await follower.round(skips_settled=True)
         with monkeypatch.context() as patched:
             patched.delattr("api.host_sync.follower.apply_shared")

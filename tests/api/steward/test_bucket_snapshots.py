@@ -1,12 +1,12 @@
-"""The steward's job for the past of buckets, over the real state machine."""
+"""The steward's job for snapshots and histories, over the real state machine."""
 
 import pytest
 
-from api.steward.bucket_snapshots import PastTending
+from api.steward.bucket_snapshots import SnapshotTending
 from cluster.errors import Refused
 from cluster.limits import Timings
 from metaraft.protocol.bucket_snapshots import Schedule
-from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot, SetSchedules, TendPast
+from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot, SetSchedules, TendSnapshots
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.steward import AcquireLease
@@ -26,7 +26,7 @@ async def meta():
 
 
 async def step(meta, epoch=0):
-    while await PastTending(meta, Timings()).step(epoch) <= 0:
+    while await SnapshotTending(meta, Timings()).step(epoch) <= 0:
         pass
 
 
@@ -50,7 +50,7 @@ async def test_two_stewards_take_one_snapshot_and_a_deleted_bucket_stops_neither
         meta.state.do(SetSchedules(bucket, (Schedule(60_000, 3),)))
 
     async def overtake(command):
-        if command == TendPast("b"):
+        if command == TendSnapshots("b"):
             meta.state.do(command)
             meta.state.do(DeleteBucket("c"))
 

@@ -1,4 +1,4 @@
-"""The simulator of the past: no seed changes a snapshot, splits a transaction or leaks space."""
+"""The simulator of snapshots: no seed changes a snapshot, splits a transaction or leaks space."""
 
 import os
 
@@ -8,14 +8,14 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.sim.campaign import run_each
-from chaos.sim.simulate_rewrites import simulate_past
+from chaos.sim.simulate_rewrites import simulate_bucket_snapshots
 from tests.conftest import SIM_SEED
 
 
 def test_the_past_stays_exact_and_is_freed_in_a_fresh_seed():
     first = int(os.environ[SIM_SEED])
     tally = run_each(
-        [first], lambda seed, lines: simulate_past(seed, operations=100, transcript=lines), echo=click.echo
+        [first], lambda seed, lines: simulate_bucket_snapshots(seed, operations=100, transcript=lines), echo=click.echo
     )
     assert tally.broken == {}
     assert tally.counts["operations"] == 100
@@ -26,6 +26,6 @@ def test_the_past_stays_exact_and_is_freed_in_many_fresh_seeds():
     first = int(os.environ[SIM_SEED]) + 1
     ended = CliRunner().invoke(main, ["past", "--seeds", f"{first}-{first + 9}"])
     assert ended.exit_code == 0, ended.output
-    applied = (f"{name} applied" for name in ("Transact", "RenameObject", "TendPast", "EraseKey", "Rewrite"))
+    applied = (f"{name} applied" for name in ("Transact", "RenameObject", "TendSnapshots", "EraseKey", "Rewrite"))
     for event in (*applied, "reads of a time", "reads of a snapshot", "jobs done: restore", "jobs done: clone"):
         assert event in ended.output

@@ -13,8 +13,8 @@ from cluster.errors import Refused, TrilithError
 from cluster.identity import make_ca, make_node_certificate, tls_identity
 from cluster.limits import Limits, Timings
 from cluster.node_keys import peer_check
-from cluster.node_keys.peer_check import FILE_NAME, Gate, gate_of, stored_key
-from cluster.node_keys.registry import Register, Sponsor, with_keys, without_hosts
+from cluster.node_keys.peer_check import FILE_NAME, PeerCheck, peer_check_of, stored_key
+from cluster.node_keys.registry import Registry, Sponsor, with_keys, without_hosts
 from cluster.rpc import client
 from cluster.rpc.handshake import connect
 from cluster.rpc.server import Channel, serve
@@ -40,7 +40,7 @@ class Node:
         self.me = tls_identity(self.folder, CLUSTER, name)
         self.key = stored_key(self.folder, name)
         self.sponsor = Sponsor((self.folder / f"{name}.key").read_bytes())
-        self.gate = gate_of(self.me)
+        self.check = peer_check_of(self.me)
 
     @asynccontextmanager
     async def serving(self):
@@ -75,23 +75,23 @@ class Node:
         return channel
 
 
-def added(register, sponsor, *nodes):
+def added(registry, sponsor, *nodes):
     for node in nodes:
-        register = with_keys(register, node.host, [node.key], sponsor.sponsor)
-    return sponsor.sponsor.next_revision(register)
+        registry = with_keys(registry, node.host, [node.key], sponsor.sponsor)
+    return sponsor.sponsor.next_revision(registry)
 
 
-def removed(register, sponsor, node):
-    return sponsor.sponsor.next_revision(without_hosts(register, [node.host], []))
+def removed(registry, sponsor, node):
+    return sponsor.sponsor.next_revision(without_hosts(registry, [node.host], []))
 
 
 async def three_hosts(root):
-    """An API process, a chunk daemon and a member, which all have an enforced register."""
+    """An API process, a chunk daemon and a member, which all have an enforced registry."""
     nodes = Node(root, "a", "api-1"), Node(root, "b", "chunk-2", "chunkd"), Node(root, "c", "meta-3", "metaraft")
-    register = added(Register(CLUSTER, enforced=True), nodes[0], *nodes)
+    registry = added(Registry(CLUSTER, enforced=True), nodes[0], *nodes)
     for node in nodes:
-        await node.gate.adopt(register)
-    return register, *nodes
+        await node.check.adopt(registry)
+    return registry, *nodes
 
 
 @pytest.mark.parametrize("name", ["api-1", "meta-3", "api-9"])
@@ -102,49 +102,49 @@ async def test_s31_a_certificate_of_the_ca_does_not_count_without_a_registered_k
         assert await api.calls(daemon) == ""
         assert await minted.calls(daemon) == "LockedOut"
         assert await api.calls(minted) == "LockedOut"
-        assert minted.gate.current().revision == 0
+        assert minted.check.current().revision == 0
 
 
 async def test_s31_a_withdrawn_key_loses_its_open_connections_in_both_directions(tmp_path):
-    register, api, daemon, member = await three_hosts(tmp_path)
+    registry, api, daemon, member = await three_hosts(tmp_path)
     async with daemon.serving(), member.serving():
         kept = await api.channel_to(daemon)
         inward, outward = await member.channel_to(daemon), await api.channel_to(member)
-        await api.gate.adopt(removed(register, api, member))  # the daemon gets it from the API process
+        await api.check.adopt(removed(registry, api, member))  # the daemon gets it from the API process
         await until(lambda: not inward.connected and not outward.connected)
         assert await member.calls(daemon) == await api.calls(member) == "LockedOut"
         assert kept.connected
         assert kept.failure is None
 
 
-async def test_a_process_knows_the_register_from_its_start_and_follows_other_processes(tmp_path):
-    register, api, _, member = await three_hosts(tmp_path)
-    restarted = Gate(api.folder, CLUSTER)
-    assert restarted.current() == register
-    await api.gate.adopt(removed(register, api, member))
+async def test_a_process_knows_the_registry_from_its_start_and_follows_other_processes(tmp_path):
+    registry, api, _, member = await three_hosts(tmp_path)
+    restarted = PeerCheck(api.folder, CLUSTER)
+    assert restarted.current() == registry
+    await api.check.adopt(removed(registry, api, member))
     assert not restarted.current().admits(member.key)
-    await Gate(api.folder, CLUSTER).adopt(register)
-    assert Gate(api.folder, CLUSTER).current().revision == register.revision + 1
+    await PeerCheck(api.folder, CLUSTER).adopt(registry)
+    assert PeerCheck(api.folder, CLUSTER).current().revision == registry.revision + 1
 
 
 @pytest.mark.parametrize("returning_dials", [True, False])
 async def test_a_host_that_was_down_catches_up_from_a_host_that_it_never_knew(tmp_path, returning_dials):
-    register, api, _, member = await three_hosts(tmp_path)
+    registry, api, _, member = await three_hosts(tmp_path)
     fourth, fifth = Node(tmp_path, "d", "api-4"), Node(tmp_path, "e", "api-5")
-    register = removed(removed(added(added(register, api, fourth), fourth, fifth), fifth, api), fifth, fourth)
-    await fifth.gate.adopt(register)
+    registry = removed(removed(added(added(registry, api, fourth), fourth, fifth), fifth, api), fifth, fourth)
+    await fifth.check.adopt(registry)
     async with member.serving(), fifth.serving():
         assert await (member.calls(fifth) if returning_dials else fifth.calls(member)) == ""
-        assert member.gate.current() == register
+        assert member.check.current() == registry
         assert await api.calls(member) == "LockedOut"
 
 
-async def test_s31_a_withdrawn_host_cannot_sponsor_keys_or_offer_a_register(tmp_path):
-    register, api, daemon, member = await three_hosts(tmp_path)
-    present = removed(register, api, member)
-    await daemon.gate.adopt(present)
+async def test_s31_a_withdrawn_host_cannot_sponsor_keys_or_offer_a_registry(tmp_path):
+    registry, api, daemon, member = await three_hosts(tmp_path)
+    present = removed(registry, api, member)
+    await daemon.check.adopt(present)
     minted = Node(tmp_path, "other", "api-9")
-    own = added(replace(register, revision=100), member, minted)
+    own = added(replace(registry, revision=100), member, minted)
     claimed = replace(own.entries[-1], sponsor=api.key.public)
     async with daemon.serving():
         for offered in (
@@ -154,53 +154,53 @@ async def test_s31_a_withdrawn_host_cannot_sponsor_keys_or_offer_a_register(tmp_
             replace(own, revision=300, sponsor=api.key.public),
         ):
             for node in (member, minted):
-                await node.gate.adopt(offered)
+                await node.check.adopt(offered)
                 assert await node.calls(daemon) != ""
-    assert daemon.gate.current() == present
+    assert daemon.check.current() == present
     assert daemon.service.peers == []
 
 
 async def test_s31_a_host_that_missed_a_withdrawal_does_not_pass_the_withdrawn_hosts_register_on(tmp_path):
-    register, api, daemon, member = await three_hosts(tmp_path)
-    present = removed(register, api, member)
-    await daemon.gate.adopt(present)
-    forged = added(replace(register, revision=100), member, Node(tmp_path, "other", "api-9"))
-    await member.gate.adopt(forged)
+    registry, api, daemon, member = await three_hosts(tmp_path)
+    present = removed(registry, api, member)
+    await daemon.check.adopt(present)
+    forged = added(replace(registry, revision=100), member, Node(tmp_path, "other", "api-9"))
+    await member.check.adopt(forged)
     async with api.serving(), daemon.serving():
         assert await member.calls(api) == await api.calls(daemon) == ""
-        assert (api.gate.current(), daemon.gate.current()) == (forged, present)
-        sibling = Gate(api.folder, CLUSTER)
+        assert (api.check.current(), daemon.check.current()) == (forged, present)
+        sibling = PeerCheck(api.folder, CLUSTER)
         await until(lambda: sibling.current() == forged)  # a thread stores it, while further connections are served
-        await api.gate.adopt(present, forged=forged)
+        await api.check.adopt(present, forged=forged)
         assert sibling.current() == present
 
 
-async def test_a_forged_register_is_replaced_also_if_its_file_was_read_while_it_was_stored(tmp_path, monkeypatch):
-    register, api, _, member = await three_hosts(tmp_path)
-    forged, present = added(replace(register, revision=100), member), removed(register, api, member)
-    store = api.gate._store
+async def test_a_forged_registry_is_replaced_also_if_its_file_was_read_while_it_was_stored(tmp_path, monkeypatch):
+    registry, api, _, member = await three_hosts(tmp_path)
+    forged, present = added(replace(registry, revision=100), member), removed(registry, api, member)
+    store = api.check._store
 
     def store_and_read(*registers):
         store(*registers)
-        trio.from_thread.run_sync(api.gate.current)  # as a new connection does
+        trio.from_thread.run_sync(api.check.current)  # as a new connection does
 
-    monkeypatch.setattr(api.gate, "_store", store_and_read)
-    await api.gate.adopt(forged)
-    await Gate(api.folder, CLUSTER).adopt(present, forged=forged)
-    assert api.gate.current() == present
+    monkeypatch.setattr(api.check, "_store", store_and_read)
+    await api.check.adopt(forged)
+    await PeerCheck(api.folder, CLUSTER).adopt(present, forged=forged)
+    assert api.check.current() == present
 
 
-async def test_nobody_takes_a_register_that_a_chunk_daemon_has_signed(tmp_path):
-    register, api, daemon, member = await three_hosts(tmp_path)
-    await daemon.gate.adopt(removed(register, daemon, member))
+async def test_nobody_takes_a_registry_that_a_chunk_daemon_has_signed(tmp_path):
+    registry, api, daemon, member = await three_hosts(tmp_path)
+    await daemon.check.adopt(removed(registry, daemon, member))
     async with daemon.serving():
         assert await api.calls(daemon) == ""
-    assert api.gate.current() == register
+    assert api.check.current() == registry
 
 
-async def test_a_register_that_is_not_enforced_refuses_only_withdrawn_keys(tmp_path):
+async def test_a_registry_that_is_not_enforced_refuses_only_withdrawn_keys(tmp_path):
     api, gone, unknown = (Node(tmp_path, host, f"api-{host}") for host in "abc")
-    await api.gate.adopt(removed(added(Register(CLUSTER), api, api, gone), api, gone))
+    await api.check.adopt(removed(added(Registry(CLUSTER), api, api, gone), api, gone))
     async with api.serving():
         assert (await unknown.calls(api), await gone.calls(api)) == ("", "LockedOut")
 
@@ -217,10 +217,10 @@ async def test_processes_of_one_folder_accept_each_other_before_their_keys_are_r
 
 
 async def test_a_corrupt_file_admits_nobody_and_that_of_another_cluster_is_ignored(tmp_path):
-    register, api, daemon, _ = await three_hosts(tmp_path)
-    assert Gate(api.folder, "restored").current() == Register("restored")
+    registry, api, daemon, _ = await three_hosts(tmp_path)
+    assert PeerCheck(api.folder, "restored").current() == Registry("restored")
     (api.folder / FILE_NAME).write_bytes(b"\xc1")
-    restarted = Gate(api.folder, CLUSTER)
+    restarted = PeerCheck(api.folder, CLUSTER)
     assert not restarted.current().admits(daemon.key)
-    await restarted.adopt(register)
-    assert Gate(api.folder, CLUSTER).current() == register
+    await restarted.adopt(registry)
+    assert PeerCheck(api.folder, CLUSTER).current() == registry

@@ -1,4 +1,4 @@
-"""Changes of the register."""
+"""Changes of the registry."""
 
 import pytest
 from msgspec.structs import replace
@@ -6,22 +6,22 @@ from msgspec.structs import replace
 from cluster.errors import Refused
 from cluster.identity import make_key
 from cluster.node_keys import registry as module
-from cluster.node_keys.registry import RECIPIENT, NodeKey, Register, Sponsor, with_keys, with_keys_in_use, without_hosts
+from cluster.node_keys.registry import RECIPIENT, NodeKey, Registry, Sponsor, with_keys, with_keys_in_use, without_hosts
 
 SPONSOR = Sponsor(make_key()[0])
 DISK, API, OWN = NodeKey("chunk-1", "chunkd", b"d"), NodeKey("api-1", "api", b"a"), NodeKey("api-1", RECIPIENT, b"r")
 RENEWED = NodeKey("chunk-1", "chunkd", b"e")
 
 
-def committed(register):
-    return replace(register, revision=register.revision + 1)
+def committed(registry):
+    return replace(registry, revision=registry.revision + 1)
 
 
-def hosts(register):
-    return {entry.key: entry.host for entry in register.active}
+def hosts(registry):
+    return {entry.key: entry.host for entry in registry.active}
 
 
-FIRST = committed(with_keys(Register("c", enforced=True), "h1", [DISK, API, OWN], SPONSOR))
+FIRST = committed(with_keys(Registry("c", enforced=True), "h1", [DISK, API, OWN], SPONSOR))
 
 
 @pytest.mark.parametrize("host", ["h1", ""])

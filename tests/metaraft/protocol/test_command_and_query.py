@@ -55,7 +55,7 @@ RemoveSnapshot        3  heavy  never      all
 SetHistory            3  light  never      all
 SetSchedules          3  heavy  never      all
 EraseKey              3  heavy  never      one
-TendPast              3  heavy  never      all
+TendSnapshots         3  heavy  never      all
 RegisterDisk          1  light  never      all
 ReplaceDisk           2  light  never      all
 ChangeDisk            2  light  never      all
@@ -77,7 +77,7 @@ SetClassDisks         3  heavy  never      all
 RemoveClass           3  light  never      all
 SetTarget             3  heavy  sometimes  all
 RemoveTarget          3  heavy  never      all
-SetRegister           3  heavy  never      all
+SetRegistry           3  heavy  never      all
 SetSharedFiles        3  heavy  never      all
 SetHostState          3  heavy  never      all
 SetReplication        3  heavy  sometimes  all

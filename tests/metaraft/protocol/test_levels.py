@@ -194,7 +194,7 @@ FIELDS_OF_3 = {
     "SetSchedules": ["bucket", "schedules"],
     "Schedule": ["every_ms", "keep"],
     "EraseKey": ["bucket", "key", "revision"],
-    "TendPast": ["bucket", "epoch"],
+    "TendSnapshots": ["bucket", "epoch"],
     "SetBucketLock": ["bucket", "lock"],
     "SetRetention": ["bucket", "key", "retention", "which", "bypass"],
     "SetLegalHold": ["bucket", "key", "hold", "which"],
@@ -228,8 +228,8 @@ FIELDS_OF_3 = {
     "SetQuota": ["kind", "name", "bytes_max", "objects_max"],
     "SetTarget": ["target"],
     "RemoveTarget": ["name"],
-    "SetRegister": ["register"],
-    "Register": ["cluster_id", "revision", "enforced", "entries", "sponsor", "signature"],
+    "SetRegistry": ["register"],
+    "Registry": ["cluster_id", "revision", "enforced", "entries", "sponsor", "signature"],
     "KeyEntry": ["key", "host", "revision", "sponsor", "signature", "withdrawn"],
     "NodeKey": ["name", "role", "public"],
     "SetSharedFiles": ["files"],
@@ -314,7 +314,7 @@ def test_every_field_of_a_command_has_a_version() -> None:
     known = dict(FIELD_NAMES_OF_1)
     for name, fields in (*FIELDS_OF_2.items(), *FIELDS_OF_3.items()):
         known[name] = known.get(name, []) + fields
-    assert {kind.__name__: list(kind.__struct_fields__) for kind in structs_in(AnyCommand)} == known
+    assert {kind.__name__: list(kind.__struct_encode_fields__) for kind in structs_in(AnyCommand)} == known
     for kind in structs_in(AnyCommand):
         if kind.__name__ in FIELD_NAMES_OF_1 | FIELDS_OF_2:
             later = [name for name, level in getattr(kind, "added", {}).items() if level == 3]
@@ -359,8 +359,8 @@ def is_of_level_3(command: Any) -> bool:
             return True
     if re.search(r"pool=[1-9]", repr(command)):
         return True
-    defaults = {field.name: field.default for field in msgspec.structs.fields(command)} | {"settings": {}}
-    if any(getattr(command, name) != defaults[name] for name in FIELDS_OF_3.get(type(command).__name__, ())):
+    added = [f for f in msgspec.structs.fields(command) if f.encode_name in FIELDS_OF_3.get(type(command).__name__, ())]
+    if any(getattr(command, field.name) != ({} if field.name == "settings" else field.default) for field in added):
         return True
     return any(isinstance(value, Entity) and value.kind == "profile" for value in msgspec.structs.astuple(command))
 

@@ -10,7 +10,7 @@ from msgspec.structs import astuple
 
 from metaraft.protocol.bucket_snapshots import Snapshot
 from metaraft.protocol.commands.edges import Edge
-from metaraft.protocol.feed import Change, Feed, FeedNews, Subscription
+from metaraft.protocol.feed import Change, ChangedFeeds, Feed, Subscription
 from metaraft.protocol.iam.model import AccessKey, Group, InstanceProfile, ManagedPolicy, Role, User
 from metaraft.protocol.model import (
     Bucket,
@@ -56,7 +56,7 @@ from metaraft.rows.schema import Assembly, Conversion, LeaseRow, Name, Space, St
 from tests.metaraft.structs import drawn, structs_in
 
 STORED = (
-    *(Change, Edge, Feed, FeedNews, Subscription),
+    *(Change, Edge, Feed, ChangedFeeds, Subscription),
     *(Link, Rules, Waiting),
     *(Queued, RewriteProgress),
     *(Former, Heads, Snapshot, Timeline),
@@ -74,7 +74,7 @@ Conversion=3 Converted=2 DeleteMarker=0 Dereferenced=2 Disk=5 Done=1 Failed=3 Ga
 Group=6 Inline=1 KeyUse=3 LeaseGranted=1 LeaseRow=3 ManagedPolicy=13 Membership=2 Name=2 ObjectDone=9 Part=5 PartDone=3
 PartHead=8 PartRows=2 Parts=1 PolicyVersion=2 RepairProgress=13 Replicated=1 Role=11 SlotAssignment=4 Space=2 State=6
 Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12 InstanceProfile=7
-Change=17 Edge=5 EdgeReport=9 Feed=13 FeedNews=4 Gap=4 Origin=5 Progress=7 Subscriber=3 Subscription=7 Trimmed=1
+Change=17 Edge=5 EdgeReport=9 Feed=13 ChangedFeeds=4 Gap=4 Origin=5 Progress=7 Subscriber=3 Subscription=7 Trimmed=1
 Transacted=4 DeletionDone=4 ObjectsDeleted=3 Clock=2 Expired=3 Restored=2 LifecycleScan=7 LifecycleTotals=5
 Link=14 Rules=3 Route=8 Waiting=8 Replicas=2 Delivery=4 VersionOrigin=3
 Stripe=3 Target=13 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2

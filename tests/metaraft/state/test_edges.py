@@ -20,7 +20,7 @@ from metaraft.protocol.model import DEFAULT_SPACE, Replicated
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.edges import ListEdges, ReadEvictions, cache_tag
 from metaraft.query import edges
-from metaraft.rows.feeds import NEWS_MAX
+from metaraft.rows.feeds import CHANGED_FEEDS_MAX
 from tests.metaraft.metadata import put, with_bucket
 
 BUCKET, KEY = cache_tag("b"), cache_tag("b", "k")
@@ -74,7 +74,7 @@ def test_what_changes_responses_without_an_event_evicts_the_bucket(meta):
 
 
 def test_what_the_feed_cannot_name_evicts_more(meta, monkeypatch):
-    others = [f"other-{number}" for number in range(NEWS_MAX + 1)]
+    others = [f"other-{number}" for number in range(CHANGED_FEEDS_MAX + 1)]
     created = [CreateBucket(name, "owner", Replicated(3)) for name in others]
     assert evicted_by(meta, put("k"), *created, *(SwitchFeed(name, on=True) for name in others)) == (KEY,)
     assert evicted_by(meta, put("k"), TrimFeed(1, 0, 1 << 60)) == (BUCKET,)

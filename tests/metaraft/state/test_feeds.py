@@ -21,9 +21,9 @@ from metaraft.protocol.commands.objects import CopyObject, DeleteObject, DeleteO
 from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.feed import Gap, Origin, Progress, Subscriber, SubscriptionId
 from metaraft.protocol.model import DEFAULT_SPACE, Replicated, Which
-from metaraft.protocol.queries.feeds import OLDEST, AwaitNews, GetFeed, ListFeeds, ReadChanges
+from metaraft.protocol.queries.feeds import OLDEST, GetFeed, ListFeeds, ReadChanges, WatchFeeds
 from metaraft.protocol.targets import Target
-from metaraft.rows.feeds import NEWS_MAX, change_key
+from metaraft.rows.feeds import CHANGED_FEEDS_MAX, change_key
 from metaraft.rows.schema import Kind
 from tests.metaraft.metadata import Metadata, envelope, put
 
@@ -253,14 +253,14 @@ def test_one_command_trims_a_bounded_number_of_changes(meta):
 
 def test_the_news_name_the_changed_feeds_or_say_that_any_may_have_changed(meta):
     subscribe(meta)
-    quiet = meta.ask(AwaitNews(0)).revision
-    assert meta.ask(AwaitNews(quiet)).is_empty(quiet)
+    quiet = meta.ask(WatchFeeds(0)).revision
+    assert meta.ask(WatchFeeds(quiet)).is_empty(quiet)
     fill(meta, "a")
-    assert meta.ask(AwaitNews(quiet)).bucket_ids == (1,)
-    for number in range(NEWS_MAX):
+    assert meta.ask(WatchFeeds(quiet)).bucket_ids == (1,)
+    for number in range(CHANGED_FEEDS_MAX):
         meta.do(CreateBucket(f"b{number}", "o", Replicated(3)))
         meta.do(SwitchFeed(f"b{number}", on=True))
-    assert meta.ask(AwaitNews(quiet)).bucket_ids is None
+    assert meta.ask(WatchFeeds(quiet)).bucket_ids is None
 
 
 def test_a_restored_subscription_has_its_backlog_and_a_gap(meta):

@@ -12,7 +12,7 @@ from metaraft.protocol.commands.bucket_snapshots import (
     RemoveSnapshot,
     SetHistory,
     SetSchedules,
-    TendPast,
+    TendSnapshots,
 )
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketEncryption, SetVersioning
 from metaraft.protocol.commands.feeds import SwitchFeed
@@ -26,7 +26,7 @@ from metaraft.protocol.iam.model import ALL_USERS, Grant
 from metaraft.protocol.jobs import ENDED_MAX, RUNNING_PER_BUCKET_MAX, Counts, Scope, Skip, Starter
 from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Which
-from metaraft.protocol.queries.bucket_snapshots import GetPast
+from metaraft.protocol.queries.bucket_snapshots import GetSnapshots
 from metaraft.protocol.queries.feeds import OLDEST, ReadChanges
 from metaraft.protocol.queries.jobs import ListJobs, ListPairs
 from metaraft.protocol.queries.objects import GetObject, ListObjects
@@ -85,7 +85,7 @@ def objects(meta, bucket="b"):
 
 
 def labels(meta):
-    return [one.snapshot.label for one in meta.ask(GetPast("b")).snapshots]
+    return [one.snapshot.label for one in meta.ask(GetSnapshots("b")).snapshots]
 
 
 def change(meta, draw):
@@ -131,7 +131,7 @@ def test_a_restore_gives_the_point_and_its_snapshot_undoes_it(meta, versioning, 
     assert objects(meta) == {key.replace("a/", "y/"): value for key, value in bad.items()}
     for label in labels(meta):
         meta.do(RemoveSnapshot("b", label))
-    while meta.do(TendPast("b")).more:
+    while meta.do(TendSnapshots("b")).more:
         pass
     assert compare(meta.rows) == WrongCounters()
 
@@ -197,17 +197,17 @@ def test_a_batch_is_taken_once_and_only_in_its_range(meta):
 def test_the_snapshots_of_a_job_stay_until_it_ends(meta):
     meta.do(put("a"))
     meta.do(SetSchedules("b", (Schedule(1000, 1),)))
-    meta.do(TendPast("b"))
+    meta.do(TendSnapshots("b"))
     (first,) = labels(meta)
     meta.do(DeleteObject("b", "a"))
     job = meta.do(restoring(Point(label=first))).job
     assert {meta.code(RemoveSnapshot("b", label)) for label in (first, job.snapshot)} == {"JobConflict"}
     for _ in range(3):
         meta.now_ms += 1000
-        meta.do(TendPast("b"))
+        meta.do(TendSnapshots("b"))
     assert finish(meta, job).counts.created == 1
     meta.now_ms += 1000
-    meta.do(TendPast("b"))
+    meta.do(TendSnapshots("b"))
     meta.do(RemoveSnapshot("b", job.snapshot))
     assert len(labels(meta)) == 1
     assert first not in labels(meta)
@@ -223,11 +223,11 @@ def test_the_window_does_not_move_past_the_time_of_a_job(meta):
     assert (meta.code(SetHistory("b", 0)), meta.code(DeleteBucket("c"))) == ("JobConflict", "BucketNotEmpty")
     meta.do(SetHistory("b", 1))
     meta.now_ms += 60_000
-    meta.do(TendPast("b"))
+    meta.do(TendSnapshots("b"))
     assert finish(meta, job).counts.created == 1
-    while meta.do(TendPast("b")).more:
+    while meta.do(TendSnapshots("b")).more:
         pass
-    assert meta.ask(GetPast("b")).past.kept.objects == 0
+    assert meta.ask(GetSnapshots("b")).past.kept.objects == 0
     assert meta.code(cloning(point, "late")) == "OutsideHistory"
 
 

@@ -1,4 +1,4 @@
-"""Which policies grant and deny the actions on a bucket's past."""
+"""Which policies grant and deny the actions on a bucket's snapshots and history."""
 
 import json
 

@@ -27,7 +27,7 @@ from metaraft.protocol.commands.locks import SetBucketLock, SetLegalHold
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Replicated, UnderReplicated, Usage
-from metaraft.protocol.queries.bucket_snapshots import GetPast
+from metaraft.protocol.queries.bucket_snapshots import GetSnapshots
 from metaraft.protocol.queries.chunks import GetHolders, GetSpace, SpaceFound
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.steward.local_steward import delete, once, rows, settled, stop_daemon, stored
@@ -325,7 +325,7 @@ async def test_lost_versions_leave_a_snapshot_which_keeps_the_others(tmp_path: P
         deleted = await accept(o, await compare(o))
         assert [(one.key, one.ended) for one in deleted] == [("present", False), ("ended", True)]
         assert (await compare(o)).report.objects == []
-        assert (await o.meta.read(GetPast("bucket"), deadline=deadline)).past.kept.objects == 1
+        assert (await o.meta.read(GetSnapshots("bucket"), deadline=deadline)).past.kept.objects == 1
 
 
 async def test_exactly_the_lost_versions_and_uploads_are_deleted(tmp_path: Path) -> None:

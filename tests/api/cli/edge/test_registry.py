@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from api.origin.addresses import Listener, default_origins, own_certificates, own_listener, token_origins
 from api.origin.facts import SILENT_S, edge_facts, edge_notes
-from api.origin.registry import Register
+from api.origin.registry import Registry
 from api.origin.token import parse_token
 from cluster.config import FILE_NAME, S3Config, dump
 from cluster.errors import Refused
@@ -23,7 +23,7 @@ from tests.api.whole_cluster import make_config
 async def test_a_token_works_until_its_edge_is_removed():
     async with running_site(steward=False) as site:
         meta, deadline = site.cluster.apps.meta, trio.current_time() + 120
-        register = Register(meta, 60)
+        register = Registry(meta, 60)
         added = await site.trilith("edge", "add", "lisbon")
         token = parse_token(added.stdout)
         assert (token.origins, "only an edge on this machine" in added.stderr) == (("http://127.0.0.1:9000",), True)

@@ -58,15 +58,15 @@ class World:
         async def read_members(*_: object) -> list[MemberPlace]:
             return self.members
 
-        async def read_trust(*_: object, **__: object) -> None:
-            raise Refused("BadQuery", "the leader keeps no register of keys")
+        async def read_sync_state(*_: object, **__: object) -> None:
+            raise Refused("BadQuery", "the leader keeps no registry of keys")
 
         async def read(**_: object) -> SpaceInfo:
             return SpaceInfo(1, 1, 0, tuple(self.disks))
 
         monkeypatch.setattr(module, "read_members", read_members)
         nodes = SimpleNamespace(space=SimpleNamespace(read=read))
-        meta = SimpleNamespace(read=read_trust)
+        meta = SimpleNamespace(read=read_sync_state)
         self.invitation = Invitation(
             config, meta, nodes, hosts=hosts, lost=lost, report=self.reports.append, members=members
         )

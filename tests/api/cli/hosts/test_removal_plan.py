@@ -7,7 +7,7 @@ from api.cli.hosts.places import MemberPlace
 from api.cli.hosts.removal_plan import plan_removal
 from cluster.config import TcpAddress
 from cluster.errors import Refused
-from cluster.node_keys.registry import KeyEntry, NodeKey, Register
+from cluster.node_keys.registry import KeyEntry, NodeKey, Registry
 from metaraft.protocol.model import Disk
 
 
@@ -31,9 +31,9 @@ def disks(count: int) -> list[Disk]:
 
 def plan(host, places, found, down=(), copies=3, keys=()):
     """`keys` has the node and the host of each registered key."""
-    register = Register(entries=tuple(KeyEntry(NodeKey(name, "", b""), owner, 1, b"", b"") for name, owner in keys))
+    registry = Registry(entries=tuple(KeyEntry(NodeKey(name, "", b""), owner, 1, b"", b"") for name, owner in keys))
     working = [disk.disk_id for disk in found if disk.disk_id[0] not in down]
-    return plan_removal(host, places, found, working, copies, register)
+    return plan_removal(host, places, found, working, copies, registry)
 
 
 @pytest.mark.parametrize("name", ["10.0.0.2", "rack-2"])

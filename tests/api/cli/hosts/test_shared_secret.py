@@ -16,7 +16,7 @@ from api.cli.hosts.protocol import Joined, Noted, Request, Response, Token
 from api.cli.hosts.shared_secret import PORT, read_secret, shared_token
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
-from cluster.node_keys.registry import KeyEntry, NodeKey, Register
+from cluster.node_keys.registry import KeyEntry, NodeKey, Registry
 from cluster.ports import HOST_PORT, require_reachable_name
 from metaraft.protocol.model import Disk, SpaceInfo
 from tests.ports import own_address
@@ -97,12 +97,12 @@ def test_no_invitation_opens_for_a_host_that_was_locked_out(tmp_path: Path, monk
 
         return call
 
-    register = Register(entries=(entry("removed", withdrawn=True), entry("joining", withdrawn=False)))
+    register = Registry(entries=(entry("removed", withdrawn=True), entry("joining", withdrawn=False)))
     space = SpaceInfo(1, 1, 0, (Disk(b"1" * 16, "chunk-1", "first", 100, address="tcp:first:9010"),))
     nodes = SimpleNamespace(space=SimpleNamespace(read=returns(space)))
     monkeypatch.setattr(autojoin, "load", lambda _: None)
     monkeypatch.setattr(autojoin, "read_members", returns([]))
-    monkeypatch.setattr(autojoin, "read_register", returns(register))
+    monkeypatch.setattr(autojoin, "read_registry", returns(register))
     monkeypatch.setattr(autojoin.session, "operate", lambda _, act: trio.run(act, None, nodes))
     assert autojoin._missing(tmp_path, ["first", "removed"]) == 0
     assert autojoin._missing(tmp_path, ["first", "removed", "joining", "new"]) == 2

@@ -1,25 +1,25 @@
 """The responses that an edge keeps."""
 
-from api.edge.public.cached import Kept, KeptResponses
+from api.edge.public.cached import CachedResponse, CachedResponses
 
 
-def keep(kept, key, *tags, evicting=()):
-    with kept.filling() as fill:
-        kept.evict(evicting)
-        kept.maybe_keep(key, Kept(None, tags, None, 0.0, 10), fill)
-    return kept.get(key) is not None
+def keep(cached, key, *tags, evicting=()):
+    with cached.filling() as fill:
+        cached.evict(evicting)
+        cached.maybe_add(key, CachedResponse(None, tags, None, 0.0, 10), fill)
+    return cached.get(key) is not None
 
 
 def test_a_response_is_not_kept_if_its_eviction_has_overtaken_it():
-    kept = KeptResponses(100)
-    assert [keep(kept, "a", 1, 2, evicting=tags) for tags in ([2], None, [3])] == [False, False, True]
+    cached = CachedResponses(100)
+    assert [keep(cached, "a", 1, 2, evicting=tags) for tags in ([2], None, [3])] == [False, False, True]
 
 
 def test_memory_is_bounded_and_the_least_recently_used_response_goes_first():
-    kept = KeptResponses(30)
+    cached = CachedResponses(30)
     for number in range(1, 100):
-        assert keep(kept, number, 0, number, number)
-        assert kept.get(1)
-    assert ([key for key in range(100) if kept.get(key)], kept.memory_bytes) == ([1, 98, 99], 30)
-    kept.evict([0, 98])
-    assert (kept.memory_bytes, kept._by_tag) == (0, {})
+        assert keep(cached, number, 0, number, number)
+        assert cached.get(1)
+    assert ([key for key in range(100) if cached.get(key)], cached.memory_bytes) == ([1, 98, 99], 30)
+    cached.evict([0, 98])
+    assert (cached.memory_bytes, cached._by_tag) == (0, {})

@@ -129,7 +129,7 @@ async def test_each_kind_of_change_evicts_a_kept_response(tmp_path):
 
         await public.until_kept("/default/index.html")
         await cluster.apps.meta.commit(RemoveEdge("near"), deadline=trio.current_time() + 120)
-        await until(lambda: public.reads.kept.memory_bytes == 0)
+        await until(lambda: public.reads.cached.memory_bytes == 0)
         assert (await public.get("/default/index.html")).status == 503
 
 
@@ -160,7 +160,7 @@ async def test_what_differs_between_clients_is_never_answered_alone(tmp_path):
         await public.until_kept()
 
         await public.set("caching", edge_responses=False)
-        await until(lambda: public.reads.kept.memory_bytes == 0)
+        await until(lambda: public.reads.cached.memory_bytes == 0)
         assert not any([is_local(await public.get()) for _ in "12"])
 
 
@@ -194,11 +194,11 @@ async def test_only_stale_if_error_bridges_an_origin_that_is_down(tmp_path):
         await origin.kill()
         await until(public.get, lambda got: got.status == 503)
 
-        entries = public.reads.kept._entries
+        entries = public.reads.cached._entries
         (key,) = (key for key in entries if key.path == bridged.encode())
-        kept = entries[key]
+        cached = entries[key]
         for age_s, status in ((0, 200), (7300, 503), (5000, 200)):
-            entries[key] = replace(kept, since=kept.since - age_s)
+            entries[key] = replace(cached, since=cached.since - age_s)
             got = await public.get(bridged)
             assert got.status == status
         assert (got.body, "detail=stale-if-error; ttl=-1" in got.headers["cache-status"]) == (CONTENT, True)
@@ -229,6 +229,6 @@ async def test_warm_fetches_objects_and_purge_drops_their_responses(tmp_path):
         assert (await public.get(x_trilith_warm="1")).body == CONTENT
         await public.until_kept()
         await trilith("edge", "purge", "default")
-        await until(lambda: public.reads.kept.memory_bytes == 0)
+        await until(lambda: public.reads.cached.memory_bytes == 0)
         operator = cluster.apps.operator
         await until(lambda: cluster.call("GET", "/edges", app=operator), lambda got: got.json["edges"][0]["last_seen"])

@@ -1,4 +1,5 @@
-"""Who may take, read and destroy the past of a bucket. A key that may write and delete cannot get rid of a snapshot."""
+"""Who may take, read and destroy the snapshots and history of a bucket. A key that may write and delete cannot get rid
+of a snapshot."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""The routes for the past of a bucket."""
+"""The routes for the snapshots and history of a bucket."""
 
 import json
 import time

@@ -5,8 +5,8 @@ import time
 import trio
 
 from api.operator.status.bucket_snapshots import past_facts, past_notes
-from metaraft.protocol.commands.bucket_snapshots import TendPast
-from metaraft.protocol.queries.bucket_snapshots import ListPasts
+from metaraft.protocol.commands.bucket_snapshots import TendSnapshots
+from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries
 from tests.api.native.bucket_snapshots.test_snapshots import B, send, take
 from tests.api.whole_cluster import running_cluster
 from tests.polling import PATIENCE_S
@@ -30,13 +30,15 @@ async def test_the_status_and_the_metrics_have_what_the_past_keeps_and_a_late_sc
         assert {"trilith_snapshots 1.0", "trilith_past_kept_bytes 200000.0", "trilith_past_buckets 2.0"} <= {*metrics}
 
         async def pasts():
-            return (await cluster.apps.meta.read(ListPasts(), deadline=trio.current_time() + PATIENCE_S)).pasts
+            return (
+                await cluster.apps.meta.read(ListSnapshotSummaries(), deadline=trio.current_time() + PATIENCE_S)
+            ).pasts
 
         waiting, now_ms = await pasts(), int(time.time() * 1000)
         late = past_notes(past_facts(waiting, waiting[-1].next_ms + HOUR_MS))[1]
         assert late.startswith("a scheduled snapshot of photos is 60 minutes late"), "the first snapshot counts too"
         assert abs(waiting[-1].next_ms - now_ms) < HOUR_MS / 2
-        await cluster.apps.meta.commit(TendPast("photos"), deadline=trio.current_time() + PATIENCE_S)
+        await cluster.apps.meta.commit(TendSnapshots("photos"), deadline=trio.current_time() + PATIENCE_S)
         taken = await pasts()
     next_ms = taken[-1].next_ms
     assert (next_ms % HOUR_MS, next_ms > waiting[-1].next_ms) == (0, True)

@@ -1,13 +1,13 @@
-"""What the rows say about a bucket's past, read in the plainest way."""
+"""What the rows say about a bucket's snapshots and history, read in the plainest way."""
 
 import msgspec
 
 from metaraft.check.references import WrongCounters, compare
 from metaraft.protocol.bucket_snapshots import Point
-from metaraft.protocol.commands.bucket_snapshots import TendPast
+from metaraft.protocol.commands.bucket_snapshots import TendSnapshots
 from metaraft.protocol.commands.chunks import Convert
 from metaraft.protocol.model import Version
-from metaraft.protocol.queries.bucket_snapshots import GetPast
+from metaraft.protocol.queries.bucket_snapshots import GetSnapshots
 from metaraft.protocol.results import Failed
 from metaraft.rows.bucket_snapshots.timeline import revision_at
 from metaraft.rows.bucket_snapshots.versions import as_it_was
@@ -43,19 +43,19 @@ def data_at(meta, **point):
 
 
 def labels(meta):
-    return [one.snapshot.label for one in meta.ask(GetPast("b")).snapshots]
+    return [one.snapshot.label for one in meta.ask(GetSnapshots("b")).snapshots]
 
 
 def settle(meta):
     """Do the steward's work, and check all counters."""
     meta.do(Convert(1))  # an entry, which carries the time
-    while meta.ask(GetPast("b")).past.due:
-        meta.do(TendPast("b"))
+    while meta.ask(GetSnapshots("b")).past.due:
+        meta.do(TendSnapshots("b"))
     while meta.do(Convert(1000)).more or dereference(meta)[1]:
         pass
     assert compare(meta.rows) == WrongCounters()
 
 
 def past_rows(meta):
-    """The kinds of all rows of any bucket's past."""
+    """The kinds of all rows of any bucket's snapshots and history."""
     return [Kind(key[0]) for key, _ in meta.rows.items() if key[0] in PAST_KINDS]

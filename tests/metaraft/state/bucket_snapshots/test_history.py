@@ -1,11 +1,11 @@
-"""The window under a wrong clock: a time is answered rightly or refused, and nothing is freed early."""
+"""The history under a wrong clock: a time is answered rightly or refused, and nothing is freed early."""
 
 from metaraft.protocol.bucket_snapshots import HISTORY_MS_MAX, Schedule
 from metaraft.protocol.clock import Reading
-from metaraft.protocol.commands.bucket_snapshots import SetHistory, SetSchedules, TendPast
+from metaraft.protocol.commands.bucket_snapshots import SetHistory, SetSchedules, TendSnapshots
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.envelope import Batch
-from metaraft.protocol.queries.bucket_snapshots import GetPast
+from metaraft.protocol.queries.bucket_snapshots import GetSnapshots
 from metaraft.rows.schema import Kind
 from tests.metaraft.metadata import START_MS, Metadata, encode, envelope, put, results, with_bucket
 from tests.metaraft.state.bucket_snapshots.reading import data_at, labels, past_rows, settle
@@ -82,10 +82,10 @@ def test_a_small_step_back_of_the_date_keeps_the_order_of_the_changes():
 
 def test_a_schedule_goes_on_after_a_clock_was_ahead():
     meta = with_bucket(Clocked())
-    meta.at(0, SetSchedules("b", (Schedule(60 * MINUTE_MS, 10),)), TendPast("b"))
-    meta.at(0, TendPast("b"), TendPast("b"), ahead_ms=YEAR_MS)
-    meta.at(0, TendPast("b"), TendPast("b"))
-    meta.at(60, TendPast("b"))
+    meta.at(0, SetSchedules("b", (Schedule(60 * MINUTE_MS, 10),)), TendSnapshots("b"))
+    meta.at(0, TendSnapshots("b"), TendSnapshots("b"), ahead_ms=YEAR_MS)
+    meta.at(0, TendSnapshots("b"), TendSnapshots("b"))
+    meta.at(60, TendSnapshots("b"))
     assert len(set(labels(meta))) == 4
 
 
@@ -93,5 +93,5 @@ def test_the_length_of_a_window_and_the_times_in_a_query_are_checked():
     meta = with_bucket()
     assert meta.code(SetHistory("b", -1)) == meta.code(SetHistory("b", HISTORY_MS_MAX + 1)) == "InvalidArgument"
     meta.do(SetHistory("b", HISTORY_MS_MAX))
-    assert meta.ask(GetPast("b")).past.oldest_ms == START_MS
+    assert meta.ask(GetSnapshots("b")).past.oldest_ms == START_MS
     assert [data_at(meta, time_ms=time_ms) for time_ms in (-1, 0, 2**64)] == [*["OutsideHistory"] * 2, "TimeNotReached"]

@@ -1,4 +1,4 @@
-"""Random commands on one bucket. Each snapshot and each time in the window must equal a plain copy made then."""
+"""Random commands on one bucket. Each snapshot and each time in the history must equal a plain copy made then."""
 
 from collections import Counter
 from random import Random
@@ -14,7 +14,7 @@ from metaraft.protocol.commands.bucket_snapshots import (
     RemoveSnapshot,
     SetHistory,
     SetSchedules,
-    TendPast,
+    TendSnapshots,
 )
 from metaraft.protocol.commands.buckets import DeleteBucket, SetScheme, SetVersioning
 from metaraft.protocol.commands.chunks import Convert, Dereference
@@ -23,7 +23,7 @@ from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.commands.transactions import RenameObject, Transact
 from metaraft.protocol.model import Assembled, Inline, Parts, Replicated, Usage, Which
-from metaraft.protocol.queries.bucket_snapshots import GetPast
+from metaraft.protocol.queries.bucket_snapshots import GetSnapshots
 from metaraft.protocol.results import Failed
 from metaraft.rows.bucket_snapshots.timeline import revision_at
 from metaraft.rows.bucket_snapshots.versions import revision_of
@@ -87,7 +87,7 @@ class World:
             (2, RemoveSnapshot("b", draw.choice(["none", *self.snapshots]))),
             (0.7, SetHistory("b", draw.choice([0, 0, 2000, 6000]))),
             (0.3, SetSchedules("b", draw.choice([(), (Schedule(3000, 2),)]))),
-            (3, TendPast("b")),
+            (3, TendSnapshots("b")),
             (0.4, EraseKey("b", key)),
         ]
         return draw.choices([one for _, one in choices], [weight for weight, _ in choices])[0]
@@ -143,7 +143,7 @@ class World:
                 self.seen["time"] += 1
         present = self.times[meta.now_ms]
         shown = Counter(name for copy in self.snapshots.values() for name in copy if name not in present)
-        for listed in meta.ask(GetPast("b")).snapshots:
+        for listed in meta.ask(GetSnapshots("b")).snapshots:
             copy = self.snapshots[listed.snapshot.label]
             assert listed.held == usage_of(one for name, one in copy.items() if shown[name] == 1)
             self.seen["held"] += listed.held.objects

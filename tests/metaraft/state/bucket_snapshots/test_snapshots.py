@@ -12,7 +12,7 @@ from metaraft.protocol.commands.bucket_snapshots import (
     RemoveSnapshot,
     SetHistory,
     SetSchedules,
-    TendPast,
+    TendSnapshots,
 )
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.locks import SetBucketLock, SetLegalHold
@@ -21,7 +21,7 @@ from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.transactions import RenameObject
 from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Usage, Which
-from metaraft.protocol.queries.bucket_snapshots import GetPast, ListPasts
+from metaraft.protocol.queries.bucket_snapshots import GetSnapshots, ListSnapshotSummaries
 from metaraft.protocol.queries.quotas import CheckRoom, GetQuotas
 from metaraft.protocol.results import Erased
 from metaraft.rows.schema import Kind
@@ -55,7 +55,7 @@ def test_only_the_first_overwrite_after_a_snapshot_keeps_anything():
     for _ in range(5):
         meta.do(put("k", b"newer"))
     assert past_rows(meta).count(Kind.PAST) == past_rows(meta).count(Kind.FORMER) == 1
-    found = meta.ask(GetPast("b"))
+    found = meta.ask(GetSnapshots("b"))
     assert (found.past.kept, {one.held for one in found.snapshots}) == (Usage(3, 1), {Usage()})
 
 
@@ -69,13 +69,13 @@ def test_a_snapshot_counts_what_its_own_log_entry_wrote_before_it():
 def test_the_rows_do_not_depend_on_how_many_commands_a_transaction_has():
     first, second = with_bucket(), with_bucket()
     commands = [put("x"), put("y"), AddSnapshot("b", "1"), put("x"), AddSnapshot("b", "2"), AddSnapshot("b", "3")]
-    commands += [put("x"), put("y"), RemoveSnapshot("b", "3"), RemoveSnapshot("b", "1"), TendPast("b")]
+    commands += [put("x"), put("y"), RemoveSnapshot("b", "3"), RemoveSnapshot("b", "1"), TendSnapshots("b")]
     commands += [SetQuota("bucket", "b", 100)]
     first.enter([envelope(one, first.next_key(), first.now_ms) for one in commands])
     for command in commands:
         second.do(command)
     assert first.facts() == second.facts()
-    assert [one.held for one in first.ask(GetPast("b")).snapshots] == [Usage(8, 2)]
+    assert [one.held for one in first.ask(GetSnapshots("b")).snapshots] == [Usage(8, 2)]
 
 
 def test_a_label_is_checked_and_never_replaced():
@@ -101,10 +101,10 @@ def test_a_schedule_takes_one_snapshot_a_period_without_catching_up_and_removes_
     meta.do(SetSchedules("b", (Schedule(24 * HOUR_MS, 5), Schedule(HOUR_MS, 2))))
     for hours in (0, 0.1, 1, 1, 100):
         meta.now_ms = START_MS + int(hours * HOUR_MS)
-        meta.do(TendPast("b"))
+        meta.do(TendSnapshots("b"))
         meta.restart()
         meta.do(SetSchedules("b", (Schedule(HOUR_MS, 2), Schedule(24 * HOUR_MS, int(hours) + 6))))
-        meta.do(TendPast("b"))
+        meta.do(TendSnapshots("b"))
     kept = ["1d-20231114-221320", "1h-20231114-231320", "1h-20231119-021320", "1d-20231119-021320"]
     assert labels(meta) == ["mine", *(f"auto-{one}" for one in kept)]
     meta.do(SetSchedules("b", ()))
@@ -159,7 +159,7 @@ def test_a_bucket_is_deleted_only_when_nothing_covers_its_past(monkeypatch):
         assert meta.code(DeleteBucket("b")) == "BucketNotEmpty"
         meta.do(command)
     assert meta.code(DeleteBucket("b")) == "PastNotFreed"
-    assert meta.do(TendPast("b")).more
+    assert meta.do(TendSnapshots("b")).more
     assert isinstance(meta.do(DeleteBucket("b")), Done)
     assert past_rows(meta) == []
     assert compare(meta.rows).usage == []
@@ -211,8 +211,8 @@ def test_the_buckets_with_a_past_are_listed_in_pages():
         meta.do(CreateBucket(name, "", COPIES))
     for command in (AddSnapshot("b", "one"), SetHistory("d", 5), SetSchedules("e", (Schedule(1000, 1),))):
         meta.do(command)
-    first = meta.ask(ListPasts(), rows_max=16)
-    second = meta.ask(ListPasts(first.next_after))
+    first = meta.ask(ListSnapshotSummaries(), rows_max=16)
+    second = meta.ask(ListSnapshotSummaries(first.next_after))
     listed = [(one.bucket.name, one.snapshots, one.oldest_ms, one.due) for one in first.pasts + second.pasts]
     assert listed == [("b", 1, None, False), ("d", 0, START_MS, False), ("e", 0, None, True)]
     assert (len(first.pasts), second.next_after) == (2, None)
