@@ -9,8 +9,8 @@ import pytest
 from tests.clients.environments import environment, program
 from tests.clients.files import files_of, plant
 from tests.clients.programs import Client, Programs
+from tests.clients.rclone_command import rclone  # noqa: F401 (a fixture)
 from tests.clients.scenarios.steps import MIB, content
-from tests.clients.test_rclone import rclone  # noqa: F401 (a fixture)
 
 pytestmark = pytest.mark.clients
 

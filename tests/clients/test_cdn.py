@@ -10,7 +10,7 @@ import trio
 
 from cluster.ports import free_ports
 from tests.api.events.notifications.site import running_site
-from tests.clients.test_proxies import REPOSITORY, bucket, is_listening, proxied, running_proxy  # noqa: F401
+from tests.clients.proxies import REPOSITORY, bucket, is_listening, proxied, running_proxy  # noqa: F401
 from tests.polling import block_until, until
 from tests.probe.conftest import Http
 from tests.seeded import random_bytes

@@ -5,11 +5,11 @@ import shutil
 
 import pytest
 
+from tests.clients.aws_command import aws  # noqa: F401 - a fixture
 from tests.clients.environments import environment
 from tests.clients.programs import Client
+from tests.clients.rclone_command import rclone  # noqa: F401 - a fixture
 from tests.clients.scenarios.steps import MIB, content
-from tests.clients.test_awscli import aws  # noqa: F401 - a fixture
-from tests.clients.test_rclone import rclone  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.clients
 

@@ -1,25 +1,18 @@
 """The examples of docs/clients.md for boto3 and rclone work as written, with a key that is limited to one bucket."""
 
 import json
-import re
 import sys
 from pathlib import Path
 
 import pytest
 
 from tests.clients.environments import environment, program
+from tests.clients.manual_examples import example
 from tests.clients.programs import Programs
 from tests.clients.scenarios.steps import new_name
 from tests.clients.store import Store
 
 pytestmark = pytest.mark.clients
-
-PAGE = (Path(__file__).parents[2] / "docs" / "clients.md").read_text(encoding="utf-8")
-
-
-def example(heading: str) -> str:
-    """The first code block below a heading."""
-    return re.search(rf"^## {heading}\n.*?^```\w*\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)[1]
 
 
 @pytest.fixture

@@ -5,9 +5,9 @@ from datetime import UTC, datetime
 import pytest
 from botocore.exceptions import ClientError
 
+from tests.clients.aws_command import aws  # noqa: F401 - a fixture
 from tests.clients.provisioning.provisioned import client
 from tests.clients.scenarios.steps import new_name
-from tests.clients.test_awscli import aws  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.clients
 

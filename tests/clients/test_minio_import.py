@@ -3,54 +3,29 @@
 import json
 import shutil
 import sys
-from base64 import b64encode
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from cluster.ports import free_ports
 from tests.clients.files import large_file
+from tests.clients.minio_server import SECRET, minio
 from tests.clients.programs import Client, Programs
 from tests.clients.scenarios.steps import MIB, new_name
 from tests.clients.store import Store
-from tests.seeded import random_bytes
+
+__all__ = ["minio"]  # a fixture
+
 
 pytestmark = [
     pytest.mark.clients,
     pytest.mark.skipif(not (shutil.which("minio") and shutil.which("mc")), reason="needs minio and mc on PATH"),
 ]
 
-ROOT, SECRET = "old-root", "old-secret"
-
 
 @pytest.fixture
 def store(cluster: Store) -> Store:
     """One run is enough: the test is about the source."""
     return cluster
-
-
-@pytest.fixture
-def minio(programs: Programs) -> Iterator[str]:
-    """The URL of a MinIO that compresses and can encrypt. For `mc` it is `old`."""
-    address = f"127.0.0.1:{free_ports(1)[0]}"
-    programs.environ |= {
-        "MINIO_UPDATE": "off",
-        "MINIO_BROWSER": "off",
-        "MINIO_ROOT_USER": ROOT,
-        "MINIO_ROOT_PASSWORD": SECRET,
-        "MINIO_COMPRESSION_ENABLE": "on",
-        "MINIO_KMS_SECRET_KEY": f"key:{b64encode(random_bytes(32)).decode()}",
-        "SOURCE_ACCESS_KEY_ID": ROOT,
-        "SOURCE_SECRET_ACCESS_KEY": SECRET,
-        "MC_HOST_old": f"http://{ROOT}:{SECRET}@{address}",
-    }
-    with programs.popen("minio", "server", "--address", address, "disk") as server:
-        try:
-            assert any(line.startswith("API:") for line in server.stdout or ())
-            yield f"http://{address}"
-        finally:
-            server.kill()
 
 
 def test_buckets_and_users_of_minio_are_imported(programs: Programs, minio: str) -> None:

@@ -4,24 +4,15 @@ import json
 
 import pytest
 
-from tests.clients.environments import program
 from tests.clients.files import GIB, TREE, files_of, large_file, plant
-from tests.clients.programs import Client, Programs
+from tests.clients.programs import Client
+from tests.clients.rclone_command import rclone
 from tests.clients.scenarios.steps import MIB, content
 
+__all__ = ["rclone"]  # a fixture
+
+
 pytestmark = pytest.mark.clients
-
-
-@pytest.fixture
-def rclone(programs: Programs) -> Client:
-    """The installed rclone without log messages, with the cluster as the remote `t:`."""
-    programs.environ |= {
-        "RCLONE_CONFIG_T_TYPE": "s3",
-        "RCLONE_CONFIG_T_PROVIDER": "Other",
-        "RCLONE_CONFIG_T_ENV_AUTH": "true",
-        "RCLONE_CONFIG_T_ENDPOINT": programs.store.access.endpoint,
-    }
-    return Client(programs, program("rclone"), "--quiet", make_bucket="mkdir", scheme="t:")
 
 
 @pytest.mark.guarantee

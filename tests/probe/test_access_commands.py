@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
-from tests.probe.test_users import as_user
+from tests.probe.user_commands import as_user
 
 pytestmark = pytest.mark.probe
 

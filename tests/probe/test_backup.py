@@ -18,35 +18,19 @@ from pathlib import Path
 import pytest
 
 from api.http.timestamps import iso_time
-from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
 from tests.http_response import HttpResponse
 from tests.load import load_in_threads
 from tests.patience import be_patient, steward_stopped
 from tests.polling import block_until
 from tests.ports import move_to_own_ports
-from tests.probe.conftest import Http
+from tests.probe.backup_site import Site
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
 MIB = 1024 * 1024
 CORS = b"<CORSConfiguration><CORSRule><AllowedOrigin>http://a</AllowedOrigin><AllowedMethod>GET</AllowedMethod></CORSRule></CORSConfiguration>"
-
-
-class Site(LocalCluster):
-    """A cluster with an HTTP client and checked commands."""
-
-    @property
-    def http(self) -> Http:
-        """An HTTP client with the root key."""
-        return Http(self.access())
-
-    def trilith(self, *arguments: object, code: int = 0) -> str:
-        """Run a command, check its exit code, and return its output."""
-        done = self.command(*map(str, arguments), check=False)
-        assert done.returncode == code, (arguments, done, self.logs())
-        return done.stdout
 
 
 @dataclass

@@ -14,9 +14,9 @@ from cluster.limits import MIB
 from tests.patience import be_patient, patient
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.probe.hosts import OK_S, Hosts
 from tests.probe.namespaces import NEEDED, address_of, connected_hosts, entered, trilith
-from tests.probe.test_joining_hosts import OK_S, Hosts
-from tests.probe.test_lost_host import HOSTS, disks
+from tests.probe.three_hosts import HOSTS, disks
 
 pytestmark = pytest.mark.probe
 

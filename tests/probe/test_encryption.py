@@ -12,8 +12,8 @@ from tests.api.encryption import reader
 from tests.api.encryption.modes import CUSTOMER, CUSTOMER_KEY, KMS_DEFAULT, OTHER_CUSTOMER, S3, b64
 from tests.api.s3.signed_client import Client
 from tests.patience import patient
+from tests.probe.backup_site import Site
 from tests.probe.conftest import Http
-from tests.probe.test_backup import Site
 
 pytestmark = pytest.mark.probe
 

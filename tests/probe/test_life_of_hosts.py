@@ -12,9 +12,9 @@ from tests.folders import short_folder
 from tests.load import load_in_threads
 from tests.patience import be_patient
 from tests.polling import block_until
+from tests.probe.hosts import HOSTS, JOIN_S, OK_S, Hosts
 from tests.probe.namespaces import NEEDED, address_of, command_line, connected_hosts, trilith
-from tests.probe.test_joining_hosts import HOSTS, JOIN_S, OK_S, Hosts
-from tests.probe.test_lost_host import content, request
+from tests.probe.three_hosts import content, request
 
 pytestmark = [pytest.mark.probe, pytest.mark.long, NEEDED]
 

@@ -10,22 +10,18 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from http.client import HTTPException
 from itertools import count
-from random import Random
 
 import pytest
 
-from api.client.endpoint import Access
-from cluster.config import FILE_NAME, address, load
+from cluster.config import address
 from cluster.process import read_pid
 from tests.patience import be_patient
 from tests.polling import block_until
-from tests.probe.conftest import Http
-from tests.probe.namespaces import NEEDED, address_of, connected_hosts, entered, ip, name_of, trilith
-from tests.probe.test_joining_hosts import OK_S, Hosts
+from tests.probe.hosts import OK_S, Hosts
+from tests.probe.namespaces import NEEDED, address_of, connected_hosts, ip, name_of, trilith
+from tests.probe.three_hosts import HOSTS, content, disks, request
 
 pytestmark = [pytest.mark.probe, pytest.mark.long, NEEDED]
-
-HOSTS = (1, 2, 3)
 WRITERS = 3
 """Clients on each host."""
 
@@ -61,24 +57,6 @@ def hosts(short_folder):
             for host in HOSTS:
                 if made.folders[host].exists():
                     trilith(host, "down", str(made.folders[host]), check=False)
-
-
-def content(key):
-    return Random(key).randbytes(20_000)
-
-
-def request(hosts, host, method, key, **options):
-    """Send a request for an object to the API process of a host, from that host."""
-    keys = json.loads((hosts.folders[1] / "credentials.json").read_text())
-    http = Http(Access("http://127.0.0.1:9000", keys["access_key"], keys["secret_key"]))
-    with entered(host):
-        return http(method, f"/objects/{key}", content(key) if method == "PUT" else None, **options)
-
-
-def disks(hosts, host):
-    """The configured chunk daemons of a host."""
-    config = load(hosts.folders[host] / FILE_NAME)
-    return [node for node in config.chunkd if address(node.listen).host == address_of(host)]
 
 
 @contextmanager

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cluster.exit_codes import CommandExit
-from tests.probe.test_backup import Site
+from tests.probe.backup_site import Site
 
 pytestmark = pytest.mark.probe
 

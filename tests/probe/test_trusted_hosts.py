@@ -13,8 +13,8 @@ from cluster.identity import make_node_certificate, read_cluster_keys, read_cred
 from cluster.process import read_pid
 from tests.patience import be_patient
 from tests.polling import block_until
+from tests.probe.hosts import Hosts
 from tests.probe.namespaces import NEEDED, address_of, command_line, connected_hosts, name_of, trilith
-from tests.probe.test_joining_hosts import Hosts
 from tests.seeded import random_bytes
 
 pytestmark = [pytest.mark.probe, pytest.mark.long, NEEDED]

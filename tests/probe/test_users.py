@@ -1,7 +1,6 @@
 """Users of a running cluster: their access, also after restarts, and the secrecy of their keys."""
 
 import json
-import os
 import subprocess
 from pathlib import Path
 
@@ -9,6 +8,7 @@ import pytest
 
 from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
+from tests.probe.user_commands import as_user
 
 pytestmark = pytest.mark.probe
 
@@ -16,15 +16,6 @@ pytestmark = pytest.mark.probe
 def as_root(cluster: LocalCluster, *arguments: str, given: str | None = None) -> str:
     """Run `trilith user` with the root key; returns its output."""
     return cluster.command("user", *arguments, "--dir", str(cluster.folder), input=given).stdout
-
-
-def as_user(cluster: LocalCluster, key: tuple[str, str], *arguments: str, operator: bool = False, code: int = 0) -> str:
-    """Run a command with a user's key and check its exit code; returns its output and standard error."""
-    keys = {**os.environ, "AWS_ACCESS_KEY_ID": key[0], "AWS_SECRET_ACCESS_KEY": key[1]}
-    endpoint = cluster.access(operator=operator).endpoint
-    done = cluster.command(*arguments, "--endpoint", endpoint, check=False, env=keys)
-    assert done.returncode == code, (arguments, done)
-    return done.stdout + done.stderr
 
 
 def add(cluster: LocalCluster, name: str) -> tuple[str, str]:

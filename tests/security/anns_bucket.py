@@ -3,9 +3,9 @@
 import json
 
 from api.s3.protocol import xml
-from tests.api.operations.test_users import ANN_SECRET
 from tests.api.s3 import browser_forms
 from tests.api.s3.signed_client import TwoUsers
+from tests.api.users import ANN_SECRET
 
 BOB = {"CanonicalUser": "bob-id"}
 FORM = {"content-type": browser_forms.CONTENT_TYPE}

@@ -4,14 +4,14 @@ stores nothing; and browsers can do no more with a response than it allows (S28)
 from collections.abc import AsyncIterator
 
 from api.s3.protocol import xml
-from tests.api.operations.test_users import ANN
 from tests.api.s3 import browser_forms
 from tests.api.s3.local_dialect import completion, md5
 from tests.api.s3.signed_client import ANN_DATA, TwoUsers, code, two_users
+from tests.api.users import ANN
 from tests.api.whole_cluster import BASIC
 from tests.http_response import HttpResponse
 from tests.security.anns_bucket import ENABLED, FORM, allow, anns_form, keys
-from tests.security.test_secrets import content
+from tests.security.folder_content import content
 
 DATE = "2001-01-01T00:00:00Z"
 LONG_AGO = "Mon, 01 Jan 2001 00:00:00 GMT"

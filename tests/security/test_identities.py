@@ -18,7 +18,7 @@ from cluster.config import S3Config
 from tests.api.access import requests
 from tests.api.iam.local_iam import LocalIam, Signer
 from tests.api.iam.sdk import document, running_sdk, trust
-from tests.api.operations.test_users import ANN, ANN_SECRET, BOB_SECRET, add_ann_and_bob, operator, users
+from tests.api.users import ANN, ANN_SECRET, BOB_SECRET, add_ann_and_bob, operator, users
 from tests.api.whole_cluster import ACCESS, KEY, SECRET, WholeCluster, refused, running_cluster
 from tests.polling import until
 from tests.security.routes import HEALTH_ROUTES, MISSING_ROUTES, OPERATOR_ROUTES, keyed_routes

@@ -4,7 +4,6 @@ import base64
 import os
 import shutil
 import sys
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
@@ -23,7 +22,9 @@ from cluster.local.create import Shape, create
 from cluster.sealing import Sealer
 from metaraft.protocol.queries.users import AccessKeyFound, GetAccessKey
 from tests.api.iam.sdk import ROOT, Sdk, document, running_sdk
-from tests.api.operations.test_users import (
+from tests.api.s3 import browser_forms
+from tests.api.s3.signed_client import Client
+from tests.api.users import (
     ANN,
     ANN_SECRET,
     BAD_USERS,
@@ -33,11 +34,10 @@ from tests.api.operations.test_users import (
     operator,
     users,
 )
-from tests.api.s3 import browser_forms
-from tests.api.s3.signed_client import Client
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, KEY, SECRET, WholeCluster, running_cluster
 from tests.chunkd.daemon import make_config
 from tests.polling import until
+from tests.security.folder_content import content
 from tests.security.routes import HEALTH_ROUTES, keyed_routes
 from tests.seeded import random_bytes
 
@@ -132,13 +132,6 @@ async def test_s06_no_route_without_a_key_shows_a_secret_or_an_environment_value
                 assert answer.status in (400, 401, 403) or b"<Code>NoSuchBucket<" in answer.body, (method, path)
         assert len(await users(cluster)) == 2
         assert (await cluster.get("/objects")).json["objects"] == []
-
-
-def content(folder: Path) -> bytes:
-    """The content of all files below a folder."""
-    while True:
-        with suppress(FileNotFoundError):  # a daemon has renamed a replica that it wrote after the response
-            return b"".join(path.read_bytes() for path in folder.rglob("*") if path.is_file())
 
 
 async def test_s15_neither_listings_nor_the_database_of_users_have_a_secret() -> None:

@@ -22,9 +22,9 @@ from metaraft.protocol.iam.commands import ChangeAccessKey
 from metaraft.protocol.iam.queries import GetIdentity
 from tests.api.iam.local_iam import ROOT, LocalIam, Signer
 from tests.api.iam.sdk import document, trust
-from tests.api.operations.test_users import ANN_SECRET, operator
 from tests.api.s3 import browser_forms
 from tests.api.s3.signed_client import ANN_DATA, Client, TwoUsers, session, two_users
+from tests.api.users import ANN_SECRET, operator
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET
 from tests.http_response import HttpResponse
 from tests.security.anns_bucket import FORM

@@ -12,8 +12,8 @@ import trio.testing
 from api.server.connection_limits import HEAD_S, LINGER_S
 from cluster.limits import Limits
 from cluster.process import allow_open_files
+from tests.api.lone_process import configuration, running, status
 from tests.api.server.local_server import GET, Edge, edge, read_answer
-from tests.api.test_process import configuration, running, status
 from tests.descriptors import watch_descriptors
 from tests.polling import until
 from tests.steady import SteadyClock

@@ -26,8 +26,8 @@ from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.objects import GetObject
 from tests.api.local_metadata import FakeMetadata
-from tests.api.operations.test_users import ANN_SECRET, BOB_SECRET, add, add_ann_and_bob, operator
 from tests.api.s3.signed_client import Client, code, session
+from tests.api.users import ANN_SECRET, BOB_SECRET, add, add_ann_and_bob, operator
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, WholeCluster, running_cluster
 from tests.polling import PATIENCE_S
 

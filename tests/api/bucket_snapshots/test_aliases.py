@@ -15,10 +15,9 @@ from api.origin import chunks
 from api.s3.protocol.operations import OPERATIONS
 from cluster.errors import Unavailable
 from cluster.limits import Limits
-from metaraft.protocol.bucket_snapshots import Point, alias_of
-from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot, SetHistory, TendSnapshots
+from metaraft.protocol.commands.bucket_snapshots import RemoveSnapshot, SetHistory, TendSnapshots
 from metaraft.protocol.commands.buckets import SetVersioning
-from metaraft.protocol.queries.buckets import GetBucket
+from tests.api.bucket_snapshots.aliases import commit, snapshot
 from tests.api.edge.running_edge import running_edge
 from tests.api.s3.browser_forms import body, signed
 from tests.api.s3.composed_dialect import composed
@@ -31,17 +30,6 @@ from tests.seeded import random_bytes
 
 LIMITS = Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0, part_bytes_min=1000, scan_rows_max=100)
 SUPPORTED = [one for one in OPERATIONS if one.support != "not implemented" and one.target != "service"]
-
-
-async def commit(meta, command):
-    return await meta.commit(command, deadline=trio.current_time() + PATIENCE_S)
-
-
-async def snapshot(meta, bucket="default", label="s"):
-    """Take a snapshot, and return its alias."""
-    revision = (await commit(meta, AddSnapshot(bucket, label))).snapshot.revision
-    found = await meta.read(GetBucket(bucket), deadline=trio.current_time() + PATIENCE_S)
-    return alias_of(found.bucket, Point(revision=revision))
 
 
 async def upload(s3, key, parts, headers=None):

@@ -1,6 +1,6 @@
 """Who may read snapshots: today's rules of the bucket decide, and one more action is needed."""
 
-from tests.api.bucket_snapshots.test_aliases import snapshot
+from tests.api.bucket_snapshots.aliases import snapshot
 from tests.api.s3.example_requests import NO_BLOCK, OWNERSHIP, TAGS
 from tests.api.s3.permissions.users import allow, policy, root_of, user
 from tests.api.s3.signed_client import two_users

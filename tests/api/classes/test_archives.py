@@ -7,8 +7,10 @@ import trio
 from api.steward import replication
 from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
-from tests.api.cli.importing.test_s3 import run
-from tests.api.cli.importing.test_settings import _environment  # noqa: F401 - a fixture
+from tests.api.cli.importing.between_clusters import (
+    _environment,  # noqa: F401 - a fixture
+    run,
+)
 from tests.api.replication.sites import two_sites
 from tests.polling import PATIENCE_S, until
 

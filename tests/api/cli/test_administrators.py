@@ -3,7 +3,7 @@
 import json
 
 from tests.api.cli.served import NO_KEYS, Trilith
-from tests.api.console.test_issuers import cluster_with, sign_in
+from tests.api.console.issuer_sign_in import cluster_with, sign_in
 from tests.api.iam.issuer import running_issuer
 from tests.api.operator.administrators import Person
 from tests.api.served_cluster import served

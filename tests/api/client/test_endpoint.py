@@ -10,10 +10,11 @@ from click.testing import CliRunner
 from api.cli.main import main
 from api.client import endpoint as access
 from api.client import known_clusters
-from cluster.config import FILE_NAME, ApiConfig, Config, Identity, MemberConfig, dump, load
+from cluster.config import FILE_NAME, load
 from cluster.errors import Refused, Unavailable
-from cluster.identity import make_ca, make_credentials, make_node_certificate
+from cluster.identity import make_ca, make_node_certificate
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, read_endpoints, write_endpoints
+from tests.api.client.cluster_folder import make_folder
 
 NAMES = (
     "TRILITH_DIR",
@@ -26,7 +27,6 @@ NAMES = (
     "AWS_CONFIG_FILE",
     "AWS_SHARED_CREDENTIALS_FILE",
 )
-MEMBER = MemberConfig(name="meta-1", slot=1, incarnation="00" * 16, listen="unix:run/m", directory="meta-1")
 
 
 @pytest.fixture(autouse=True)
@@ -34,22 +34,6 @@ def environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     for name in NAMES:
         monkeypatch.delenv(name, raising=False)
     monkeypatch.chdir(tmp_path)
-
-
-def make_folder(folder: Path, *, scheme: str = "http", credentials: str = "credentials.json", cert: str = "") -> Path:
-    """Make a folder with the files that clients of a running cluster need."""
-    folder.mkdir(parents=True)
-    config = Config(
-        format=1,
-        cluster_id="c",
-        member=(MEMBER,),
-        api=(ApiConfig(name="api-1", tls_cert=cert),),
-        identity=Identity(credentials=credentials),
-    )
-    (folder / FILE_NAME).write_text(dump(config))
-    make_credentials(folder / credentials)
-    write_endpoints(folder, Endpoints(object=f"{scheme}://127.0.0.1:9000", operator=f"{scheme}://127.0.0.1:9001"))
-    return folder
 
 
 def keys_in_environment(monkeypatch: pytest.MonkeyPatch, access_key: str = "AK", secret_key: str = "SK") -> None:

@@ -4,16 +4,10 @@ import io
 import socket
 import ssl
 from collections.abc import Callable
-from datetime import UTC, datetime
 from pathlib import Path
 from urllib.parse import unquote_to_bytes
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from cryptography.x509.oid import NameOID
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -26,6 +20,7 @@ from api.native.routes import match_path
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import make_ca, make_node_certificate
 from cluster.limits import Limits
+from tests.api.client.certificates import plain_certificates
 from tests.api.client.http_script import (
     Script,
     Seen,
@@ -297,30 +292,6 @@ def test_a_local_cluster_is_identified_by_its_exact_certificate(tmp_path: Path) 
         refusing.call("GET", "/x")
     assert raised.value.code == "WrongCertificate"
     assert script.seen == []  # no key was sent
-
-
-def plain_certificates(folder: Path) -> tuple[ssl.SSLContext, Path]:
-    """A server context for `localhost` whose certificate has no key identifiers, and its CA's certificate file."""
-
-    def signed(subject: str, key: ec.EllipticCurvePrivateKey, extension: x509.ExtensionType) -> x509.Certificate:
-        builder = x509.CertificateBuilder().issuer_name(named("An authority")).subject_name(named(subject))
-        builder = builder.not_valid_before(datetime(2020, 1, 1, tzinfo=UTC))
-        builder = builder.not_valid_after(datetime(2120, 1, 1, tzinfo=UTC)).serial_number(1)
-        return builder.public_key(key.public_key()).add_extension(extension, critical=True).sign(ours, hashes.SHA256())
-
-    def named(name: str) -> x509.Name:
-        return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-
-    ours, its = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
-    authority, both = folder / "authority.pem", folder / "both.pem"
-    made = signed("An authority", ours, x509.BasicConstraints(ca=True, path_length=None))
-    authority.write_bytes(made.public_bytes(Encoding.PEM))
-    shown = signed("localhost", its, x509.SubjectAlternativeName([x509.DNSName("localhost")]))
-    private = its.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    both.write_bytes(shown.public_bytes(Encoding.PEM) + private)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(both)
-    return context, authority
 
 
 def test_a_certificate_without_key_identifiers_is_accepted_as_curl_does(tmp_path: Path) -> None:

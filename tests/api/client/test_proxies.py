@@ -8,8 +8,8 @@ from api.cli.importing.source import SourceClient
 from api.client.endpoint import Access
 from api.client.proxies import proxy_for
 from cluster.errors import Refused
+from tests.api.client.certificates import plain_certificates
 from tests.api.client.http_script import answering, scripted
-from tests.api.client.test_http import plain_certificates
 
 
 @pytest.fixture(autouse=True)

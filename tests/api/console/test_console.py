@@ -7,7 +7,7 @@ import pytest
 from api.console.traffic import quantile
 from cluster.config import S3Config
 from tests.api.console.signed_in import Browser
-from tests.api.operations.test_users import ANN_SECRET, add_ann_and_bob
+from tests.api.users import ANN_SECRET, add_ann_and_bob
 from tests.api.whole_cluster import refused, running_cluster
 
 PAGE = b"<script>alert(1)</script>"

@@ -6,7 +6,7 @@ from api.access.sessions import Session, seal_session
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
 from tests.api.console.signed_in import Browser
-from tests.api.operations.test_users import ANN_SECRET, add, add_ann_and_bob, operator
+from tests.api.users import ANN_SECRET, add, add_ann_and_bob, operator
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, refused, running_cluster
 
 

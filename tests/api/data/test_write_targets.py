@@ -10,7 +10,7 @@ from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.model import Replicated
 from tests.api.local_operations import running_operations
 from tests.api.steward.local_steward import DATA_BYTES, once, replicas, rows, stop_daemon
-from tests.metaraft.protocol.test_zones import ids, zones
+from tests.metaraft.protocol.named_disks import ids, zones
 from tests.polling import until
 from tests.seeded import random_bytes
 

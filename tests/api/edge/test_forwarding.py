@@ -18,8 +18,8 @@ from api.server.sockets import address_of, bind
 from cluster.limits import KIB
 from metaraft.protocol.commands.edges import RemoveEdge
 from tests.api.edge.running_edge import add_edge, running_edge, silent_socket
+from tests.api.s3.published_site import HOST, publish
 from tests.api.s3.signed_client import Client
-from tests.api.s3.test_website import HOST, publish
 from tests.api.whole_cluster import ACCESS, KEY, SECRET, running_cluster
 from tests.clients.brokers.servers import certificate
 from tests.polling import PATIENCE_S

@@ -3,7 +3,6 @@
 from contextlib import aclosing, suppress
 from unittest.mock import patch
 
-import pytest
 import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -12,34 +11,10 @@ from msgspec.structs import replace
 from api.data import receiver
 from api.encryption.cipher import ObjectKey
 from api.http.digests import ExpectedDigests
-from api.http.ranges import Span
-from api.operations.object_reads import opened
-from cluster.errors import Corrupt
 from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.model import Parts
-from tests.api.encryption.modes import CUSTOMER, CUSTOMER_KEY, KMS, root_call, running_store
-
-
-async def read(store, found, customer_key=CUSTOMER_KEY):
-    """Read an object as if the metadata had returned these rows. Returns the first piece."""
-    objects = store.cluster.apps.operations.objects
-    key = (await objects.unlock(found, "k", customer_key, root_call())).key
-    async with opened(objects.content(found, Span(0, found.version.size), root_call(), key)) as pieces:
-        return bytes(await anext(pieces))
-
-
-def with_version(found, **changes):
-    return replace(found, version=replace(found.version, **changes))
-
-
-def with_body(found, **changes):
-    return with_version(found, body=replace(found.version.body, **changes))
-
-
-async def refuses(store, changed, customer_key=CUSTOMER_KEY):
-    for found in changed:
-        with pytest.raises(Corrupt):
-            await read(store, found, customer_key)
+from tests.api.encryption.changed_rows import read, refuses, with_body, with_version
+from tests.api.encryption.modes import CUSTOMER, KMS, root_call, running_store
 
 
 async def test_swapped_reordered_and_shortened_chunks_are_refused():

@@ -11,7 +11,7 @@ from cluster.errors import Refused
 from cluster.oidc import OidcConfig
 from tests.api.iam.issuer import Issuer, running_issuer, token_of
 from tests.api.whole_cluster import make_config
-from tests.cluster.test_outside_tls import server  # noqa: F401 - a fixture
+from tests.cluster.outside_server import server  # noqa: F401 - a fixture
 
 
 async def outcome(issuer: Issuer, folder: Path, **files: str) -> str:

@@ -8,7 +8,7 @@ from api.access.identities import compiled, stored_policy
 from api.access.policies.decision import Caller
 from tests.api.iam.local_iam import LocalIam
 from tests.api.iam.sdk import document, running_sdk, trust
-from tests.api.operations.test_users import operator
+from tests.api.users import operator
 from tests.api.whole_cluster import running_cluster
 
 NUMBER = "123456789012"

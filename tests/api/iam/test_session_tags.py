@@ -11,7 +11,7 @@ from api.access.sessions import Session, open_session, seal_session
 from cluster.sealing import Sealer
 from tests.api.iam.local_iam import ROOT, LocalIam
 from tests.api.iam.sdk import document, trust
-from tests.api.iam.test_web_identity import CONFIG, RSA, Provider, token
+from tests.api.iam.web_tokens import CONFIG, RSA, Provider, token
 from tests.http_response import HttpResponse
 
 CLAIM = "https://aws.amazon.com/tags"

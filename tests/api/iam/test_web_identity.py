@@ -14,8 +14,7 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
 from cryptography.hazmat.primitives.hashes import SHA256
-from joserfc import jwt
-from joserfc.jwk import ECKey, KeySet, RSAKey
+from joserfc.jwk import ECKey, RSAKey
 
 from api.access.policies.decision import decide
 from api.access.policies.document import parse
@@ -24,24 +23,11 @@ from cluster.errors import Refused
 from cluster.oidc import OidcConfig
 from tests.api.iam.local_iam import LocalIam
 from tests.api.iam.sdk import document, trust
+from tests.api.iam.web_tokens import CONFIG, EC, RSA, Provider, claims, token
 from tests.http_response import HttpResponse
 from tests.polling import until
 
-ISSUER = "https://login.example.com/realm"
-CONFIG = OidcConfig(issuer=ISSUER, jwks_url="https://login.example.com/keys", audiences=("photos", "other"))
-RSA, EC = RSAKey.generate_key(2048, {"kid": "1"}), ECKey.generate_key("P-256", {"kid": "2"})
 STRANGER = RSAKey.generate_key(2048, {"kid": "1"})
-
-
-def claims(**changes: Any) -> dict[str, Any]:
-    """Valid claims with changes; None removes one."""
-    now = int(time.time())
-    found = {"iss": ISSUER, "sub": "ann", "aud": "photos", "iat": now, "exp": now + 300, **changes}
-    return {name: value for name, value in found.items() if value is not None}
-
-
-def token(key: Any = RSA, algorithm: str = "RS256", kid: str = "1", **changes: Any) -> str:
-    return jwt.encode({"alg": algorithm, "kid": kid}, claims(**changes), key, algorithms=[algorithm])
 
 
 def encoded(part: bytes) -> str:
@@ -53,20 +39,6 @@ def forged(algorithm: str, key: bytes | None = None) -> str:
     parts = ({"alg": algorithm, "kid": "1"}, claims())
     text = ".".join(encoded(json.dumps(part).encode()) for part in parts)
     return f"{text}.{'' if key is None else encoded(hmac.digest(key, text.encode(), 'sha256'))}"
-
-
-class Provider:
-    """An issuer whose keys are read from here. `reads` counts how often."""
-
-    def __init__(self, *keys: Any) -> None:
-        self.keys = keys
-        self.reads: list[str] = []
-
-    def __call__(self, url: str, *_files: str) -> bytes:
-        self.reads.append(url)
-        if not self.keys:
-            raise OSError("unreachable")
-        return json.dumps(KeySet(list(self.keys)).as_dict(private=False)).encode()
 
 
 async def account(get: Provider) -> tuple[LocalIam, str]:

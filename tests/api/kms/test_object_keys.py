@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from api.encryption import sealing
 from api.kms import object_keys
+from tests.api.encryption.changed_rows import read, refuses, with_body, with_version
 from tests.api.encryption.modes import CUSTOMER, KMS, S3, name_of, running_store
-from tests.api.encryption.test_changed_rows import read, refuses, with_body, with_version
 from tests.api.kms.keyed_cluster import DATA, Keyed, get, put, under
-from tests.api.kms.test_rights import OF_ROOT, statement
+from tests.api.kms.policies import OF_ROOT, statement
 from tests.api.whole_cluster import running_cluster
 
 

@@ -3,16 +3,11 @@
 from api.access.policies.condition_keys import SUPPLIED, family_of
 from tests.api.encryption.modes import Store, by_default
 from tests.api.kms.keyed_cluster import SSE, Keyed, get, put, under
+from tests.api.kms.policies import OF_ROOT, statement
 from tests.api.s3.signed_client import code
 from tests.api.whole_cluster import running_cluster
 
 DENIED = "AccessDenied"
-OF_ROOT = {"buckets": ["default"], "rights": ["read", "write"]}
-
-
-def statement(effect: str, action: str, key: str = "pay", **conditions: dict) -> dict:
-    found = {"Effect": effect, "Action": action, "Resource": f"arn:aws:kms:*:*:key/{key}"}
-    return found | ({"Condition": conditions} if conditions else {})
 
 
 async def test_a_user_needs_each_action_on_each_key_but_the_default() -> None:

@@ -2,9 +2,9 @@
 
 import json
 
-from tests.api.operations.test_users import ANN_SECRET, add_ann_and_bob
 from tests.api.s3.example_requests import OWNERSHIP
 from tests.api.s3.signed_client import two_users
+from tests.api.users import ANN_SECRET, add_ann_and_bob
 from tests.api.whole_cluster import refused, running_cluster
 
 KEEP = (

@@ -3,17 +3,14 @@
 import base64
 import hashlib
 from email.utils import formatdate
-from random import Random
 
 from blake3 import blake3
 
 from cluster.limits import Limits
+from tests.api.native.bodies import LARGE, SMALL
 from tests.api.whole_cluster import BASIC, KEY, SECRET, refused, running_cluster
 from tests.seeded import random_bytes
 from tests.steady import skip_idle_time
-
-SMALL = b"hello"
-LARGE = Random(1).randbytes(200_000)
 
 
 async def test_an_object_is_returned_with_all_its_metadata() -> None:

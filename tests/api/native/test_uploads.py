@@ -12,7 +12,7 @@ import pytest
 
 from cluster.limits import Limits
 from tests.api.local_operations import digest, etag_of
-from tests.api.operations.test_users import ANN, BOB, add_ann_and_bob
+from tests.api.users import ANN, BOB, add_ann_and_bob
 from tests.api.whole_cluster import WholeCluster, refused, running_cluster
 from tests.http_response import HttpResponse
 

@@ -10,8 +10,8 @@ from api.operations.object_reads import Reads
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from tests.api.cli.served import commands
-from tests.api.operations.test_users import ANN, BOB, add_ann_and_bob, operator
 from tests.api.served_cluster import served
+from tests.api.users import ANN, BOB, add_ann_and_bob, operator
 from tests.api.whole_cluster import refused, running_cluster
 from tests.seeded import random_bytes
 

@@ -5,7 +5,7 @@ from urllib.parse import urlencode
 import msgspec
 
 from tests.api.iam.sdk import document, running_sdk
-from tests.api.operations.test_users import ANN, BOB, add, add_ann_and_bob, operator
+from tests.api.users import ANN, BOB, add, add_ann_and_bob, operator
 from tests.api.whole_cluster import ACCESS, WholeCluster, refused, running_cluster
 
 READ = {"Sid": "Read", "Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::anns/*"}

@@ -9,8 +9,8 @@ from api.access.sessions import Session, seal_session
 from api.console.signing import SessionKey
 from api.s3.auth.payload import HEADER
 from api.s3.auth.signer import sign_headers
-from tests.api.operations.test_users import ANN_SECRET, add_ann_and_bob
 from tests.api.operator.administrators import BUILT_IN, Person, policy, root_of, statement
+from tests.api.users import ANN_SECRET, add_ann_and_bob
 from tests.api.whole_cluster import ACCESS, SECRET, refused, running_cluster
 
 READING = {action for action in CLUSTER_ACTIONS if action.startswith("trilith:Read")}

@@ -23,37 +23,11 @@ from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.model import Coded
 from metaraft.protocol.replication import Rules
 from metaraft.protocol.targets import Target
-from tests.api.native.test_native import LARGE, SMALL
-from tests.api.operations.test_users import ANN, add_ann_and_bob, operator
+from tests.api.native.bodies import LARGE, SMALL
+from tests.api.operator.scraping import samples, scrape, value
+from tests.api.users import ANN, add_ann_and_bob, operator
 from tests.api.whole_cluster import WholeCluster, refused, running_cluster
-from tests.http_response import HttpResponse
 from tests.polling import until
-
-type Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
-
-
-def samples(answer: HttpResponse) -> Samples:
-    """The value of each series."""
-    assert answer.status == 200, answer.body
-    families = parse_text(answer.body.decode())
-    found = [
-        (sample.name, frozenset(sample.labels.items()), sample.value) for one in families for sample in one.samples
-    ]
-    assert len({(name, labels) for name, labels, _ in found}) == len(found)
-    return {(name, labels): value for name, labels, value in found}
-
-
-def value(found: Samples, name: str, **labels: str) -> float:
-    """The value of the one series with these labels, among others."""
-    [one] = [
-        value for (other, having), value in found.items() if other == name and labels.items() <= dict(having).items()
-    ]
-    return one
-
-
-async def scrape(cluster: WholeCluster) -> Samples:
-    """The metrics, read with the root key."""
-    return samples(await operator(cluster, "GET", "/metrics"))
 
 
 def token_file(cluster: WholeCluster, content: str | None = None, mode: int = 0o600) -> str:

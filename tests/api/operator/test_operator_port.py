@@ -5,8 +5,8 @@ import pytest
 import trio
 
 from cluster.limits import Limits
-from tests.api.native.test_native import LARGE, SMALL
-from tests.api.operations.test_users import operator
+from tests.api.native.bodies import LARGE, SMALL
+from tests.api.users import operator
 from tests.api.whole_cluster import refused, running_cluster
 from tests.polling import until
 

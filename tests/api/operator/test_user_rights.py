@@ -10,7 +10,7 @@ import trio
 from api.access.rights import Grant, policy_of, rights_of
 from metaraft.protocol.iam.commands import SetInlinePolicy
 from metaraft.protocol.iam.model import Entity
-from tests.api.operations.test_users import ANN, add, add_ann_and_bob, operator
+from tests.api.users import ANN, add, add_ann_and_bob, operator
 from tests.api.whole_cluster import WholeCluster, refused, running_cluster
 
 

@@ -10,10 +10,10 @@ from api.s3.formats.replication import ROOT, parse_configuration, write_configur
 from api.s3.protocol import xml
 from cluster.errors import Refused
 from tests.api.cli.served import NO_KEYS, Trilith
-from tests.api.operations.test_users import ANN_SECRET, add_ann_and_bob
 from tests.api.replication.sites import ENABLED, document, rule, site, two_sites
 from tests.api.s3.signed_client import Client, code
 from tests.api.served_cluster import served
+from tests.api.users import ANN_SECRET, add_ann_and_bob
 
 TAG = "<Tag><Key>a</Key><Value></Value></Tag>"
 OLD = (

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from urllib.parse import quote, urlencode
 
 from api.s3.protocol import xml
-from tests.api.operations.test_users import ANN_SECRET, BOB_SECRET, add_ann_and_bob
+from tests.api.users import ANN_SECRET, BOB_SECRET, add_ann_and_bob
 from tests.api.whole_cluster import WholeCluster, running_cluster
 from tests.http_response import HttpResponse
 

@@ -7,7 +7,7 @@ import pytest
 from api.s3.protocol import xml
 from api.s3.protocol.operations import OPERATIONS
 from chaos.harness.signing import Signer
-from tests.api.operations.test_users import ANN_SECRET, add_ann_and_bob
+from tests.api.users import ANN_SECRET, add_ann_and_bob
 from tests.api.whole_cluster import ACCESS, KEY, SECRET, WholeCluster, running_cluster
 from tests.http_response import HttpResponse
 

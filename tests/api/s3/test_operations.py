@@ -11,15 +11,14 @@ import pytest
 
 from api.s3.formats.headers import OVERRIDES
 from api.s3.protocol.checksums import ALGORITHMS, HEADERS
-from api.s3.protocol.operations import OPERATIONS, Operation
+from api.s3.protocol.operations import Operation
 from tests.api.local_operations import digest
 from tests.api.s3.browser_forms import body, signed
 from tests.api.s3.composed_dialect import Composed, composed
 from tests.api.s3.example_requests import EXAMPLES, Example
 from tests.api.s3.local_dialect import b64, md5
+from tests.api.s3.supported import FULL, success
 from tests.http_response import HttpResponse
-
-FULL = [operation for operation in OPERATIONS if operation.support == "full"]
 
 PAST, FUTURE = "Thu, 01 Jan 1970 00:00:00 GMT", "Fri, 01 Jan 2100 00:00:00 GMT"
 
@@ -32,11 +31,6 @@ def operations_with(**what: str) -> list[str]:
         for operation in FULL
         if operation.acts_on(header) or parameter in operation.parameters or error in operation.errors
     ]
-
-
-def success(name: str) -> tuple[int, ...]:
-    """The statuses with which the first example request of an operation may succeed."""
-    return (202,) if name == "RestoreObject" else (200, 204)
 
 
 async def send(s3: Composed, name: str, **headers: str) -> HttpResponse:

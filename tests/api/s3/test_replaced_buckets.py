@@ -22,13 +22,13 @@ from metaraft.protocol.queries.objects import GetObject, ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 from metaraft.protocol.results import UploadDone
 from tests.api.local_metadata import FakeMetadata
-from tests.api.operations.test_users import BOB_SECRET, add_ann_and_bob
 from tests.api.s3.composed_dialect import composed
 from tests.api.s3.dialect_client import ALICE, BOB
 from tests.api.s3.example_requests import EXAMPLES
 from tests.api.s3.local_dialect import completion, md5, running_dialect
 from tests.api.s3.signed_client import Client
-from tests.api.s3.test_operations import FULL, success
+from tests.api.s3.supported import FULL, success
+from tests.api.users import BOB_SECRET, add_ann_and_bob
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 from tests.polling import PATIENCE_S
 

@@ -5,9 +5,9 @@ the holder of a presigned URL, requests more than Ann has signed.
 """
 
 from api.s3.protocol import xml
-from tests.api.operations.test_users import ANN_SECRET
 from tests.api.s3 import browser_forms
 from tests.api.s3.signed_client import ANN_DATA, Client, TwoUsers, code, two_users
+from tests.api.users import ANN_SECRET
 from tests.security.anns_bucket import BOB, FORM, allow, anns_form
 
 

@@ -10,7 +10,6 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 import trio
 
@@ -18,12 +17,12 @@ from api.http.messages import Notes, ObjectNote, Request
 from api.server import audit_log
 from api.server.audit_log import AuditLog
 from cluster.config import AuditConfig, S3Config
-from tests.api.operations.test_users import ANN_SECRET, operator
 from tests.api.s3 import browser_forms
 from tests.api.s3.local_dialect import md5
 from tests.api.s3.signed_client import Client, two_users
-from tests.api.whole_cluster import WholeCluster, running_cluster
-from tests.http_response import HttpResponse
+from tests.api.server.audit_lines import lines, logged
+from tests.api.users import ANN_SECRET, operator
+from tests.api.whole_cluster import running_cluster
 from tests.polling import until
 from tests.steady import skip_idle_time
 
@@ -37,10 +36,6 @@ class NoBody:
 def request(method: str = "PUT", user: str = "ann") -> Request:
     notes = Notes(user, "ANNKEY", "ann-id", "s3:PutObject", "arn:aws:s3:::b/k", "allowed: the caller is the owner")
     return Request(method, b"/b/k", b"X-Amz-Signature=secret", {}, NoBody(), 0, "10.0.0.1", "ab", 0, notes=notes)
-
-
-def lines(file: Path) -> list[dict[str, Any]]:
-    return [msgspec.json.decode(line) for line in file.read_bytes().splitlines()]
 
 
 def files(folder: Path) -> list[Path]:
@@ -244,20 +239,6 @@ async def test_both_ports_log_the_client_behind_a_trusted_proxy() -> None:
         file = cluster.config.path("audit") / f"{cluster.config.api[0].name}.jsonl"
         await until(lambda: file.exists() and len(lines(file)) >= 2)
         assert [line["client"] for line in lines(file)] == ["203.0.113.7"] * 2
-
-
-async def logged(cluster: WholeCluster, answers: list[HttpResponse], *fields: str) -> list[tuple[Any, ...]]:
-    """Some fields of the line of each request."""
-    file = cluster.config.path("audit") / f"{cluster.config.api[0].name}.jsonl"
-    ids = [answer.headers.get("x-amz-request-id") or answer.headers["x-request-id"] for answer in answers]
-
-    def is_written() -> bool:
-        text = file.read_text() if file.exists() else ""
-        return ids[-1] in text and text.endswith("\n")
-
-    await until(is_written)
-    by_id = {line["request_id"]: line for line in lines(file)}
-    return [tuple(by_id[each].get(field) for field in fields) for each in ids]
 
 
 async def test_changes_of_users_and_keys_have_action_and_resource() -> None:

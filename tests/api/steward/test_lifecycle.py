@@ -1,15 +1,12 @@
 """The steward's lifecycle job over the real state machine, in time that the test advances. The simulator
 (`chaos.sim.lifecycle`) races it against writers."""
 
-import json
 from contextlib import nullcontext
 
 import pytest
 import trio
 from msgspec.structs import replace
 
-from api.operations.lifecycle import stored
-from api.operations.lifecycle.json_form import parse_json
 from api.operations.lifecycle.rules import _Enabled
 from api.operations.lifecycle.scan import STEP_ROWS
 from api.operator.status.lifecycle import lifecycle_facts, lifecycle_note
@@ -18,7 +15,7 @@ from api.steward.lifecycle import Expiration
 from cluster.errors import Unavailable
 from cluster.limits import Timings
 from metaraft.check.references import compare
-from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.lifecycle import Expire, SetLifecycle
 from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.objects import DeleteObject
@@ -29,68 +26,9 @@ from metaraft.protocol.queries.lifecycle import GetLifecycle, ListScans
 from metaraft.protocol.queries.objects import GetObject, ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 from metaraft.rows.schema import Kind, bucket_key
-from tests.api.local_metadata import FakeMetadata
+from tests.api.steward.lifecycle_site import DAY_MS, Site, days, encoded
 from tests.api.steward.local_steward import steward
 from tests.metaraft.metadata import COPIES, put
-from tests.steady import skip_idle_time
-
-DAY_MS = 86_400_000
-NOON_MS = 20_000 * DAY_MS + DAY_MS // 2
-
-
-def encoded(*rules):
-    return stored.encode(parse_json(json.dumps([{"Status": "Enabled", **rule} for rule in rules]).encode()))
-
-
-def days(count, **conditions):
-    return {"Filter": conditions, "Expiration": {"Days": count}}
-
-
-class Site:
-    """The bucket `b`, at noon of day 0. Each `work` is that of a new steward."""
-
-    def __init__(self, versioning=None):
-        skip_idle_time()
-        self.meta = FakeMetadata()
-        self.meta.state.now_ms = NOON_MS
-        self.do = self.meta.state.do
-        self.do(CreateBucket("b", "owner", COPIES))
-        if versioning:
-            self.do(SetVersioning("b", versioning))
-
-    def rules(self, *rules, bucket="b"):
-        self.do(SetLifecycle(bucket, encoded(*rules)))
-
-    def fill(self, count, prefix=""):
-        for number in range(count):
-            self.do(put(f"{prefix}{number:05}"))
-
-    def at(self, day):
-        self.meta.state.now_ms = NOON_MS - DAY_MS // 2 + round(day * DAY_MS)
-        self.do(DeleteBucket("none"))  # an entry, which carries the time
-
-    async def work(self, day=None):
-        if day is not None:
-            self.at(day)
-        await Expiration(self.meta, Timings()).work(0)
-        return self.left()
-
-    def left(self, bucket="b"):
-        versions = self.meta.state.ask(ListVersions(bucket)).versions
-        return [f"{one.key}:{'marker' if one.delete_marker else one.size}" for one in versions]
-
-    def count_rows(self):
-        """From now on, count the version rows that anything reads."""
-        rows, read = self.meta.state.rows, []
-        scan = rows.scan
-
-        def counting(start, stop):
-            for row in scan(start, stop):
-                read.extend(row[:1] if row[0][0] == Kind.VERSION else ())
-                yield row
-
-        rows.scan = counting
-        return read
 
 
 async def test_an_object_goes_at_the_midnight_after_its_age_if_it_meets_all_conditions():

@@ -15,7 +15,7 @@ from metaraft.protocol.model import Disk, Replicated
 from metaraft.protocol.queries.lifecycle import GetLifecycle
 from metaraft.protocol.queries.objects import ListVersions
 from metaraft.protocol.results import Expired
-from tests.api.steward.test_lifecycle import DAY_MS, Site, days, encoded
+from tests.api.steward.lifecycle_site import DAY_MS, Site, days, encoded
 from tests.metaraft.metadata import disk_id, put
 
 IA, GLACIER = "STANDARD_IA", "GLACIER"

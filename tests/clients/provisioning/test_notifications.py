@@ -9,12 +9,12 @@ from threading import Thread
 
 import pytest
 
+from tests.clients.aws_command import aws  # noqa: F401 - a fixture
+from tests.clients.minio_server import minio  # noqa: F401 - a fixture
 from tests.clients.programs import Client
 from tests.clients.provisioning.provisioned import client
-from tests.clients.provisioning.test_terraform import FOLDER, Terraform
+from tests.clients.provisioning.terraform import FOLDER, Terraform
 from tests.clients.scenarios.steps import new_name
-from tests.clients.test_awscli import aws  # noqa: F401 - a fixture
-from tests.clients.test_minio_import import minio  # noqa: F401 - a fixture
 from tests.polling import block_until
 
 pytestmark = pytest.mark.clients

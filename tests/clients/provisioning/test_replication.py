@@ -7,7 +7,7 @@ import pytest
 
 from api.client.http import Client
 from tests.clients.provisioning.provisioned import client
-from tests.clients.provisioning.test_terraform import Terraform
+from tests.clients.provisioning.terraform import Terraform
 from tests.clients.scenarios.steps import new_name
 
 pytestmark = pytest.mark.clients

@@ -1,43 +1,16 @@
 """Terraform with the AWS provider, configured as in docs/clients.md. The first test applies every `.tf` file here."""
 
 import json
-import shutil
 import sys
-from pathlib import Path
 
 import pytest
 
 from tests.api.iam.sdk import document
-from tests.clients.environments import terraform_with_provider
 from tests.clients.provisioning.provisioned import TAGS, check_absent, check_present, client
+from tests.clients.provisioning.terraform import FOLDER, Terraform
 from tests.clients.scenarios.steps import new_name
-from tests.clients.test_examples import example
 
 pytestmark = pytest.mark.clients
-
-FOLDER = Path(__file__).parent
-
-
-class Terraform:
-    """A working folder with these files. `settings` are added to the provider's block."""
-
-    def __init__(self, programs, files, settings=""):
-        self.programs, self.name = programs, new_name("terraform")
-        self.program, plugins = terraform_with_provider()
-        provider = example("Terraform").replace("http://s3.localhost:9000", programs.store.access.endpoint)
-        (programs.folder / "provider.tf").write_text(provider.replace("{\n", f"{{\n{settings}\n", 1))
-        for file in files:
-            shutil.copy(file, programs.folder)
-        self("init", f"-plugin-dir={plugins}")
-
-    def __call__(self, command, *arguments):
-        return self.programs(self.program, command, "-no-color", *arguments, timeout_s=600)
-
-    def apply(self, tags):
-        """Apply the files with these tags. A plan must then find nothing to change."""
-        (self.programs.folder / "terraform.tfvars.json").write_text(json.dumps({"name": self.name, "tags": tags}))
-        self("apply", "-auto-approve")
-        self("plan", "-detailed-exitcode")
 
 
 def test_terraform_creates_changes_and_destroys_without_drift(programs, store):

@@ -10,14 +10,13 @@ import msgspec
 import pytest
 import trio
 
-from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, StewardConfig, dump
+from cluster.config import FILE_NAME, dump
 from cluster.errors import Refused
 from cluster.limits import Timings
 from cluster.local.endpoints import ENDPOINTS_FILE
 from cluster.local.supervisor import (
     PID_FILE,
     RUN_NAME,
-    Child,
     End,
     Supervisor,
     ask_to_end,
@@ -28,61 +27,8 @@ from cluster.local.supervisor import (
     role_command,
 )
 from cluster.process import read_pid, write_pid
+from tests.cluster.local.supervised import PORTS, SLEEP, Messages, config, shell, supervisor
 from tests.polling import until
-
-PORTS = {"api-1": ("127.0.0.1:9000", "0.0.0.0:9001")}
-TIMINGS = Timings(restart_backoff_min_s=0.01, restart_backoff_max_s=0.02, shutdown_s=30.0)
-SLEEP = ["sleep", "600"]
-
-
-def config(folder: Path, timings: Timings = TIMINGS, **api: str | bool) -> Config:
-    return Config(
-        format=1,
-        cluster_id="c",
-        member=(MemberConfig(name="meta-1", slot=1, incarnation="00" * 16, listen="unix:run/m", directory="meta-1"),),
-        chunkd=(ChunkdConfig(name="chunk-1", disk_id="ab" * 16, listen="unix:run/c", directory="chunk-1"),),
-        api=(ApiConfig(name="api-1", **api),),  # type: ignore[arg-type]
-        steward=(StewardConfig(name="steward-1"),),
-        timings=timings,
-        base=str(folder),
-    )
-
-
-class Messages:
-    """The supervisor's messages to the operator."""
-
-    def __init__(self) -> None:
-        self._send, self._receive = trio.open_memory_channel[str](1000)
-
-    def __call__(self, text: str) -> None:
-        self._send.send_nowait(text)
-
-    async def next(self) -> str:
-        """The next message."""
-        return await self._receive.receive()
-
-    def rest(self) -> list[str]:
-        """All messages not received yet."""
-        texts = []
-        while self._receive.statistics().current_buffer_used:
-            texts.append(self._receive.receive_nowait())
-        return texts
-
-
-def supervisor(folder: Path, messages: Messages, run: str = "run", /, **commands: list[str]) -> Supervisor:
-    """A supervisor whose children run the given programs, by default `sleep`."""
-    made = Supervisor(msgspec.structs.replace(config(folder), run=run), say=messages, ports=PORTS)
-    for child in made.children:
-        child.command = commands.get(role(child), SLEEP)
-    return made
-
-
-def role(child: Child) -> str:
-    return child.name.partition("-")[0]
-
-
-def shell(script: str) -> list[str]:
-    return ["sh", "-c", script]
 
 
 @pytest.mark.parametrize(

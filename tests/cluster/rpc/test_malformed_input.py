@@ -15,7 +15,7 @@ from cluster.rpc.sockets import dial
 from cluster.rpc.streams import Connection
 from tests.cluster.rpc.connection_pair import Pair, receive_some, running
 from tests.cluster.rpc.service import ECHO, FAIL, HANG, INLINE, LATER, NOTE, RecordingService, soon
-from tests.cluster.rpc.test_transfer import Disk
+from tests.cluster.rpc.transfer_service import Disk
 from tests.descriptors import watch_descriptors
 from tests.polling import until
 

@@ -9,7 +9,7 @@ from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import ListBuckets
 from tests.metaraft.cluster import soon
-from tests.metaraft.members.test_replace import all_answer, leader, site
+from tests.metaraft.members.loaded_members import all_answer, leader, site
 from tests.polling import until
 
 pytestmark = pytest.mark.probe

@@ -21,7 +21,7 @@ from cluster.ports import free_ports
 from tests.folders import short_folder
 from tests.load import load_in_tasks
 from tests.metaraft.cluster import Processes, client_of, equal_rows, processes_of
-from tests.metaraft.members.test_replace import PAUSE_S, NewBuckets
+from tests.metaraft.members.loaded_members import PAUSE_S, NewBuckets
 from tests.polling import PATIENCE_S, until
 
 pytestmark = [pytest.mark.probe, pytest.mark.long]

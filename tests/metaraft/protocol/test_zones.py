@@ -4,24 +4,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from metaraft.protocol.model import Disk, Replicated
+from metaraft.protocol.model import Replicated
 from metaraft.protocol.zones import Zones
+from tests.metaraft.protocol.named_disks import disk, ids, zones
 
 THREE = "a1 a2 a3 b1 b2 c1"
 TWO = "a1 a2 b1"
-
-
-def ids(names):
-    return [name.encode() for name in names.split()]
-
-
-def disk(name, **fields):
-    """A disk in the zone of its first letter."""
-    return Disk(name.encode(), name, name[0], **{"weight": 100, **fields})
-
-
-def zones(names):
-    return Zones.of(map(disk, names.split()))
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from cluster.limits import Timings
 from metaraft.raft.membership import ReplaceVoter
 from metaraft.raft.messages import RequestVote, TimeoutNow, VoteResponse
 from tests.metaraft.raft.library_cluster import drop, settle
-from tests.metaraft.raft.test_membership import change, cluster_with_leader
+from tests.metaraft.raft.membership import change, cluster_with_leader
 
 # ---- vote requests while there is a leader
 

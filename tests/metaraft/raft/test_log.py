@@ -4,17 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from metaraft.raft.log import Accepted, BrokenInvariant, Conflict, Entry, last_index_with, take
+from metaraft.raft.log import Accepted, BrokenInvariant, Conflict, last_index_with, take
 from metaraft.raft.messages import AppendEntries
-from tests.metaraft.raft.memory_journal import MemoryDisk, MemoryJournal
-
-
-def journal_of(terms: list[int], first: int = 1) -> MemoryJournal:
-    """A synced journal from index `first` on, with entries of these terms, whose data is their index and term."""
-    disk = MemoryDisk()
-    disk.log = [Entry(index, term, b"%d.%d" % (index, term)) for index, term in enumerate(terms, first)]
-    disk.term = max(terms)
-    return MemoryJournal(disk)
+from tests.metaraft.raft.journals import journal_of
+from tests.metaraft.raft.memory_journal import MemoryJournal
 
 
 def terms_of(journal: MemoryJournal) -> list[int]:

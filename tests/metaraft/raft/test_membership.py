@@ -35,20 +35,8 @@ from tests.metaraft.raft.library_cluster import (
     membership_of,
     settle,
 )
+from tests.metaraft.raft.membership import change, cluster_with_leader
 from tests.metaraft.raft.memory_journal import MemoryJournal
-
-
-def cluster_with_leader(size: int = 3) -> GuardedCluster:
-    """A cluster with slot 0 as the leader and all others as followers."""
-    cluster = GuardedCluster(size)
-    elect(cluster, *range(size))
-    return cluster
-
-
-def change(cluster: GuardedCluster, what: Change, *, leader: int = 0) -> None:
-    """Propose a change at a leader, which must not refuse it; no message is delivered."""
-    assert cluster.cores[leader].refusal(what, cluster.now) is None
-    assert cluster.step(leader, change=what).changed is not None
 
 
 def refused(cluster: GuardedCluster, what: Change, *, leader: int = 0) -> TrilithError:

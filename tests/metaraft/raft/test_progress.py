@@ -8,8 +8,8 @@ from cluster.limits import Limits, Timings
 from metaraft.raft.core import Ready
 from metaraft.raft.messages import AppendEntries, AppendResponse
 from metaraft.raft.progress import APPENDS_MAX, BYTES_MAX, OPEN_MAX, Peer
+from tests.metaraft.raft.journals import journal_of
 from tests.metaraft.raft.library_cluster import GuardedCluster, drop, elect, settle
-from tests.metaraft.raft.test_log import journal_of
 
 LEADER = journal_of([0, 1, 1, 1, 2, 2, 2, 3, 3])
 

@@ -8,28 +8,17 @@ from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.chunks import AddHolders, Dereference, DropHolder, MarkGarbage, StoredChunk
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.model import Chunk, Coded, Disk, Replicated, Scheme
-from metaraft.protocol.queries.chunks import GetHolders, HoldersFound
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
 from metaraft.protocol.results import Dereferenced, Failed, GarbageChunk, GarbageMarked, ObjectDone
 from metaraft.rows.schema import Kind, disk_key
 from metaraft.state.chunks import ROWS_MAX
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, encode, put_chunks, with_bucket
-
-
-def chunk(metadata: Metadata, name: object, scheme: Scheme = COPIES) -> Chunk | None:
-    found = metadata.ask(GetHolders(scheme, (chunk_id(name),)))
-    assert isinstance(found, HoldersFound)
-    return found.chunks.get(chunk_id(name))
+from tests.metaraft.state.chunk_rows import chunk, holders
 
 
 def count(metadata: Metadata, name: object) -> int:
     found = chunk(metadata, name)
     return 0 if found is None else found.count
-
-
-def holders(metadata: Metadata, name: object) -> set[int]:
-    found = chunk(metadata, name)
-    return set() if found is None else {disk[0] for disk in found.holders}
 
 
 def mark_garbage(metadata: Metadata, horizon: int, limit: int = 1000, after: bytes = b"") -> GarbageMarked:

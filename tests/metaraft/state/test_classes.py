@@ -8,19 +8,16 @@ from metaraft.protocol.commands.classes import AddClass, RemoveClass, SetClassDi
 from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
-from metaraft.protocol.model import POOLS, Coded, Disk, Replicated
+from metaraft.protocol.model import POOLS, Coded, Replicated
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.zones import Zones
 from metaraft.rows.classes import class_key
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import parse_scheme, scheme_bytes
 from tests.metaraft.metadata import disk_id, put, with_bucket
+from tests.metaraft.state.cold_disks import disk
 
 COLD = tuple(map(disk_id, range(10, 16)))
-
-
-def disk(number):
-    return Disk(disk_id(number), f"node{number}", f"cold{number % 3}", 100)
 
 
 @pytest.fixture

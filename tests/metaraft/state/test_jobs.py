@@ -32,7 +32,7 @@ from metaraft.protocol.queries.jobs import ListJobs, ListPairs
 from metaraft.protocol.queries.objects import GetObject, ListObjects
 from metaraft.rows import jobs as job_rows
 from tests.metaraft.metadata import COPIES, acks, put, put_chunks, with_bucket
-from tests.metaraft.state.test_transactions import staged
+from tests.metaraft.state.staged_uploads import staged
 
 DISKS = acks(1, 2, 3)
 ANN = Starter("ann", "id of ann", b"actor")

@@ -15,56 +15,25 @@ from metaraft.protocol.commands.named_keys import (
     ResealNamedKey,
     Rewrap,
     RewrapKeys,
-    RotateNamedKey,
     SetObjectKey,
 )
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.locks import BucketLock, Retention
-from metaraft.protocol.model import DEFAULT_SPACE, Inline, Which
+from metaraft.protocol.model import DEFAULT_SPACE, Which
 from metaraft.protocol.named_keys import KeyUse, KeyVersion, VaultKey, WrappedKey
 from metaraft.protocol.queries.named_keys import FindOutdatedKeys, GetNamedKey, ListNamedKeys
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.results import Failed, ObjectDone, UploadDone
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.named_keys import key_use_key
-from tests.metaraft.metadata import COPIES, START_MS, Metadata, put
-
-ID, OTHER_ID = "a" * 32, "b" * 32
-
-
-def with_key(lock: BucketLock | None = None) -> Metadata:
-    meta = Metadata()
-    meta.do(CreateBucket("b", "", COPIES, lock=lock))
-    meta.do(AddNamedKey("k", ID, KeyVersion(1, b"one")))
-    return meta
-
-
-def wrapped(version: int = 1, name: str = "k", key_id: str = ID, sealed: bytes = b"sealed") -> WrappedKey:
-    return WrappedKey(sealed, name, key_id, version)
-
-
-def put_under(key: str, under: WrappedKey):
-    return replace(put(key), body=Inline(b"data", seal=b"seal"), encryption=Encryption("kms", under))
+from tests.metaraft.metadata import COPIES, START_MS, put
+from tests.metaraft.state.key_commands import ID, OTHER_ID, put_under, rewrap_all, rotate, with_key, wrapped
 
 
 def upload_under(key: str, encryption: Encryption) -> CreateUpload:
     return CreateUpload(bucket="b", key=key, nonce=bytes(8), owner="", content_type="", encryption=encryption)
-
-
-def rotate(number: int) -> RotateNamedKey:
-    return RotateNamedKey("k", ID, KeyVersion(number, b"newer"))
-
-
-def rewrap_all(meta: Metadata, newest: int, rows_max: int = 10_000) -> int:
-    cursor, count = b"", 0
-    while cursor is not None:
-        found = meta.ask(FindOutdatedKeys({ID: newest}, cursor), rows_max=rows_max)
-        rewraps = tuple(Rewrap(row, one.by_named_key, wrapped(newest)) for row, one in found.rows.items())
-        meta.do(RewrapKeys(rewraps))
-        cursor, count = found.cursor, count + len(rewraps)
-    return count
 
 
 def test_the_counts_are_exact_after_any_commands() -> None:

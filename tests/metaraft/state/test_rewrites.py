@@ -4,28 +4,41 @@ import pytest
 from msgspec.structs import replace
 
 from metaraft.check.references import WrongCounters, compare
-from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketEncryption, SetScheme, SetVersioning
-from metaraft.protocol.commands.chunks import Convert, StoredChunk, StoredFragment
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.feeds import SwitchFeed
 from metaraft.protocol.commands.locks import SetBucketLock, SetLegalHold
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetTags
 from metaraft.protocol.commands.quotas import SetQuota
-from metaraft.protocol.commands.rewrites import EncryptExisting, NoteRewriteError, Rewrite, StagePart
+from metaraft.protocol.commands.rewrites import EncryptExisting, NoteRewriteError
 from metaraft.protocol.commands.steward import AcquireLease
-from metaraft.protocol.encryption import BucketEncryption, Encryption
 from metaraft.protocol.locks import BucketLock
-from metaraft.protocol.model import ChunkRef, Coded, Inline, Part, Parts, Replicated
+from metaraft.protocol.model import Inline, Part, Parts, Replicated
 from metaraft.protocol.named_keys import WrappedKey
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.objects import GetObject, GetParts
-from metaraft.protocol.queries.rewrites import ListQueued, ListRewrites, SurveyBucket
+from metaraft.protocol.queries.rewrites import ListRewrites, SurveyBucket
 from metaraft.protocol.rewrites import RewriteProgress
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.rewrites import progress_key
 from metaraft.rows.schema import Kind
-from tests.metaraft.metadata import COPIES, acks, chunk_id, disk_id, put, put_chunks, with_bucket
+from tests.metaraft.metadata import COPIES, disk_id, put, with_bucket
+from tests.metaraft.state.rewrite_commands import (
+    CODED,
+    ENCRYPTION,
+    FIRST,
+    MIB,
+    SECOND,
+    change,
+    done,
+    encrypt,
+    part,
+    put_large,
+    queued,
+    ref,
+    stage,
+    swap,
+)
 from tests.metaraft.versions import (
     begin,
     chunk_rows,
@@ -37,33 +50,6 @@ from tests.metaraft.versions import (
     versions,
 )
 
-CODED = Coded(4, 2)
-MIB = 1 << 20
-FIRST, SECOND = b"1" * 16, b"2" * 16
-ENCRYPTION = Encryption("s3", WrappedKey(b"wrapped"), list_tag=b"tag")
-
-
-def ref(name, size=MIB):
-    return ChunkRef(chunk_id(name), 0, size, size)
-
-
-def stored(one, scheme):
-    if isinstance(scheme, Replicated):
-        return StoredChunk(one.chunk_id, one.chunk_bytes, acks(1, 2, 3))
-    fragments = (StoredFragment(chunk_id((one.chunk_id, index)), 60, acks(index + 1)) for index in range(6))
-    return StoredChunk(one.chunk_id, one.chunk_bytes, (), tuple(fragments))
-
-
-def part(refs):
-    return Part(sum(one.length for one in refs), b"m" * 16, tuple(refs), COPIES), tuple(
-        stored(one, COPIES) for one in refs
-    )
-
-
-def put_large(metadata, key, refs):
-    whole, chunks = part(refs)
-    return made(metadata, replace(put_chunks(key, (), ()), size=whole.size, body=Parts((whole,)), chunks=chunks))
-
 
 def upload_parts(metadata, key, parts):
     """An upload in progress, and the command that completes it."""
@@ -72,39 +58,6 @@ def upload_parts(metadata, key, parts):
         whole, chunks = part(refs)
         metadata.do(replace(part_command(upload, number, ()), part=whole, chunks=chunks))
     return complete_command(upload, list(parts), len(parts))
-
-
-def change(metadata, *commands):
-    for command in commands:
-        assert isinstance(metadata.do(command), Done)
-    while metadata.do(Convert(1000)).more:
-        pass
-
-
-def encrypt(metadata):
-    change(metadata, SetBucketEncryption("b", BucketEncryption("s3")), EncryptExisting("b"))
-
-
-def stage(metadata, refs, *, number=1, start=0, scheme=CODED, seal=b"", attempt=FIRST, key="k"):
-    chunks = tuple(stored(one, scheme) for one in refs)
-    names = ("b", key, versions(metadata, key)[0].revision, attempt, number)
-    return StagePart(*names, scheme, start, tuple(refs), chunks, seal, ENCRYPTION if seal else None)
-
-
-def swap(metadata, *more, key="k", attempt=FIRST):
-    return Rewrite("b", key, versions(metadata, key)[0].revision, attempt, *more)
-
-
-def done(metadata, *commands):
-    """Apply commands that must succeed, and leave all counters exact."""
-    for command in commands:
-        result = metadata.do(command)
-        assert isinstance(result, Done), result
-        assert compare(metadata.rows) == WrongCounters()
-
-
-def queued(metadata):
-    return [one.key for one in metadata.ask(ListQueued("b")).versions]
 
 
 def referenced(metadata):

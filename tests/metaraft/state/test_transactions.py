@@ -12,7 +12,6 @@ from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, SetTags
 from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.transactions import OPERATIONS_MAX, CheckObject, RenameObject, Transact
-from metaraft.protocol.commands.uploads import CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.iam.model import Grant
 from metaraft.protocol.locks import BucketLock, Lock
 from metaraft.protocol.model import DEFAULT_SPACE, ChunkRef, Part, Parts, Which
@@ -20,9 +19,9 @@ from metaraft.protocol.queries.feeds import OLDEST, ReadChanges
 from metaraft.protocol.queries.objects import GetObject, ListObjects
 from metaraft.protocol.results import Transacted
 from metaraft.rows.schema import Kind
-from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, envelope, etag, put, put_chunks, with_bucket
+from tests.metaraft.metadata import COPIES, Metadata, chunk_id, envelope, etag, put, put_chunks, with_bucket
+from tests.metaraft.state.staged_uploads import DISKS, staged
 
-DISKS = acks(1, 2, 3)
 FALSE = CheckObject("b", "missing", Condition(if_match=("*",)))
 
 
@@ -45,13 +44,6 @@ def meta():
 
 def keys(meta, bucket="b"):
     return [one.key for one in meta.ask(ListObjects(bucket)).objects]
-
-
-def staged(meta, key):
-    upload_id = meta.do(CreateUpload("b", key, b"nonce123", "t/p")).upload.upload_id
-    part = put_chunks(key, "xz", DISKS)
-    meta.do(PutPart("b", 1, key, upload_id, 1, "e", part.body.parts[0], part.chunks))
-    return CompleteUpload("b", key, upload_id, 1, (1,), "e-1")
 
 
 def every_kind(meta):

@@ -10,7 +10,7 @@ from metaraft.protocol.commands.uploads import CreateUpload, PutPart
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.results import Failed, ObjectDone
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, put_chunks, with_bucket
-from tests.metaraft.state.test_chunks import holders
+from tests.metaraft.state.chunk_rows import holders
 
 LEVELS = pytest.mark.parametrize(("level", "checked"), [(2, False), (3, True)])
 

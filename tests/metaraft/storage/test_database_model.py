@@ -3,20 +3,20 @@
 from hypothesis import settings
 
 from tests.examples import examples
-from tests.metaraft.query import test_model as test_reads_model
-from tests.metaraft.state import test_model, test_versions_model
+from tests.metaraft.query import world
+from tests.metaraft.state import objects_world, versions_world
 from tests.metaraft.storage.crashing_metadata import Dying
 
 
-class Objects(Dying, test_model.World):
+class Objects(Dying, objects_world.World):
     """Objects, references, disks and stewards."""
 
 
-class Versions(Dying, test_versions_model.World):
+class Versions(Dying, versions_world.World):
     """Versions, uploads and their parts."""
 
 
-class Reads(Dying, test_reads_model.World):
+class Reads(Dying, world.World):
     """Queries."""
 
 

@@ -4,7 +4,7 @@ import json
 import re
 
 from tests.api.cli.served import commands
-from tests.api.native.bucket_snapshots.test_snapshots import B, now
+from tests.api.native.bucket_snapshots.snapshot_calls import B, now
 from tests.api.operator.administrators import root_of
 
 

@@ -7,7 +7,7 @@ import pytest
 from api.cli.hosts.kubernetes_secret import create_secret
 from api.cli.hosts.shared_secret import read_secret
 from tests.api.client.http_script import answering, scripted
-from tests.cluster.test_outside_tls import server  # noqa: F401 - a fixture
+from tests.cluster.outside_server import server  # noqa: F401 - a fixture
 
 
 @pytest.mark.parametrize(("status", "fails"), [(201, False), (409, False), (403, True)])

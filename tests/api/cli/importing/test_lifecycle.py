@@ -9,9 +9,8 @@ from api.client.s3 import S3Client
 from api.s3.protocol import xml
 from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
+from tests.api.cli.importing.between_clusters import _environment, in_thread, read, run, two_clusters  # noqa: F401 - a fixture
 from tests.api.cli.importing.buckets import put
-from tests.api.cli.importing.test_s3 import in_thread, run, two_clusters
-from tests.api.cli.importing.test_settings import _environment, read  # noqa: F401 - a fixture
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import running_cluster
 

@@ -15,12 +15,11 @@ from api.client.s3 import S3Client
 from api.s3.formats.locks import BYPASS
 from cluster.config import S3Config
 from cluster.errors import Refused
+from tests.api.cli.importing.between_clusters import _environment, in_thread, read, run, two_clusters  # noqa: F401 - a fixture
 from tests.api.cli.importing.buckets import content, put, put_parts
-from tests.api.cli.importing.test_s3 import in_thread, run, two_clusters
-from tests.api.cli.importing.test_settings import _environment, read  # noqa: F401 - a fixture
 from tests.api.s3.example_requests import HOLD, RETENTION
 from tests.api.s3.local_dialect import md5
-from tests.api.s3.objects.test_locks import HELD, LATE, default, retained
+from tests.api.s3.objects.lock_requests import HELD, LATE, default, retained
 from tests.api.s3.permissions.users import allow, user
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import running_cluster

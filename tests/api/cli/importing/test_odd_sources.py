@@ -2,38 +2,21 @@
 
 import hashlib
 import json
-from pathlib import Path
 
 import pytest
 import trio
-from click.testing import CliRunner, Result
+from click.testing import CliRunner
 
 from api.cli.importing.listing import keys
 from api.cli.importing.s3_command import s3
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
+from tests.api.cli.importing.odd_import import _environment, md5, run  # noqa: F401 - a fixture
 from tests.api.cli.importing.odd_source import Stored, odd_source
 from tests.api.kms.keyed_cluster import KEY_ID, SSE, Keyed, under
 from tests.api.served_cluster import served
-from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
+from tests.api.whole_cluster import running_cluster
 from tests.seeded import random_bytes
-
-
-def md5(body: bytes) -> str:
-    return hashlib.md5(body).hexdigest()
-
-
-def run(source: Access, target: Access, *more: str) -> Result:
-    return CliRunner().invoke(s3, [source.endpoint, "odd", "--json", "--endpoint", target.endpoint, *more])
-
-
-@pytest.fixture(autouse=True)
-def _environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS)
-    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
-    monkeypatch.setenv("SOURCE_ACCESS_KEY_ID", "AK")
-    monkeypatch.setenv("SOURCE_SECRET_ACCESS_KEY", "SECRET")
 
 
 @pytest.mark.parametrize("error", ["InvalidPartNumber", "InvalidRange"])

@@ -3,13 +3,11 @@
 import contextlib
 import json
 import shutil
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import trio
-from click.testing import CliRunner, Result
+from click.testing import Result
 
 from api.cli.importing import s3_command
 from api.cli.importing.buckets import Import
@@ -17,16 +15,15 @@ from api.cli.importing.inventory import Inventory
 from api.cli.importing.listing import keys, versions_of
 from api.cli.importing.record import Record
 from api.cli.importing.report import Report
-from api.cli.importing.s3_command import s3
 from api.cli.importing.settings import Settings, set_versioning, versioning
 from api.cli.importing.transfer import Stores, Transfer
 from api.cli.importing.workers import Workers
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from cluster.errors import Refused, Unavailable
+from tests.api.cli.importing.between_clusters import in_thread, run, two_clusters
 from tests.api.cli.importing.buckets import content, put, put_parts
-from tests.api.served_cluster import served
-from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
+from tests.api.whole_cluster import ACCESS, SECRET
 from tests.seeded import random_bytes
 
 KEYS = ("a b", "a+b", "../x", "ü/😀", "k" * 1024, "a//b", "%2F", "#?&=", "dir/", " ", "new\nline", "~-_.")
@@ -42,16 +39,6 @@ def _environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         "AWS_SECRET_ACCESS_KEY": SECRET,
     }.items():
         monkeypatch.setenv(name, value)
-
-
-@asynccontextmanager
-async def two_clusters() -> AsyncIterator[tuple[Access, Access]]:
-    async with running_cluster() as one, running_cluster() as other, served(one) as source, served(other) as target:
-        yield source, target
-
-
-def run(source: Access, target: Access, *arguments: str) -> Result:
-    return CliRunner().invoke(s3, [source.endpoint, "--endpoint", target.endpoint, *arguments])
 
 
 def fill(client: S3Client) -> None:
@@ -71,10 +58,6 @@ def fill(client: S3Client) -> None:
         x_amz_tagging="t=1",
     )
     put_parts(client, "plain", "one part", b"one")
-
-
-async def in_thread[T](function: Callable[..., T], *arguments: object) -> T:
-    return await trio.to_thread.run_sync(function, *arguments)
 
 
 async def test_all_keys_bytes_metadata_tags_and_parts_are_equal() -> None:

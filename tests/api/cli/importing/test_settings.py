@@ -3,24 +3,11 @@
 import json
 from collections.abc import Callable
 from dataclasses import dataclass
-from pathlib import Path
-
-import pytest
 
 from api.cli.importing.settings import set_versioning, versioning
 from api.client.s3 import S3Client
-from cluster.errors import Refused
+from tests.api.cli.importing.between_clusters import _environment, in_thread, read, run, two_clusters  # noqa: F401 - a fixture
 from tests.api.cli.importing.buckets import put
-from tests.api.cli.importing.test_s3 import in_thread, run, two_clusters
-from tests.api.whole_cluster import ACCESS, SECRET
-
-
-@pytest.fixture(autouse=True)
-def _environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    for store in ("SOURCE", "AWS"):
-        monkeypatch.setenv(f"{store}_ACCESS_KEY_ID", ACCESS)
-        monkeypatch.setenv(f"{store}_SECRET_ACCESS_KEY", SECRET)
 
 
 @dataclass
@@ -61,13 +48,6 @@ def set_all(client: S3Client, word: str) -> None:
 def delete_all(client: S3Client) -> None:
     for name in ("policy", "cors", "tagging"):
         client.call("DELETE", "/box", query={name: ""}).body()
-
-
-def read(client: S3Client, name: str) -> str:
-    try:
-        return client.call("GET", "/box", query={name: ""}).body().decode()
-    except Refused:
-        return ""
 
 
 def count(client: S3Client, word: str) -> int:

@@ -3,9 +3,13 @@
 import json
 
 from api.client.s3 import S3Client
+from tests.api.cli.importing.between_clusters import (
+    _environment,  # noqa: F401 - a fixture
+    in_thread,
+    run,
+    two_clusters,
+)
 from tests.api.cli.importing.buckets import content, put
-from tests.api.cli.importing.test_s3 import in_thread, run, two_clusters
-from tests.api.cli.importing.test_settings import _environment  # noqa: F401 - a fixture
 
 
 async def test_the_snapshots_of_the_source_are_named_in_the_report() -> None:

@@ -17,8 +17,8 @@ from api.cli.importing.transfer import Copied, Transfer
 from api.client.s3 import S3Client
 from api.s3.protocol import xml
 from tests.api.cli.importing.buckets import put
+from tests.api.cli.importing.odd_import import _environment, md5, run  # noqa: F401 - a fixture
 from tests.api.cli.importing.odd_source import Stored, listing, odd_source, refusal
-from tests.api.cli.importing.test_odd_sources import _environment, md5, run  # noqa: F401 - a fixture
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import running_cluster
 from tests.seeded import random_bytes

@@ -20,7 +20,7 @@ from cluster.local.supervisor import locked
 from cluster.process import start_time
 from tests.api.cli.status_facts import facts_of, status_of
 from tests.api.client.http_script import answering, scripted
-from tests.cluster.local.test_supervisor import Messages, config, shell, supervisor
+from tests.cluster.local.supervised import Messages, config, shell, supervisor
 from tests.polling import until
 
 

@@ -8,7 +8,7 @@ import pytest
 from api.client import multipart, parts
 from cluster.errors import Unavailable
 from cluster.limits import MIB
-from tests.api.cli.objects.test_versions import trilith as scripted_trilith
+from tests.api.cli.objects.scripted import trilith as scripted_trilith
 from tests.api.cli.served import commands
 from tests.api.client.http_script import answering, error, scripted
 from tests.api.encryption.modes import CUSTOMER_KEY, OTHER_KEY, b64

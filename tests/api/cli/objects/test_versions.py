@@ -5,25 +5,15 @@ from pathlib import Path
 
 import click
 import pytest
-from click.testing import CliRunner, Result
+from click.testing import CliRunner
 
 from api.cli.main import main
 from api.cli.options import Size
-from tests.api.client.http_script import Script, Step, answering, error, scripted
+from tests.api.cli.objects.scripted import KEYS, json_response, requests, trilith
+from tests.api.client.http_script import answering, error, scripted
 
-KEYS = {"AWS_ACCESS_KEY_ID": "ROOT", "AWS_SECRET_ACCESS_KEY": "root-secret", "TRILITH_DIR": "", "AWS_CA_BUNDLE": ""}
 WHEN = "2026-01-02T03:04:05.678Z"
 NOTHING: dict[str, object] = {"prefixes": [], "cursor": None}
-
-
-def trilith(script: Script, *arguments: str) -> Result:
-    """Run a command against the scripted server."""
-    return CliRunner().invoke(main, [*arguments, "--endpoint", script.endpoint], env=KEYS)
-
-
-def json_response(**values: object) -> Step:
-    """A response in JSON."""
-    return answering(200, json.dumps(values).encode())
 
 
 def version(key: str, version_id: str, *, deleted: bool = False) -> dict[str, object]:
@@ -35,11 +25,6 @@ def version(key: str, version_id: str, *, deleted: bool = False) -> dict[str, ob
         "created": WHEN,
     }
     return {"key": key, "version_id": version_id, "etag": None, "sha256": None, "revision": 1, **facts}
-
-
-def requests(script: Script) -> list[str]:
-    """Method and path of all requests."""
-    return [" ".join(seen.head.decode().split(" ")[:2]) for seen in script.seen]
 
 
 def test_versions_are_listed_with_their_ids_page_by_page() -> None:

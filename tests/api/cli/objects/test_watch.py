@@ -2,7 +2,7 @@
 
 import json
 
-from tests.api.cli.objects.test_versions import json_response, requests, trilith
+from tests.api.cli.objects.scripted import json_response, requests, trilith
 from tests.api.cli.served import commands
 from tests.api.client.http_script import answering, error, scripted
 

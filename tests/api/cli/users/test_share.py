@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from api.cli.main import main
 from cluster.config import FILE_NAME, dump, load
+from tests.api.client.cluster_folder import make_folder
 from tests.api.client.http_script import Script, answering, error, scripted
-from tests.api.client.test_endpoint import make_folder
 
 KEYS = {"AWS_ACCESS_KEY_ID": "AKEY", "AWS_SECRET_ACCESS_KEY": "the-secret", "TRILITH_DIR": "", "AWS_CA_BUNDLE": ""}
 

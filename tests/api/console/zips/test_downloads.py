@@ -11,7 +11,7 @@ from api.console.zips import downloads
 from api.server.connection_limits import ClientGone
 from cluster.limits import Limits
 from tests.api.console.signed_in import Browser
-from tests.api.operations.test_users import ANN_SECRET, add_ann_and_bob
+from tests.api.users import ANN_SECRET, add_ann_and_bob
 from tests.api.whole_cluster import refused, running_cluster
 
 LARGE = Random(1).randbytes(300_000)

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from tests.api.kms import keyed_cluster
-from tests.api.native.bucket_snapshots.test_snapshots import B, now, send, take
+from tests.api.native.bucket_snapshots.snapshot_calls import B, now, send, take
 from tests.api.operator.administrators import BUILT_IN, policy, root_of, statement
 from tests.api.s3.signed_client import code
 from tests.api.whole_cluster import refused, running_cluster

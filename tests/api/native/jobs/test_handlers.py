@@ -9,7 +9,7 @@ from cluster.limits import MIB
 from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
 from tests.api.kms import keyed_cluster
-from tests.api.native.bucket_snapshots.test_snapshots import now
+from tests.api.native.bucket_snapshots.snapshot_calls import now
 from tests.api.native.jobs.site import RENAME, RESTORE, B, counted, running_site
 from tests.api.whole_cluster import refused
 from tests.polling import PATIENCE_S, until

@@ -10,11 +10,11 @@ from api.operations.transactions import plan
 from api.steward import replication
 from cluster.errors import OutcomeUnknown
 from tests.api.events.notifications.site import configuration, rule, running_site
+from tests.api.native.transactions.bodies_and_checks import BASE64, FALSE, LARGE, md5
 from tests.api.native.transactions.calls import committed, contents, failure, op, transact
-from tests.api.native.transactions.test_transactions import BASE64, FALSE, LARGE, md5
 from tests.api.replication.sites import two_sites
 from tests.api.s3.signed_client import Client
-from tests.api.server.test_audit_log import logged
+from tests.api.server.audit_lines import logged
 from tests.api.whole_cluster import ACCESS, SECRET, TIMINGS, running_cluster
 from tests.steady import skip_idle_time, skipping_idle_time
 

@@ -1,9 +1,6 @@
 """`POST /_trilith/transactions` on a whole cluster."""
 
-import base64
-import hashlib
 import json
-from random import Random
 
 import trio
 
@@ -11,17 +8,10 @@ from metaraft.protocol.commands.chunks import MarkGarbage
 from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
 from tests.api.encryption.modes import CUSTOMER, KMS, MODES, PLAIN, S3, by_default, running_store
+from tests.api.native.transactions.bodies_and_checks import BASE64, FALSE, LARGE, md5
 from tests.api.native.transactions.calls import PATH, before_commit, body, committed, contents, failure, op, transact
 from tests.api.whole_cluster import running_cluster
 from tests.polling import PATIENCE_S
-
-LARGE = Random(1).randbytes(70_000)
-BASE64 = base64.b64encode(LARGE).decode()
-FALSE = op("check", "default/missing", if_match="*")
-
-
-def md5(data):
-    return hashlib.md5(data).hexdigest()
 
 
 async def stage(cluster, key, data):

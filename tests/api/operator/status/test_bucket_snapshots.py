@@ -7,7 +7,7 @@ import trio
 from api.operator.status.bucket_snapshots import past_facts, past_notes
 from metaraft.protocol.commands.bucket_snapshots import TendSnapshots
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries
-from tests.api.native.bucket_snapshots.test_snapshots import B, send, take
+from tests.api.native.bucket_snapshots.snapshot_calls import B, send, take
 from tests.api.whole_cluster import running_cluster
 from tests.polling import PATIENCE_S
 

@@ -18,8 +18,8 @@ from metaraft.members.operator import connected
 from metaraft.protocol.commands.disks import ChangeDisk, RemoveDisk
 from metaraft.raft.membership import Change, PromoteLearner, ReplaceVoter
 from metaraft.storage.member_folder import prepare
+from tests.api.operator.scraping import scrape, value
 from tests.api.operator.status.watched import disk_id, spread, watched
-from tests.api.operator.test_metrics import scrape, value
 from tests.api.replication.sites import two_sites
 from tests.polling import PATIENCE_S, until
 from tests.steady import skip_idle_time

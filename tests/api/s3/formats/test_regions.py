@@ -3,7 +3,7 @@
 import pytest
 
 from api.access.principal import ANONYMOUS
-from tests.api.s3.buckets.test_buckets import bucket_configuration, list_in_pages
+from tests.api.s3.buckets.requests import bucket_configuration, list_in_pages
 from tests.api.s3.dialect_client import ALICE, BOB, ROOT, Dialect, MemoryDialect
 from tests.api.whole_cluster import running_cluster
 

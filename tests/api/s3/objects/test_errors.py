@@ -24,7 +24,7 @@ from tests.api.s3.example_requests import (
     prepare,
 )
 from tests.api.s3.local_dialect import DOMAINS, completion, md5, running_dialect
-from tests.api.s3.objects.test_locks import default
+from tests.api.s3.objects.lock_requests import default
 
 ACL = "<AccessControlPolicy><Owner>{}</Owner><AccessControlList/></AccessControlPolicy>"
 NO_DAYS = default("<Mode>GOVERNANCE</Mode><Days>0</Days>")

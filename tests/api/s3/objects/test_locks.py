@@ -11,12 +11,11 @@ from metaraft.protocol.locks import DAY_MS
 from tests.api.s3 import browser_forms
 from tests.api.s3.example_requests import HOLD, LOCK, RETENTION
 from tests.api.s3.local_dialect import completion, md5, sha256
+from tests.api.s3.objects.lock_requests import HELD, LATE, MODE, SOON, UNTIL, default, retained
 from tests.api.s3.permissions.users import allow, root_of, user
 from tests.api.s3.signed_client import Client, code
 from tests.api.whole_cluster import running_cluster
 
-SOON, LATE = "2090-01-01T00:00:00.000Z", "2100-01-01T00:00:00.250Z"
-MODE, UNTIL, HELD = (f"x-amz-object-lock-{name}" for name in ("mode", "retain-until-date", "legal-hold"))
 BYPASS = {"x-amz-bypass-governance-retention": "true"}
 VERSIONING = "<VersioningConfiguration><Status>{}</Status></VersioningConfiguration>"
 
@@ -53,14 +52,6 @@ async def delete_all(s3: Client, targets: list[str], headers=None) -> list[str]:
     errors = (await s3("POST", "/box?delete", body, {"content-md5": md5(body), **(headers or {})})).tree.all("Error")
     assert all(error.value("Code") == "AccessDenied" and "object lock" in error.value("Message") for error in errors)
     return [error.value("Key") for error in errors]
-
-
-def default(inner: str) -> str:
-    return LOCK.format(f"<Rule><DefaultRetention>{inner}</DefaultRetention></Rule>")
-
-
-def retained(mode: str, until: str = SOON) -> dict[str, str]:
-    return {MODE: mode, UNTIL: until}
 
 
 async def test_no_way_to_delete_removes_a_protected_version() -> None:

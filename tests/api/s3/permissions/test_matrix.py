@@ -14,10 +14,10 @@ from api.s3.protocol.operations import OPERATIONS, Operation
 from cluster.sealing import Sealer
 from metaraft.protocol.iam.commands import AddUser, SetInlinePolicy
 from metaraft.protocol.iam.model import AccessKey, Entity, User
-from tests.api.operations.test_users import ANN_SECRET, BOB_SECRET
 from tests.api.s3 import browser_forms
 from tests.api.s3.local_dialect import md5
 from tests.api.s3.signed_client import Client, TwoUsers, code, two_users
+from tests.api.users import ANN_SECRET, BOB_SECRET
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET
 from tests.http_response import HttpResponse
 

@@ -17,10 +17,10 @@ from metaraft.protocol.queries.rewrites import GetQueued, ListRewrites, SurveyBu
 from metaraft.protocol.results import Failed
 from metaraft.rows.schema import Kind, scheme_bytes
 from tests.metaraft.metadata import acks, disk_id, put, put_chunks, with_bucket
-from tests.metaraft.state import test_named_keys as keys
-from tests.metaraft.state import test_rewrites as rewriting
+from tests.metaraft.state import key_commands as keys
+from tests.metaraft.state import rewrite_commands as rewriting
 from tests.metaraft.state.bucket_snapshots.reading import settle, state_at, stored
-from tests.metaraft.state.test_classes import disk
+from tests.metaraft.state.cold_disks import disk
 from tests.metaraft.versions import assembled, chunk_rows
 
 

@@ -1,0 +1,145 @@
+"""Member processes under load, for changes of the membership."""
+
+import re
+import shutil
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+
+import trio
+import trio.testing
+
+from cluster.config import Config, MemberConfig
+from cluster.errors import OutcomeUnknown, Unavailable
+from metaraft.members.operator import Operator, connected, member_of
+from metaraft.members.replace import Replacement
+from metaraft.members.replacement_state import make_note, noted
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.messages import MemberStatus
+from metaraft.protocol.model import Replicated
+from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
+from tests.load import load_in_tasks
+from tests.metaraft.cluster import (
+    Processes,
+    client_of,
+    cluster_folder,
+    equal_rows,
+    identity,
+    one_leader,
+    processes_of,
+    soon,
+)
+from tests.polling import PATIENCE_S, until
+
+PAUSE_S = 0.02
+"""Pause between a client's buckets: there may be 10,000."""
+
+
+@dataclass
+class NewBuckets:
+    """The buckets that a load has created."""
+
+    acknowledged: list[str] = field(default_factory=list)
+
+    async def create(self, client: MetaClient, prefix: str, number: int) -> None:
+        """One step of the load."""
+        with suppress(Unavailable, OutcomeUnknown):
+            await client.commit(CreateBucket(f"{prefix}-{number}", "owner", Replicated(3)), deadline=soon(10.0))
+            self.acknowledged.append(f"{prefix}-{number}")
+
+    async def more(self, count: int = 20) -> None:
+        """Wait until so many more are acknowledged."""
+        goal = len(self.acknowledged) + count
+        await until(lambda: len(self.acknowledged), lambda found: found >= goal)
+
+
+@dataclass
+class Site:
+    """Members under load, and an operator."""
+
+    config: Config
+    processes: Processes
+    client: MetaClient
+    operator: Operator
+    load: NewBuckets
+    messages: list[str] = field(default_factory=list)
+
+    def node(self, name: str) -> MemberConfig:
+        """A member's configuration."""
+        return member_of(self.config, name)
+
+    def folder(self, name: str) -> Path:
+        return self.config.path(self.node(name).directory)
+
+    def tell(self, text: str) -> None:
+        """Record a message to the operator, and start the member that it names."""
+        again = bool(self.messages) and self.messages[-1] == text
+        self.messages.append(text)
+        if (started := re.search(r"start meta-(\d) now", text)) and not again:
+            self.start(int(started[1]))
+
+    def start(self, slot: int, program: list[str] | None = None) -> None:
+        """Start a member whose process has ended, or is about to."""
+        if (ended := self.processes.running.get(slot)) is not None:
+            ended.wait(PATIENCE_S)
+        self.processes.start(slot, program=program)
+
+    async def replace(self, name: str, *, address: str = "", tell: Callable[[str], None] | None = None) -> None:
+        """Do a replacement, or the rest of one."""
+        node = self.node(name)
+        plan = noted(self.config, node) or make_note(self.config, node, address=address, other_host=False)
+        with trio.fail_after(PATIENCE_S):
+            await Replacement(self.operator, node, plan, tell or self.tell).run()
+
+    async def wipe(self, name: str) -> None:
+        """The machine is lost with its disk."""
+        await self.processes.kill(self.node(name).slot)
+        shutil.rmtree(self.folder(name))
+
+    async def status(self) -> list[MemberStatus]:
+        """The status of all members."""
+        return await self.client.status()
+
+    async def judge(self) -> None:
+        """All acknowledged buckets exist, and all members are equal and have their slots."""
+        await self.load.more()
+        await until(self.status, one_leader)
+        acknowledged = set(self.load.acknowledged)
+        there: set[str] = set()
+        more, last = True, ""
+        while more:
+            found = await self.client.read(ListBuckets(after=last), deadline=soon())
+            assert isinstance(found, BucketsFound)
+            there |= {bucket.name for bucket in found.buckets}
+            more, last = found.more, found.buckets[-1].name
+        assert not acknowledged - there
+        members = await self.operator.members()
+        assert [member.state for member in members] == ["voter"] * len(members), members
+
+
+@asynccontextmanager
+async def site(*, members: int = 3) -> AsyncIterator[Site]:
+    """So many processes, and two clients that load them."""
+    with cluster_folder(members=members) as config, processes_of(config) as processes:
+        processes.start(*(member.slot for member in config.member))
+        async with client_of(config) as client, connected(config, identity(config, "operator")) as operator:
+            cluster = Site(config, processes, client, operator, NewBuckets())
+            steps = [partial(cluster.load.create, client, f"load-{number}") for number in (1, 2)]
+            async with load_in_tasks(*steps, pause_s=PAUSE_S):
+                await cluster.load.more()
+                yield cluster
+                await cluster.judge()
+            await until(cluster.status, equal_rows)
+
+
+async def leader(site: Site) -> int:
+    """The leader."""
+    return (await site.operator.leader()).slot
+
+
+def all_answer(found: list[MemberStatus]) -> bool:
+    """All members respond."""
+    return all(status.role != "unreachable" for status in found)
