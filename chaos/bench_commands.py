@@ -12,7 +12,6 @@ import trio
 
 from api.cli.options import Size
 from api.cli.output import command as reports_errors
-from api.cli.output import human_bytes
 from chaos.bench import (
     against_limits,
     coding,
@@ -31,6 +30,7 @@ from chaos.sim import many_disks
 from chaos.storage_commands import benchmark_folder, disks_option, results_option, run_benchmark
 from cluster.limits import MIB, Limits
 from cluster.log import quiet
+from cluster.text import human_bytes
 
 DIMENSIONS = {"keys": "keys", "daemons": "chunk daemons", "apis": "API processes", "sizes": "object size"}
 """Each with the heading of its steps."""

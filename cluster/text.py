@@ -1,7 +1,7 @@
 """Decodes text files as editors save them: UTF-8, with or without a byte-order mark, and UTF-16 (Notepad, PowerShell).
 
 Errors in JSON name the line; msgspec gives the offset in bytes. JSON that people read has unprintable characters
-escaped. Counts in messages have the right plural.
+escaped. Counts in messages have the right plural. Sizes and durations are read and written with units.
 """
 
 import codecs
@@ -60,6 +60,24 @@ def printable_json(document: bytes) -> bytes:
 def plural(count: int, one: str, many: str = "") -> str:
     """A count with the words that follow it, such as `1 chunk` or `2 chunks have`. By default `many` adds an s."""
     return f"{count} {one if count == 1 else many or one + 's'}"
+
+
+def human_bytes(count: int) -> str:
+    """A size such as 1.5 MiB."""
+    size = float(count)
+    for unit in ("B", "KiB", "MiB", "GiB"):
+        if size < 1024:
+            return f"{size:.0f} {unit}" if unit == "B" else f"{size:.1f} {unit}"
+        size /= 1024
+    return f"{size:.1f} TiB"
+
+
+def human_seconds(seconds: float) -> str:
+    """A duration such as 3 minutes."""
+    for unit, size in (("days", 86400), ("hours", 3600), ("minutes", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds / size:.0f} {unit}"
+    return f"{seconds:.0f} seconds"
 
 
 def parse_size(text: str) -> int | None:

@@ -73,6 +73,7 @@ api.cli < api.cli.bucket_snapshots < api.cli.objects, api.cli.jobs
 api.operations.permissions < api.operations.jobs < api.native, api.steward
 api.operations.jobs < api.operator.status
 api.cli.local < api.cli.settings
+api.steward < api.admin < api.admin.check < api.admin.disks < api.admin.hosts < api.cli
 api.cli < api.cli.check < api.cli.disks < api.cli.hosts
 api.cli.local < api.cli.metadata, api.cli.disks
 api.cli.check < api.cli.metadata < api.cli.hosts
@@ -172,7 +173,7 @@ def violation(importer: str, module: str) -> str | None:
         return "data from a network or a disk is never unpickled"
     if top == "pysyncobj" and not within(importer, PYSYNCOBJ):
         return "only the Raft core uses pysyncobj, and the simulator, which removes its guards"
-    if top == "click" and package in ("cluster", "metaraft", "chunkd"):
+    if top in ("click", "rich") and within(importer, ("cluster", "metaraft", "chunkd", "api.admin")):
         return "commands belong to the command line"
     if within(importer, (COMMAND_LINE,)) and top in ("metaraft", "chunkd"):
         return None
@@ -262,6 +263,11 @@ def test_all_packages_are_checked() -> None:
         ("cluster/local/create.py", "import click"),
         ("metaraft/members/replace.py", "from click import echo"),
         ("chunkd/adopt.py", "import click"),
+        ("api/admin/disks/add.py", "import click"),
+        ("api/admin/disks/add.py", "from rich.progress import Progress"),
+        ("api/admin/disks/add.py", "from api.cli.output import say"),
+        ("api/admin/disks/add.py", "from metaraft.check.references import compare"),
+        ("api/admin/disks/add.py", "from chunkd.prepare import prepare_replacement"),
         ("api/app.py", "from api.cli import main"),
         ("api/cli/main.py", "import chaos.bench.throughput"),
         ("cluster/config.py", "from metaraft.protocol.model import Bucket"),

@@ -2,9 +2,8 @@
 
 from collections.abc import Iterator, Sequence
 
-from api.cli.output import human_bytes
 from api.operator.schema import ClassFacts
-from cluster.text import plural
+from cluster.text import human_bytes, plural
 
 
 def class_table(classes: Sequence[ClassFacts]) -> Iterator[str]:

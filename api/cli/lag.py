@@ -1,8 +1,7 @@
 """Words for how far the replication of a bucket is behind."""
 
-from api.cli.output import human_bytes
 from api.operations.replication.states import LinkState
-from cluster.text import plural
+from cluster.text import human_bytes, plural
 
 
 def describe_lag(link: LinkState) -> str:

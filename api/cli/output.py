@@ -17,7 +17,7 @@ import msgspec
 from api.client.progress import Meter, shown
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
-from cluster.text import printable_json
+from cluster.text import human_bytes, printable_json
 from cluster.volumes import Capacity
 
 
@@ -199,25 +199,7 @@ def meter(*, quiet: bool = False, in_bytes: bool = True) -> Iterator[Meter]:
         yield Meter(progress)
 
 
-def human_bytes(count: int) -> str:
-    """A size such as 1.5 MiB."""
-    size = float(count)
-    for unit in ("B", "KiB", "MiB", "GiB"):
-        if size < 1024:
-            return f"{size:.0f} {unit}" if unit == "B" else f"{size:.1f} {unit}"
-        size /= 1024
-    return f"{size:.1f} TiB"
-
-
 def describe_space(space: Capacity) -> str:
     """The line with the space of all disks."""
     where = f"{space.file_systems} file system{'s' if space.file_systems > 1 else ''}"
     return f"space: {human_bytes(space.bytes_free)} free of {human_bytes(space.bytes_total)} on {where}"
-
-
-def human_seconds(seconds: float) -> str:
-    """A duration such as 3 minutes."""
-    for unit, size in (("days", 86400), ("hours", 3600), ("minutes", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds / size:.0f} {unit}"
-    return f"{seconds:.0f} seconds"

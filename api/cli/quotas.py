@@ -5,9 +5,9 @@ from collections.abc import Callable
 import click
 
 from api.cli.options import Size
-from api.cli.output import human_bytes
 from api.client.progress import shown
 from api.native.schema import QuotaEntry
+from cluster.text import human_bytes
 
 _NONE = 0
 """The value of an option that removes its limit."""

@@ -55,9 +55,3 @@ def _run_within[C, T](opened: AbstractAsyncContextManager[C], act: Callable[[C],
     if isinstance(done, TrilithError | OSError):
         raise done
     return done
-
-
-def silent(nodes: Nodes) -> list[str]:
-    """Names of the daemons that are down, or on a disk that is not in use."""
-    up = {node.name for node in nodes.up()}
-    return [state.name for state in nodes.status() if state.name not in up]

@@ -7,7 +7,7 @@ import msgspec
 import trio
 
 from api.cli.output import say
-from api.cli.session import operate, silent
+from api.cli.session import operate
 from api.data.nodes import Nodes
 from api.host_sync.items import read_item, write_items
 from api.host_sync.registration import SyncState, own_gate, read_sync_state, register_keys, require_authority
@@ -133,6 +133,6 @@ def _has_other_hosts(config: Config) -> bool:
 
 def _are_down(synced: SyncState, hosts: list[str], nodes: Nodes) -> bool:
     """Whether each of these hosts has a disk that is silent, and none that responds."""
-    down, up = {*silent(nodes)}, {node.name for node in nodes.up()}
+    down, up = {*nodes.not_up()}, {node.name for node in nodes.up()}
     names = [{entry.key.name for entry in synced.registry.active if entry.host == host} for host in hosts]
     return all(theirs & down and not theirs & up for theirs in names)

@@ -169,6 +169,10 @@ class Nodes:
         """The connected nodes whose disks are in use."""
         return [node for node in self._nodes.values() if self._is_up(node)]
 
+    def not_up(self) -> list[str]:
+        """Names of the daemons that are down, or on a disk that is not in use."""
+        return [node.name for node in self._nodes.values() if not self._is_up(node)]
+
     def responding(self) -> list[ChunkClient]:
         """The nodes that are up and not silent.
 

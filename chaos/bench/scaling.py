@@ -17,7 +17,6 @@ from urllib.parse import quote
 import msgspec
 import trio
 
-from api.cli.output import human_bytes
 from api.client.paths import bucket_path
 from chaos.bench.bulk_load import OBJECT_BYTES, BulkLoad, loaded_key
 from chaos.bench.comparison import upload_in_parts
@@ -40,6 +39,7 @@ from chaos.harness.http_client import Connection
 from chaos.harness.processes import Roles
 from cluster.limits import GIB, LIST_LIMIT_MAX, MIB, Limits
 from cluster.local.create import Shape
+from cluster.text import human_bytes
 
 PART_BYTES_MAX = GIB
 

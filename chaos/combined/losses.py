@@ -12,8 +12,7 @@ from random import Random
 
 import trio
 
-from api.cli.check.consistency import ConsistencyCheck
-from api.cli.session import silent
+from api.admin.check.consistency import ConsistencyCheck
 from api.data.chunk_rows import read_named
 from api.steward.repair.located import Located
 from api.steward.repair.replicas import find_replicas
@@ -170,7 +169,7 @@ async def _is_elsewhere(site: Site, name: str) -> bool:
     check = ConsistencyCheck(
         site.meta,
         others,
-        silent(site.nodes),
+        site.nodes.not_up(),
         site.roles.config.timings,
         repair=False,
         on_chunks=lambda _: None,

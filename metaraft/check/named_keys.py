@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from metaraft.protocol.check import KeyFindings, Keyless
 from metaraft.protocol.model import Upload, Version
 from metaraft.rows.lookups import decode_bucket
 from metaraft.rows.named_keys import ENCRYPTABLE, listed_keys
@@ -20,31 +21,6 @@ _COUNTS = ("versions", "uploads", "held", "retained")
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 _decode_upload = msgspec.msgpack.Decoder(Upload).decode
-
-
-class Keyless(msgspec.Struct, frozen=True):
-    """An upload (id in hex), or else a version, that needs the removed key `named_key`. `revision` is None for a null
-    version. An `ended` version exists only as a preserved version."""
-
-    bucket: str
-    key: str
-    named_key: str
-    revision: int | None = None
-    upload_id: str = ""
-    ended: bool = False
-
-
-class KeyFindings(msgspec.Struct):
-    """`wrong` describes wrong use counts. `keyless` lists the first of `keyless_count` versions and uploads."""
-
-    wrong: list[str] = []
-    keyless_count: int = 0
-    keyless: list[Keyless] = []
-
-    @property
-    def any(self) -> bool:
-        """Whether something was found."""
-        return bool(self.wrong or self.keyless)
 
 
 def compare_key_uses(rows: Reader, space: int) -> KeyFindings:

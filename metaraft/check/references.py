@@ -20,10 +20,11 @@ from metaraft.check.bucket_snapshots import wrong_snapshot_rows
 from metaraft.check.classes import wrong_classes
 from metaraft.check.feeds import wrong_feed_rows
 from metaraft.check.iam import wrong_access_rows
-from metaraft.check.named_keys import KeyFindings, compare_key_uses
+from metaraft.check.named_keys import compare_key_uses
 from metaraft.check.replication import wrong_backlogs
 from metaraft.check.rewrites import wrong_rewrites
-from metaraft.protocol.model import DEFAULT_SPACE, DeleteMarker, Part, Parts, Scheme, Usage, Version
+from metaraft.protocol.check import ChunkCount, UsageCount, WrongCounters
+from metaraft.protocol.model import DEFAULT_SPACE, DeleteMarker, Part, Parts, Usage, Version
 from metaraft.rows.lookups import decode_bucket, decode_chunk, decode_part_chunks, decode_part_head, decode_stripe
 from metaraft.rows.quotas import wrong_quotas
 from metaraft.rows.schema import (
@@ -52,46 +53,6 @@ _SPACE_BYTES = len(space_key(0))
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 _decode_trash = msgspec.msgpack.Decoder(Trash).decode
 _decode_usage = msgspec.msgpack.Decoder(Usage).decode
-
-
-class ChunkCount(msgspec.Struct, frozen=True):
-    """A chunk (id in hex) with `found` references, while its row counts `stored`. `stored` is None without a row."""
-
-    scheme: Scheme
-    chunk_id: str
-    found: int
-    stored: int | None
-
-
-class UsageCount(msgspec.Struct, frozen=True):
-    """The usage of a bucket, or of an owner if `bucket` is empty. `found` is the sum over the versions, and `stored` is
-    the value of the counter."""
-
-    bucket: str
-    owner: str
-    found: Usage
-    stored: Usage
-
-
-class WrongCounters(msgspec.Struct):
-    """The counters that are wrong. `wrong_chunks` is the number of chunks with a wrong count, and `chunks` lists the
-    first of these chunks. `access` describes wrong rows of access control, `quotas` wrong quotas, `feeds`
-    wrong rows of change feeds, `replication` wrong backlogs, `rewrites` wrong rows of rewrites, `classes` wrong counts
-    of storage classes, `past` wrong rows of snapshots and histories, and `lifecycle` buckets whose rows of lifecycle
-    rules are missing or left over."""
-
-    wrong_chunks: int = 0
-    chunks: list[ChunkCount] = []
-    usage: list[UsageCount] = []
-    access: list[str] = []
-    quotas: list[str] = []
-    lifecycle: list[str] = []
-    rewrites: list[str] = []
-    named_keys: KeyFindings = msgspec.field(default_factory=KeyFindings)
-    feeds: list[str] = []
-    replication: list[str] = []
-    classes: list[str] = []
-    past: list[str] = []
 
 
 def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:

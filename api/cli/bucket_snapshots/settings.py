@@ -8,13 +8,12 @@ import click
 import msgspec
 
 from api.cli.options import Duration
-from api.cli.output import human_bytes
 from api.client.http import Client
 from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.native.bucket_snapshots_schema import NewHistory, NewSchedules, Past, Schedule
 from cluster.errors import Refused
-from cluster.text import plural
+from cluster.text import human_bytes, plural
 from metaraft.protocol.bucket_snapshots import LABEL
 
 _UNITS = (("day", 86_400), ("hour", 3600), ("minute", 60), ("second", 1))

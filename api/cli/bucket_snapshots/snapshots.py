@@ -6,14 +6,14 @@ import msgspec
 from api.cli.bucket_snapshots.points import resolve, snapshots_and_history
 from api.cli.bucket_snapshots.settings import describe_snapshots, remove_snapshot
 from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster, yes_option
-from api.cli.output import command, confirm, human_bytes, print_json, say
+from api.cli.output import command, confirm, print_json, say
 from api.cli.shell.names import complete_bucket
 from api.client.http import decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.native.bucket_snapshots_schema import Alias, KeyErased, NewSnapshot, SnapshotEntry
 from cluster.errors import Refused
-from cluster.text import plural
+from cluster.text import human_bytes, plural
 
 _name = click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 

@@ -4,14 +4,15 @@ import sys
 from collections.abc import Iterator
 
 import click
+import trio
 
-from api.cli.check.comparison import Affected, Comparison, Report
+from api.admin.check.comparison import Affected, Comparison, Report
+from api.admin.check.lost import delete_lost, require_all
+from api.admin.check.reading import Read, Reading
+from api.admin.check.replicas import Fault
 from api.cli.check.counters import compare_counters
-from api.cli.check.lost import delete_lost, require_all
-from api.cli.check.reading import Read, Reading
-from api.cli.check.replicas import Fault
 from api.cli.options import TEXT, config_of, directory_argument, json_option, yes_option
-from api.cli.output import command, confirm, human_bytes, meter, print_json, say
+from api.cli.output import command, confirm, meter, print_json, say
 from api.cli.session import operate
 from api.client.names import Name, parse
 from api.client.progress import shown
@@ -20,11 +21,14 @@ from api.http.version_ids import which_id
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
-from cluster.text import plural
-from metaraft.check.named_keys import Keyless
-from metaraft.check.references import WrongCounters
+from cluster.tasks import open_tasks
+from cluster.text import human_bytes, plural
+from metaraft.protocol.check import Keyless, WrongCounters
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Which
+
+_PROGRESS_S = 60.0
+"""Interval of the lines of progress, for a log file."""
 
 _SHOWN_MAX = 1000
 """The most objects that the text output lists. The JSON output lists more."""
@@ -91,7 +95,11 @@ def check(directory: str | None, read: str | None, repair: bool, delete_lost: bo
 def _read(config: Config, scope: Name | None) -> Reading:
     async def act(meta: MetaClient, nodes: Nodes) -> Reading:
         reading = Reading(meta, nodes, config.timings, scope, progress)
-        await reading.run()
+        async with open_tasks() as nursery:
+            if not progress.is_shown:
+                nursery.start_soon(_say_progress, reading)
+            await reading.run()
+            nursery.cancel_scope.cancel()
         return reading
 
     try:
@@ -103,6 +111,14 @@ def _read(config: Config, scope: Name | None) -> Reading:
         raise Refused(
             error.code, f"{error.message}; a DIRECTORY goes before --read", detail={"status": "404"}
         ) from error
+
+
+async def _say_progress(reading: Reading) -> None:
+    read = reading.read
+    while True:
+        await trio.sleep(_PROGRESS_S)
+        if reading.total:
+            say(f"verified {human_bytes(read.bytes)} of {human_bytes(reading.total)}: {read.corrupt} corrupt")
 
 
 def _compare(config: Config, reading: Reading | None, *, repair: bool) -> Comparison:

@@ -11,7 +11,8 @@ from api.cli.check.saving import save_snapshot
 from api.cli.options import config_of
 from api.cli.output import command, meter, print_json, say
 from cluster.config import Config
-from metaraft.check.references import WrongCounters, compare
+from metaraft.check.references import compare
+from metaraft.protocol.check import WrongCounters
 from metaraft.rows.lmdb import LmdbReader
 from metaraft.snapshot.snapshot_file import open_snapshot
 

@@ -5,10 +5,10 @@ import sys
 
 import click
 
-from api.cli.check.consistency import ConsistencyCheck, Report
+from api.admin.check.consistency import ConsistencyCheck, Report
 from api.cli.options import config_of, directory_argument, json_option
 from api.cli.output import command, meter, print_json, say
-from api.cli.session import operate, silent
+from api.cli.session import operate
 from api.client.progress import shown
 from api.data.nodes import Nodes
 from cluster.errors import Refused
@@ -43,7 +43,7 @@ def check_chunks(directory: str | None, repair: bool, as_json: bool) -> None:
 
         async def act(meta: MetaClient, nodes: Nodes) -> Report:
             check = ConsistencyCheck(
-                meta, nodes.up(), silent(nodes), config.timings, repair=repair, on_chunks=progress.add
+                meta, nodes.up(), nodes.not_up(), config.timings, repair=repair, on_chunks=progress.add
             )
             return await check.run()
 

@@ -16,8 +16,8 @@ import click
 import msgspec
 import trio
 
-from api.cli.disks.change import WEIGHT
-from api.cli.disks.movement import deadline, rebalancing, warn_of_zones
+from api.admin.disks.movement import deadline, rebalancing
+from api.cli.disks.change import WEIGHT, warn_of_zones
 from api.cli.disks.replace import pid_file, wait_started
 from api.cli.grammar import Renamed, variant
 from api.cli.local.new_node import add_node, has_disk, plan_node

@@ -1,24 +1,35 @@
 """`trilith disk set` and `trilith disk drain`: change a disk while the cluster runs."""
 
 import sys
+from collections.abc import Iterable
 
 import click
 import msgspec
 import trio
 
-from api.cli.disks.movement import deadline, leaving, loses_coding, rebalancing, warn_of_zones, why_needed
+from api.admin.disks.movement import (
+    deadline,
+    leaving,
+    loses_coding,
+    rebalancing,
+    why_needed,
+)
 from api.cli.options import Size, config_of, dir_option, plan_option
-from api.cli.output import command, human_bytes, meter
+from api.cli.output import command, meter, say
 from api.cli.session import operate
 from api.client.progress import Meter
+from api.data.layout import Layout, Site
 from api.data.nodes import Nodes
 from api.data.space import disks_in_use, disks_of_node
-from cluster.config import Config
+from cluster.config import Config, address
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES
+from cluster.ports import host_of
+from cluster.text import human_bytes
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.model import Disk, SpaceInfo
+from metaraft.protocol.zones import ZONES_MIN, Zones
 
 WEIGHT = click.IntRange(0, 2**63 - 1)
 
@@ -169,3 +180,22 @@ async def _check_drain(
     progress.start("chunks", None)
     found = await leaving(meta, config, disk.disk_id, progress.add)
     return found.describe(config), await why_needed(meta, nodes, config, disk, found.bytes)
+
+
+def warn_of_zones(config: Config, disks: Iterable[Disk], changed: Disk) -> None:
+    """Print what the zone of a new or changed disk costs in protection. `disks` are those before the change."""
+    before = [disk for disk in disks if disk.state != "removed"]
+    after = [*(disk for disk in before if disk.disk_id != changed.disk_id), changed]
+    configured = {node.name: node.dial or node.listen for node in config.chunkd}
+    sites = []
+    for disk in after:
+        place = configured.get(disk.node, disk.address)
+        sites.append(Site(disk.node, disk.disk_id, disk.zone, place and host_of(address(place, config.base))))
+    for wrong in Layout(sites).wrong_zones(config.copies):
+        if changed.node in (wrong.name, wrong.beside):
+            say(f"warning: {wrong.describe(config.base)}")
+    if Zones.of(after).count < ZONES_MIN <= Zones.of(before).count:
+        say(
+            f"warning: this leaves fewer than {ZONES_MIN} zones, so a write may be stored in one zone alone and be "
+            "lost with it"
+        )

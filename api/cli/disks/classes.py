@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterator, Sequence
 import click
 import trio
 
+from api.admin.disks.movement import deadline
 from api.cli.class_table import class_table
 from api.cli.disks.change import find_disk
-from api.cli.disks.movement import deadline
 from api.cli.grammar import Verbs
 from api.cli.options import config_of, dir_option, operator_client, reaches_operator
 from api.cli.output import command, print_json

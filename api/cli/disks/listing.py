@@ -7,12 +7,13 @@ import msgspec
 import trio
 
 from api.cli.options import config_of, dir_option, json_option
-from api.cli.output import command, describe_space, human_bytes, human_seconds, print_json
+from api.cli.output import command, describe_space, print_json
 from api.cli.session import operate
 from api.client.progress import shown
 from api.data.layout import capacity_of
 from api.data.nodes import Nodes, NodeState
 from api.data.space import disks_in_use
+from cluster.text import human_bytes, human_seconds
 from cluster.volumes import Capacity
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Disk, SpaceInfo

@@ -3,7 +3,7 @@
 Rules:
 * The removal is refused if a chunk would lose its last good replica, as in `trilith disk replace`. It is also refused
   if a drain of the node would be refused.
-* The disk is restored if a chunk turns out to need it after the removal (`api.cli.disks.last_replicas`).
+* The disk is restored if a chunk turns out to need it after the removal (`api.admin.disks.last_replicas`).
 * The disk's folder is left unchanged, so `trilith disk add` can bring the node back.
 """
 
@@ -15,14 +15,14 @@ import click
 import msgspec
 import trio
 
-from api.cli.check.consistency import ConsistencyCheck, Report
+from api.admin.check.consistency import ConsistencyCheck, Report
+from api.admin.disks.last_replicas import has_replica, removed_disks, restore_if_needed
+from api.admin.disks.movement import deadline, leaving, loses_coding, loses_zone, why_needed
 from api.cli.disks.change import find_disk, first_disk
-from api.cli.disks.last_replicas import has_replica, removed_disks, restore_if_needed
-from api.cli.disks.movement import deadline, leaving, loses_coding, loses_zone, why_needed
 from api.cli.disks.replace import pid_file
 from api.cli.options import config_of, dir_option, plan_option
 from api.cli.output import command, meter, say
-from api.cli.session import operate, silent
+from api.cli.session import operate
 from api.data.nodes import Nodes
 from api.data.space import disks_of_node
 from cluster.config import FILE_NAME, ChunkdConfig, Config
@@ -128,7 +128,7 @@ class DiskRemoval:
 
     async def check(self) -> None:
         """Look for the disk's chunks on the other disks."""
-        quiet = [name for name in silent(self._nodes) if name != self._disk.node]
+        quiet = [name for name in self._nodes.not_up() if name != self._disk.node]
         check = ConsistencyCheck(
             self._meta,
             self._others,

@@ -6,7 +6,7 @@ Rules:
 * The replacement is refused if a chunk would lose its last good replica. A replica on another disk counts if that
   disk's daemon confirms it during the check. The replacement is also refused if one of those disks is replaced after
   the check.
-* The old disk is restored if a chunk has no other replica after the replacement (`api.cli.disks.last_replicas`). The
+* The old disk is restored if a chunk has no other replica after the replacement (`api.admin.disks.last_replicas`). The
   new disk stays in use, because it may already have chunks. Repeating the command then removes the old disk.
 """
 
@@ -18,13 +18,13 @@ import click
 import msgspec
 import trio
 
-from api.cli.check.consistency import ConsistencyCheck, Report
-from api.cli.disks.last_replicas import removed_disks, restore_if_needed
-from api.cli.disks.movement import Movement, deadline, leaving
+from api.admin.check.consistency import ConsistencyCheck, Report
+from api.admin.disks.last_replicas import removed_disks, restore_if_needed
+from api.admin.disks.movement import Movement, deadline, leaving
 from api.cli.grammar import Renamed
 from api.cli.options import config_of, dir_option
 from api.cli.output import command, meter, say
-from api.cli.session import operate, silent
+from api.cli.session import operate
 from api.data.nodes import Nodes, NodeState
 from api.data.space import disks_in_use, disks_of_node
 from chunkd.prepare import prepare_replacement
@@ -180,7 +180,7 @@ async def make_plan(
     if found == old.disk_id:
         return Plan(old, found, Report(), ())
     others = [other for other in nodes.up() if other.disk_id != old.disk_id]
-    quiet = [name for name in silent(nodes) if name != node.name]
+    quiet = [name for name in nodes.not_up() if name != node.name]
     check = ConsistencyCheck(
         meta, others, quiet, config.timings, repair=False, on_chunks=on_chunks, held_by=old.disk_id
     )

@@ -8,7 +8,7 @@ import click
 
 from api.cli.objects.caching import set_caching
 from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster
-from api.cli.output import Skipped, command, human_bytes, print_json, say
+from api.cli.output import Skipped, command, print_json, say
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, names
 from api.client.endpoint import Access, find, require_endpoint
@@ -17,7 +17,7 @@ from api.client.presigned import presigned_link
 from api.client.progress import shown
 from api.edge.public.warming import WARM_BYTES_MAX, WARM_HEADER
 from cluster.errors import Unavailable
-from cluster.text import plural
+from cluster.text import human_bytes, plural
 
 _LINK_S = 900
 

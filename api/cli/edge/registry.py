@@ -6,10 +6,11 @@ import click
 import msgspec
 
 from api.cli.options import TEXT, operator_client, reaches_operator
-from api.cli.output import command, human_bytes, human_seconds, print_json, say
+from api.cli.output import command, print_json, say
 from api.client.http import decode
 from api.client.progress import shown
 from api.origin.schema import EdgeAdded, EdgeFacts, EdgeList, NewEdge
+from cluster.text import human_bytes, human_seconds
 
 _COLUMNS = ("NAME", "STATE", "ADDRESS", "HIT RATE", "SERVED", "FETCHED", "CACHE", "LAST SEEN")
 

@@ -12,7 +12,7 @@ import msgspec
 from api.cli.grammar import Renamed, Verbs
 from api.cli.lag import describe_lag
 from api.cli.options import BUCKET, TEXT, Size, operator_client, reaches_operator, read_document
-from api.cli.output import command, human_bytes, human_seconds, print_json, say
+from api.cli.output import command, print_json, say
 from api.cli.times import EXAMPLES, read_time
 from api.cli.users.keys import send
 from api.client.http import Client, decode
@@ -22,7 +22,7 @@ from api.http.timestamps import iso_time
 from api.operations.replication.states import LinkState
 from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import CommandExit
-from cluster.text import plural
+from cluster.text import human_bytes, human_seconds, plural
 
 _SECRET_VARIABLE = "TRILITH_TARGET_SECRET"  # noqa: S105 - a name
 

@@ -18,12 +18,12 @@ from typing import Any, cast
 import click
 import trio
 
+from api.admin.hosts.places import hosts_of_disks, read_members
 from api.cli import session
 from api.cli.grammar import Renamed
 from api.cli.hosts.exchange import connected
 from api.cli.hosts.invite import prepared_invitation
 from api.cli.hosts.join import STATE_FILE, is_admitted, join_cluster
-from api.cli.hosts.places import hosts_of_disks, read_members
 from api.cli.hosts.protocol import PORTS, Token
 from api.cli.hosts.settings import apply_settings
 from api.cli.hosts.shared_secret import read_secret, shared_token

@@ -17,7 +17,7 @@ from itertools import count, islice
 import msgspec
 import trio
 
-from api.cli.hosts.places import LostHost, MemberPlace, hosts_of_disks, member_to_move, read_members
+from api.admin.hosts.places import LostHost, MemberPlace, hosts_of_disks, member_to_move, read_members
 from api.cli.hosts.protocol import DISKS_MAX, PORTS, ROLES, Grant, Join, Joined, Noted, Request, Response
 from api.data.nodes import Nodes
 from api.host_sync.items import CERTIFICATE, read_item

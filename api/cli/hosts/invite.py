@@ -8,7 +8,7 @@ import secrets
 import shlex
 import ssl
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -17,37 +17,39 @@ from typing import Any
 import click
 import trio
 
-from api.cli.grammar import Renamed
-from api.cli.hosts.exchange import InvitationServer, fingerprint, make_context
-from api.cli.hosts.invitation import Invitation
-from api.cli.hosts.leftovers import remove_leftovers
-from api.cli.hosts.opening import one_machine, open_to_clients, open_to_hosts, other_hosts
-from api.cli.hosts.places import (
+from api.admin.hosts.places import (
     MemberPlace,
     describe_survival,
     find_lost,
-    follow_members,
     hosts_of_disks,
     publish_addresses,
     read_members,
     require_own_keys,
 )
+from api.cli.grammar import Renamed
+from api.cli.hosts.exchange import InvitationServer, fingerprint, make_context
+from api.cli.hosts.invitation import Invitation
+from api.cli.hosts.leftovers import remove_leftovers
+from api.cli.hosts.opening import one_machine, open_to_clients, open_to_hosts, other_hosts
 from api.cli.hosts.protocol import SECRET_BYTES, Token, encode_token
 from api.cli.hosts.shared_secret import read_secret, shared_token
 from api.cli.local.first_start import advice_for_clients, public_options, stale_url_advice, take_public_access
 from api.cli.options import Duration, config_of, dir_option
-from api.cli.output import command, human_seconds, say
+from api.cli.output import command, say
 from api.cli.session import operate
 from api.data.nodes import Nodes
 from api.host_sync.registration import read_registry, require_authority, rotation_advice
-from cluster.config import Config
+from cluster.config import Config, MemberConfig, TcpAddress, address
 from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
 from cluster.identity import self_signed
 from cluster.local.hints import program, status
 from cluster.local.hosts import own_host
+from cluster.local.sections import move_member, write_members
 from cluster.local.supervisor import RUN_NAME
 from cluster.ports import host_ports, listen_address
+from cluster.text import human_seconds
+from metaraft.protocol.addresses import remembered, with_members
 from metaraft.protocol.client import MetaClient
 from metaraft.raft.membership import RESIZE_LEVEL
 
@@ -202,6 +204,18 @@ async def _invite(
             say(advice)
         say(rotation_advice())
     return f"{describe_survival(members)}\n{status(config.base)} says when any one host may be lost"
+
+
+def follow_members(config: Config, members: Collection[MemberPlace]) -> list[MemberConfig]:
+    """Write the members that were added, removed or moved to cluster.toml, and return the former sections of those that
+    moved. Raises Refused (BadConfig)."""
+    moved, places = [], {member.name: member.address for member in members}
+    for known in write_members(config.base, with_members(config, remembered(config))).member:
+        place = places.get(known.name)
+        if isinstance(place, TcpAddress) and place != address(known.dial or known.listen, config.base):
+            move_member(config.base, known.name, place)
+            moved.append(known)
+    return moved
 
 
 async def _follow(meta: MetaClient, config: Config) -> list[MemberPlace]:

@@ -27,11 +27,12 @@ import click
 import msgspec
 import trio
 
+from api.admin.hosts.places import MemberPlace, describe_survival, read_members
 from api.cli.disks.add import add_daemon
 from api.cli.disks.remove import remove_daemon
 from api.cli.grammar import Renamed
 from api.cli.hosts.exchange import connected
-from api.cli.hosts.places import MemberPlace, describe_survival, follow_members, read_members
+from api.cli.hosts.invite import follow_members
 from api.cli.hosts.protocol import PORTS, ROLES, Grant, Join, Joined, Token, decode_token
 from api.cli.local.first_start import disk_option, public_endpoint
 from api.cli.local.up import start_detached

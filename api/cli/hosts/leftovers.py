@@ -7,7 +7,7 @@ from pathlib import Path
 
 import trio
 
-from api.cli.hosts.places import MemberPlace
+from api.admin.hosts.places import MemberPlace
 from cluster.config import Config
 from cluster.local.hosts import LISTEN_FILE, own_host
 from cluster.local.supervisor import RUN_NAME, ask_to_end

@@ -3,13 +3,14 @@
 import click
 
 from api.cli.options import dir_option, json_option
-from api.cli.output import command, human_bytes, print_json
+from api.cli.output import command, print_json
 from api.client.endpoint import find
 from api.client.http import Client, decode
 from api.client.progress import shown
 from api.operator.schema import HostFacts, StatusFacts
 from api.operator.status.hosts import host_reasons
 from cluster.errors import Refused
+from cluster.text import human_bytes
 
 
 @click.command()

@@ -16,15 +16,15 @@ import click
 import msgspec
 import trio
 
-from api.cli.disks.last_replicas import restore_if_needed
-from api.cli.disks.movement import copies_needed, deadline, leaving, loses_coding
+from api.admin.disks.last_replicas import restore_if_needed
+from api.admin.disks.movement import copies_needed, deadline, leaving, loses_coding
+from api.admin.hosts.places import publish_addresses, read_members
+from api.admin.hosts.removal_plan import RemovalPlan, plan_removal
 from api.cli.disks.remove import DiskRemoval, last_replicas
-from api.cli.hosts.places import publish_addresses, read_members
-from api.cli.hosts.removal_plan import RemovalPlan, plan_removal
 from api.cli.local.first_start import stale_url_advice
 from api.cli.metadata.voters import describe_voters
 from api.cli.options import config_of, dir_option, plan_option, yes_option
-from api.cli.output import command, confirm, human_bytes, say
+from api.cli.output import command, confirm, say
 from api.cli.session import operate
 from api.data.nodes import Nodes, NodeState
 from api.host_sync.registration import read_registry, rotation_advice, withdraw_host
@@ -33,7 +33,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.local.hints import status
 from cluster.local.hosts import own_host
 from cluster.local.sections import write_members
-from cluster.text import plural
+from cluster.text import human_bytes, plural
 from metaraft.members.operator import Operator, member_of
 from metaraft.members.resize import add_learner, next_name, remove_slot, wait_caught_up
 from metaraft.protocol.addresses import added_slot

@@ -13,9 +13,10 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from api.cli.importing.listing import list_objects, list_versions
-from api.cli.output import human_bytes, human_seconds, say
+from api.cli.output import say
 from api.client.s3 import S3Client
 from cluster.errors import Refused, TrilithError
+from cluster.text import human_bytes, human_seconds
 
 NAMES_MAX = 1000
 """The most object names that a report lists. The count includes the rest."""

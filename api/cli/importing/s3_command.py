@@ -19,7 +19,7 @@ from api.cli.importing.settings import Settings, versioning
 from api.cli.importing.source import Place, SourceClient
 from api.cli.importing.workers import Workers
 from api.cli.options import BUCKET, reaches_cluster
-from api.cli.output import command, human_bytes, print_json, say
+from api.cli.output import command, print_json, say
 from api.client.endpoint import Access, find, require_endpoint
 from api.client.http import status_of
 from api.client.progress import shown
@@ -27,6 +27,7 @@ from api.client.s3 import S3Client
 from api.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
+from cluster.text import human_bytes
 
 JOBS_DEFAULT = 8
 JOBS_MAX = 64

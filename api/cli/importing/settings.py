@@ -32,7 +32,6 @@ from api.cli.importing.source_settings import (
     read_acl,
     read_settings,
 )
-from api.cli.output import human_bytes
 from api.client.http import decode, status_of
 from api.client.paths import bucket_path
 from api.client.s3 import S3Client, path_of, root_of
@@ -42,6 +41,7 @@ from api.s3.formats.locks import write_configuration
 from api.s3.protocol import xml
 from api.s3.protocol.operations import OPERATIONS
 from cluster.errors import Corrupt, Refused
+from cluster.text import human_bytes
 from metaraft.protocol.locks import BucketLock
 
 type Versioning = Literal["", "Enabled", "Suspended"]

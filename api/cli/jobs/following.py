@@ -8,14 +8,14 @@ from collections.abc import Iterator
 import click
 import msgspec
 
-from api.cli.output import human_bytes, meter, print_json, say
+from api.cli.output import meter, print_json, say
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.native.jobs_schema import JobEntry, JobOrder, PlannedStep, PlanPage
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.exit_codes import CommandExit
-from cluster.text import plural
+from cluster.text import human_bytes, plural
 from metaraft.protocol.jobs import Counts
 
 POLL_S = 0.2

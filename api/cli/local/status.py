@@ -12,7 +12,7 @@ import msgspec
 
 from api.cli.class_table import class_table
 from api.cli.options import json_option
-from api.cli.output import command, describe_space, human_bytes, human_seconds, print_json
+from api.cli.output import command, describe_space, print_json
 from api.client.endpoint import existing_directory, find
 from api.client.http import Client, decode
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
@@ -24,7 +24,7 @@ from cluster.local.role_logs import last_error
 from cluster.local.supervisor import PID_FILE, RUN_NAME, STOPPED_SUFFIX
 from cluster.ports import is_taken
 from cluster.process import read_pid
-from cluster.text import plural
+from cluster.text import human_bytes, human_seconds, plural
 
 WATCH_S = 2.0
 

@@ -9,11 +9,11 @@ import click
 from api.cli.check.saving import save_snapshot
 from api.cli.metadata.verified import KEYS_SHOWN_MAX, Verified, needed_cluster_keys, verify_backup
 from api.cli.options import config_of, dir_option, json_option
-from api.cli.output import command, human_bytes, meter, print_json, say
+from api.cli.output import command, meter, print_json, say
 from api.client.progress import shown
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
-from cluster.text import plural
+from cluster.text import human_bytes, plural
 from metaraft.backup.backup_file import Manifest, read_manifest
 
 _FILE = click.Path(path_type=Path, dir_okay=False)

@@ -14,7 +14,7 @@ from api.cli.objects.caching import describe_caching, set_caching, takes_caching
 from api.cli.objects.rewrites import describe_rewriting, encrypt_existing, show_plan, takes_rewrite
 from api.cli.objects.watch import describe_feed, switch_feed
 from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster
-from api.cli.output import Skipped, command, human_bytes, print_json
+from api.cli.output import Skipped, command, print_json
 from api.cli.quotas import describe_quota, quota_body, takes_quota
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, multipart, names
@@ -25,7 +25,7 @@ from api.client.removal import removing
 from api.native.bucket_snapshots_schema import Past
 from api.native.schema import BucketCaching, BucketFeed, ObjectEntry, QuotaEntry, VersionEntry
 from cluster.errors import Refused
-from cluster.text import plural
+from cluster.text import human_bytes, plural
 
 _STATES = {"enable": "enabled", "suspend": "suspended"}
 _MODES = ("private", "public-read", "authenticated-read")

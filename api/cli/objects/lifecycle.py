@@ -12,7 +12,7 @@ import msgspec
 
 from api.cli.grammar import Renamed, Verbs
 from api.cli.options import BUCKET, TEXT, Size, client_of, reaches_cluster, read_document, yes_option
-from api.cli.output import command, confirm, human_bytes, print_json, say
+from api.cli.output import command, confirm, print_json, say
 from api.cli.shell.names import complete_bucket, complete_file
 from api.client.http import Client, Response
 from api.client.paths import bucket_path
@@ -35,7 +35,7 @@ from api.operations.lifecycle.json_form import parse_json
 from api.s3.formats.lifecycle import ROOT, parse_configuration
 from api.s3.protocol import xml
 from cluster.errors import Refused
-from cluster.text import decode_text
+from cluster.text import decode_text, human_bytes
 from metaraft.protocol.commands.lifecycle import COLDNESS, NEWER_VERSIONS_MAX, Action
 
 _NOUNS: dict[Action, str] = {

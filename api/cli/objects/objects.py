@@ -11,7 +11,7 @@ import click
 
 from api.cli.objects.encryption_options import encryption_options
 from api.cli.options import Size, bypass_option, client_of, reaches_cluster, version_option
-from api.cli.output import Skipped, command, human_bytes, meter, print_json, say
+from api.cli.output import Skipped, command, meter, print_json, say
 from api.cli.shell.names import complete_file, complete_name
 from api.client import comparison, listings, multipart, names, objects, parts
 from api.client.encryption import require_encryption
@@ -22,6 +22,7 @@ from api.client.removal import removing
 from api.native.schema import ObjectEntry
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX
+from cluster.text import human_bytes
 
 _ONE_FILE = frozenset({errno.EACCES, errno.EPERM, errno.ENAMETOOLONG, errno.EILSEQ, errno.EINVAL, errno.EFBIG})
 """Errors that concern one file. After others, such as a full disk, the next file would fail too."""

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from api.cli.grammar import Verbs, variant
 from api.cli.lag import describe_lag
 from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster
-from api.cli.output import command, human_bytes, print_json, say
+from api.cli.output import command, print_json, say
 from api.cli.shell.names import complete_bucket
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
@@ -18,7 +18,7 @@ from api.native.replication import BucketReplication, Failure, Failures
 from api.operations.replication.configuration import ARN_PREFIX, Configuration, Destination, Filter, Rule, Switch
 from api.operations.replication.states import LinkState
 from cluster.errors import Refused
-from cluster.text import plural
+from cluster.text import human_bytes, plural
 
 _NONE = BucketReplication(Configuration(rules=()), "", [], sends_kms=False)
 _POLL_S = 0.5

@@ -6,12 +6,12 @@ from typing import Any
 import click
 import msgspec
 
-from api.cli.output import human_bytes, print_json, say
+from api.cli.output import print_json, say
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.native.schema import RewritePlan, Rewriting
-from cluster.text import plural
+from cluster.text import human_bytes, plural
 
 PLAIN_REMAINS = """\
 note: the objects are encrypted in the background; `trilith bucket show` has the progress. Even then:

@@ -10,12 +10,13 @@ import click
 
 from api.cli.grammar import Renamed
 from api.cli.options import Duration, Size, client_of, reaches_cluster
-from api.cli.output import command, human_bytes, print_json
+from api.cli.output import command, print_json
 from api.cli.shell.names import complete_name
 from api.client import listings, names, objects
 from api.client.http import Client
 from api.client.progress import shown
 from api.native.schema import ObjectEntry
+from cluster.text import human_bytes
 
 
 @click.command()

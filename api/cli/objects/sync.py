@@ -26,7 +26,7 @@ import click
 from api.cli.objects.equal_files import EqualFiles, equal_files
 from api.cli.objects.objects import fetch_each, files_below, keys_of_files, require_objects_below
 from api.cli.options import reaches_cluster
-from api.cli.output import Skipped, command, human_bytes, meter, print_json, say
+from api.cli.output import Skipped, command, meter, print_json, say
 from api.cli.shell.names import complete_name_or_file
 from api.client import comparison, multipart, names, objects
 from api.client.endpoint import Access, find
@@ -36,6 +36,7 @@ from api.client.progress import Meter, shown
 from api.client.removal import removing
 from api.native.schema import ObjectEntry
 from cluster.errors import Refused
+from cluster.text import human_bytes
 
 LONG_UPLOAD_S = 150
 """If a file changes during an upload that takes longer than this, it is stored again at once. After a shorter upload,

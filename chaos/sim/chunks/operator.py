@@ -9,9 +9,9 @@ from typing import Any
 import trio
 from msgspec.structs import replace
 
+from api.admin.disks.movement import loses_coding
 from api.cli.disks.add import register
 from api.cli.disks.change import find_disk
-from api.cli.disks.movement import loses_coding
 from api.cli.disks.remove import DiskRemoval
 from api.cli.disks.replace import make_plan, take_into_use
 from api.data.space import disks_in_use

@@ -19,7 +19,8 @@ from chaos.sim.chunks.metadata import State
 from chaos.sim.chunks.world import World
 from chaos.sim.rewrites.content import Ciphertexts
 from cluster.errors import Corrupt
-from metaraft.check.references import WrongCounters, compare
+from metaraft.check.references import compare
+from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.rewrites import Rewrite, StagePart
 from metaraft.protocol.model import Assembled, Inline, Part, Parts, Version

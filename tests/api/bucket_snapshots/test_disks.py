@@ -2,19 +2,20 @@
 
 import pytest
 
-from api.cli.check import replicas
+from api.admin.check import replicas
 from api.client.names import Name
 from api.steward.orphans import OrphanSweep
 from api.steward.repair import reconciler
-from metaraft.check.references import WrongCounters, compare
+from metaraft.check.references import compare
 from metaraft.protocol.bucket_snapshots import Point, alias_of
+from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.bucket_snapshots import AddSnapshot
 from metaraft.protocol.commands.buckets import CreateBucket, SetScheme
 from metaraft.protocol.commands.chunks import Convert
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.objects import CopyObject
 from metaraft.protocol.model import CODED_BYTES_MIN, Coded, Replicated
-from tests.api.cli.check import test_reading
+from tests.api.admin.check import test_reading
 from tests.api.local_operations import PART_BYTES_MIN
 from tests.api.steward.local_steward import delete, rows, settled, steward, stop_daemon
 from tests.api.steward.local_stripes import Stripes

@@ -6,8 +6,8 @@ import re
 import trio
 from msgspec import convert
 
+from api.admin.disks.movement import why_needed
 from api.cli.disks import classes
-from api.cli.disks.movement import why_needed
 from api.cli.local.process import _outage
 from api.operator.schema import StatusFacts
 from cluster.exit_codes import CommandExit

@@ -13,10 +13,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.cli.output import command, exit_code, human_bytes, meter, print_json, say, unwrap_interrupt
+from api.cli.output import command, exit_code, meter, print_json, say, unwrap_interrupt
 from api.client.progress import shown
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
+from cluster.text import human_bytes
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,8 @@ import msgspec
 import pytest
 
 from metaraft.check import references
-from metaraft.check.references import ChunkCount, UsageCount, WrongCounters, compare
+from metaraft.check.references import compare
+from metaraft.protocol.check import ChunkCount, UsageCount, WrongCounters
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.model import Chunk, Usage

@@ -2,7 +2,8 @@
 
 from msgspec.structs import replace
 
-from metaraft.check.references import WrongCounters, compare
+from metaraft.check.references import compare
+from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import SetBucketEncryption
 from metaraft.protocol.commands.chunks import Convert, StoredChunk, StoredFragment

@@ -3,7 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from metaraft.check.references import WrongCounters, compare
+from metaraft.check.references import compare
+from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.classes import AddClass, RemoveClass, SetClassDisks
 from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject

@@ -4,7 +4,8 @@ from random import Random
 
 from msgspec.structs import replace
 
-from metaraft.check.named_keys import KeyFindings, Keyless, compare_key_uses
+from metaraft.check.named_keys import compare_key_uses
+from metaraft.protocol.check import KeyFindings, Keyless
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.locks import SetLegalHold, SetRetention
 from metaraft.protocol.commands.named_keys import (

@@ -3,7 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from metaraft.check.references import WrongCounters, compare
+from metaraft.check.references import compare
+from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketEncryption, SetScheme, SetVersioning
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.feeds import SwitchFeed

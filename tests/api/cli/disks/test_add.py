@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from api.cli.disks.add import add, find_unfinished, register
-from api.cli.disks.movement import warn_of_zones
+from api.cli.disks.change import warn_of_zones
 from api.cli.local.up import _with_chunkds
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Unavailable

@@ -9,10 +9,10 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from api.admin.hosts.places import LostHost, MemberPlace
 from api.cli.hosts import invitation as module
 from api.cli.hosts import join as joining
 from api.cli.hosts.invitation import Invitation
-from api.cli.hosts.places import LostHost, MemberPlace
 from api.cli.hosts.protocol import PORTS, ROLES, Grant, Join, Joined, Noted
 from cluster.config import FILE_NAME, Config, TcpAddress, dump, load
 from cluster.errors import Refused

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from api.admin.hosts.places import MemberPlace
 from api.cli.hosts import leftovers
-from api.cli.hosts.places import MemberPlace
 from cluster.config import TcpAddress
 from cluster.local.create import Shape, _plan
 

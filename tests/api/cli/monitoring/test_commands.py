@@ -8,8 +8,8 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
+from api.admin.hosts.places import MemberPlace
 from api.cli.hosts.invitation import config_for
-from api.cli.hosts.places import MemberPlace
 from api.cli.main import main
 from api.cli.monitoring import targets
 from api.cli.monitoring.targets import find_targets, unreachable

@@ -17,7 +17,8 @@ from cluster.errors import Unavailable
 from cluster.limits import CHUNK_BYTES, GIB, KIB, MIB
 from cluster.sealing import Sealer
 from cluster.volumes import Capacity
-from metaraft.check.references import WrongCounters, compare
+from metaraft.check.references import compare
+from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketEncryption, SetScheme
 from metaraft.protocol.commands.objects import CopyObject
 from metaraft.protocol.commands.rewrites import EncryptExisting, NoteRewriteError, Rewrite, StagePart

@@ -2,8 +2,9 @@
 
 import msgspec
 
-from metaraft.check.references import WrongCounters, compare
+from metaraft.check.references import compare
 from metaraft.protocol.bucket_snapshots import Point
+from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.bucket_snapshots import TendSnapshots
 from metaraft.protocol.commands.chunks import Convert
 from metaraft.protocol.model import Version

@@ -6,8 +6,9 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from metaraft.check.references import WrongCounters, compare
+from metaraft.check.references import compare
 from metaraft.protocol.bucket_snapshots import Point, Schedule
+from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.bucket_snapshots import (
     AddSnapshot,
     EraseKey,

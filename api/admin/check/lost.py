@@ -17,9 +17,9 @@ from itertools import batched
 
 import trio
 
-from api.cli.check.comparison import Affected, affected
-from api.cli.check.replicas import ReplicaCheck
-from api.cli.check.trace import trace
+from api.admin.check.comparison import Affected, affected
+from api.admin.check.replicas import ReplicaCheck
+from api.admin.check.trace import trace
 from api.data.chunk_rows import Place
 from api.data.nodes import Nodes
 from api.workers.throttle import throttled

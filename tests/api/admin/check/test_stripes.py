@@ -5,16 +5,18 @@ import shutil
 import msgspec
 import pytest
 
-from api.cli.check import command, replicas
-from api.cli.check.lost import delete_lost
+from api.admin.check import replicas
+from api.admin.check.lost import delete_lost
+from api.cli.check import command
 from api.client.names import Name
 from api.data.coding import fragments
 from cluster.limits import BLOCK_BYTES
-from metaraft.check.references import WrongCounters, compare
+from metaraft.check.references import compare
+from metaraft.protocol.check import WrongCounters
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_stripe
 from metaraft.rows.schema import Kind
-from tests.api.cli.check import test_comparison, test_consistency, test_reading
+from tests.api.admin.check import test_comparison, test_consistency, test_reading
 from tests.api.steward.local_steward import delete
 from tests.api.steward.local_stripes import coded
 

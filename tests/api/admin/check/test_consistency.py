@@ -6,9 +6,8 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.cli.check import consistency
-from api.cli.check.consistency import Affected, ConsistencyCheck, Report
-from api.cli.session import silent
+from api.admin.check import consistency
+from api.admin.check.consistency import Affected, ConsistencyCheck, Report
 from metaraft.protocol.commands.chunks import DropHolder
 from metaraft.protocol.commands.disks import ReplaceDisk
 from metaraft.protocol.model import Disk, Replicated
@@ -31,7 +30,7 @@ async def check(o: LocalOperations, *, repair: bool = False, disks: int = 3) -> 
     counted: list[int] = []
     timings = o.disks.config.timings
     found = await ConsistencyCheck(
-        o.meta, up, silent(o.disks.nodes), timings, repair=repair, on_chunks=counted.append
+        o.meta, up, o.disks.nodes.not_up(), timings, repair=repair, on_chunks=counted.append
     ).run()
     assert sum(counted) == found.chunks
     return found

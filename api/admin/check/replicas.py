@@ -19,7 +19,6 @@ from itertools import batched
 import msgspec
 import trio
 
-from api.cli.session import silent
 from api.data.chunk_rows import Place, batches, read_rows
 from api.data.layout import Layout, Shared
 from api.data.nodes import Nodes
@@ -95,7 +94,7 @@ class ReplicaCheck:
         self._all_nodes = nodes
         self._names: dict[bytes, str] = {}
         self.layout = Layout(())
-        self.silent = set(silent(nodes))
+        self.silent = set(nodes.not_up())
         self.chunks = 0
         self.beyond = 0
         self.crowded_beyond = 0

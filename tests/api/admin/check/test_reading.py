@@ -5,15 +5,16 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from api.cli.check import command, replicas
-from api.cli.check.comparison import Comparison, Report
-from api.cli.check.reading import Read, Reading, Unread
+from api.admin.check import replicas
+from api.admin.check.comparison import Comparison, Report
+from api.admin.check.reading import Read, Reading, Unread
+from api.cli.check import command
 from api.client.names import Name
 from api.client.progress import Meter
 from chunkd.protocol.messages import Method
 from cluster.errors import Refused, Unavailable
-from metaraft.check.references import WrongCounters
-from tests.api.cli.check.test_comparison import chunk_of
+from metaraft.protocol.check import WrongCounters
+from tests.api.admin.check.test_comparison import chunk_of
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.steward.local_steward import DATA_BYTES, stop_daemon, stored
 

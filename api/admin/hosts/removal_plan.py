@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
-from api.cli.hosts.places import MemberPlace, require_own_keys
+from api.admin.hosts.places import MemberPlace, require_own_keys
 from api.data.layout import name_order
 from api.data.space import host_of_disk
 from cluster.config import TcpAddress

@@ -11,19 +11,18 @@ from itertools import islice
 import msgspec
 import trio
 
-from api.cli.check.consistency import ConsistencyCheck
-from api.cli.check.orphans import Orphans, find_old_orphans, replicas_move
-from api.cli.check.reading import Read, Reading
-from api.cli.check.replicas import Fault, ReplicaCheck
-from api.cli.check.trace import trace
-from api.cli.session import silent
+from api.admin.check.consistency import ConsistencyCheck
+from api.admin.check.orphans import Orphans, find_old_orphans, replicas_move
+from api.admin.check.reading import Read, Reading
+from api.admin.check.replicas import Fault, ReplicaCheck
+from api.admin.check.trace import trace
 from api.data.chunk_rows import Place
 from api.data.layout import WrongZone
 from api.data.nodes import Nodes
 from api.http.version_ids import version_id
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Timings
-from metaraft.check.references import WrongCounters
+from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.steward import CountUnderReplicated
 from metaraft.protocol.model import SpaceInfo
@@ -178,7 +177,7 @@ class Comparison:
     async def _repair(self) -> None:
         """Make missing replicas, and add unregistered replicas to the metadata."""
         check = ConsistencyCheck(
-            self._meta, self._nodes.up(), silent(self._nodes), self._timings, repair=True, on_chunks=self._on_chunks
+            self._meta, self._nodes.up(), self._nodes.not_up(), self._timings, repair=True, on_chunks=self._on_chunks
         )
         await check.check_chunks()
         self.report.made, self.report.added = check.report.made, check.report.told

@@ -6,14 +6,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from api.cli.hosts.places import (
-    MemberPlace,
-    describe_survival,
-    find_lost,
-    follow_members,
-    member_to_move,
-    publish_addresses,
-)
+from api.admin.hosts.places import MemberPlace, describe_survival, find_lost, member_to_move, publish_addresses
+from api.cli.hosts.invite import follow_members
 from api.data.nodes import NodeState
 from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, load
 from cluster.errors import Refused

@@ -22,7 +22,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 import trio
 
-from api.cli.check.trace import trace
+from api.admin.check.trace import trace
 from api.data.chunk_rows import Place
 from api.http.version_ids import version_id
 from api.steward.repair.located import Located

@@ -7,15 +7,13 @@ from typing import Any
 import msgspec
 import trio
 
-from api.cli.output import human_bytes, human_seconds, say
 from api.data.coding.bucket_schemes import buckets_by_scheme, schemes_in_use
 from api.data.coding.placement import not_carried
-from api.data.layout import Layout, Site
 from api.data.nodes import Nodes
 from api.steward.repair.replica_plan import DiskSet
 from api.workers.throttle import throttled
-from cluster.config import Config, address
-from cluster.ports import host_of
+from cluster.config import Config
+from cluster.text import human_bytes, human_seconds
 from metaraft.protocol.classes import CLASS_NAMES, new_shortage, taking_disks
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Coded, Disk, Replicated, SpaceInfo, scheme_for
@@ -124,25 +122,6 @@ def loses_zone(info: SpaceInfo, disk: Disk) -> str | None:
         f"no other disk of zone {disk.zone} takes chunks, and with fewer than {ZONES_MIN} zones a write may be "
         "stored in one zone alone"
     )
-
-
-def warn_of_zones(config: Config, disks: Iterable[Disk], changed: Disk) -> None:
-    """Print what the zone of a new or changed disk costs in protection. `disks` are those before the change."""
-    before = [disk for disk in disks if disk.state != "removed"]
-    after = [*(disk for disk in before if disk.disk_id != changed.disk_id), changed]
-    configured = {node.name: node.dial or node.listen for node in config.chunkd}
-    sites = []
-    for disk in after:
-        place = configured.get(disk.node, disk.address)
-        sites.append(Site(disk.node, disk.disk_id, disk.zone, place and host_of(address(place, config.base))))
-    for wrong in Layout(sites).wrong_zones(config.copies):
-        if changed.node in (wrong.name, wrong.beside):
-            say(f"warning: {wrong.describe(config.base)}")
-    if Zones.of(after).count < ZONES_MIN <= Zones.of(before).count:
-        say(
-            f"warning: this leaves fewer than {ZONES_MIN} zones, so a write may be stored in one zone alone and be "
-            "lost with it"
-        )
 
 
 async def copies_needed(meta: Metadata, config: Config) -> tuple[int, str]:

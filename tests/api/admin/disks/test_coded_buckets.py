@@ -3,15 +3,15 @@
 import msgspec
 import pytest
 
-from api.cli.disks.last_replicas import restore_if_needed
-from api.cli.disks.movement import leaving, loses_coding, why_needed
+from api.admin.disks.last_replicas import restore_if_needed
+from api.admin.disks.movement import leaving, loses_coding, why_needed
 from api.cli.local import process
 from api.operator.schema import CodingFacts, RepairFacts
 from cluster.errors import Refused
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.disks import RemoveDisk
 from metaraft.protocol.model import Replicated
-from tests.api.cli.disks.test_remove import disks_of, removal
+from tests.api.admin.disks.test_remove import disks_of, removal
 from tests.api.cli.local.test_process import config, three_hosts
 from tests.api.cli.status_facts import facts_of
 from tests.api.steward.local_steward import stop_daemon

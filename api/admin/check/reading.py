@@ -18,7 +18,6 @@ from typing import NamedTuple
 import msgspec
 import trio
 
-from api.cli.output import human_bytes, say
 from api.client.names import Name
 from api.client.progress import Meter
 from api.data.chunk_rows import Place, read_rows
@@ -39,9 +38,6 @@ from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk, 
 REMEMBERED_MAX = 1_000_000
 """The most chunks that are remembered (chosen: about 200 MB). Further corrupt chunks are only counted, and a further
 chunk that several objects under a prefix share may be verified twice."""
-
-PROGRESS_S = 60.0
-"""Interval of the lines of progress, for a log file."""
 
 _AHEAD_PAGES = 20
 """How far the other daemons may be ahead of the slowest one."""
@@ -80,7 +76,8 @@ class Read(msgspec.Struct):
 
 
 class Reading:
-    """One verification. `corrupt` has the names of the daemons on which each chunk was corrupt."""
+    """One verification. `corrupt` has the names of the daemons on which each chunk was corrupt. `total` is the number
+    of bytes to verify, once they are counted."""
 
     def __init__(self, meta: Metadata, nodes: Nodes, timings: Timings, scope: Name | None, progress: Meter) -> None:
         self._meta = meta
@@ -90,6 +87,7 @@ class Reading:
         self._progress = progress
         self._unread: dict[bytes, Unread] = {}
         self.read = Read(scope="" if scope is None else str(scope))
+        self.total = 0
         self.corrupt: dict[Place, list[str]] = {}
         self.disagreeing: set[Place] = set()
 
@@ -102,18 +100,10 @@ class Reading:
                 total += sum(file.size * len(file.holders) for chunk in page for file in chunk.files)
                 total += sum(chunk.size for chunk in page if chunk.fragments)
         self._progress.start("verifying", total)
-        async with open_tasks() as nursery:
-            nursery.start_soon(self._say_progress, total)
-            async with open_tasks() as workers:
-                await self._distribute(workers)
-            nursery.cancel_scope.cancel()
+        self.total = total
+        async with open_tasks() as workers:
+            await self._distribute(workers)
         self.read.unread = sorted(self._unread.values(), key=lambda one: one.node)
-
-    async def _say_progress(self, total: int) -> None:
-        while True:
-            await trio.sleep(PROGRESS_S)
-            if not self._progress.is_shown:
-                say(f"verified {human_bytes(self.read.bytes)} of {human_bytes(total)}: {self.read.corrupt} corrupt")
 
     async def _distribute(self, workers: trio.Nursery) -> None:
         """Pass each chunk to the task of each disk in its row."""

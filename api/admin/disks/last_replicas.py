@@ -11,7 +11,7 @@ not, because it protects nothing, and its removal starts the repair.
 from collections.abc import Callable, Iterable
 from itertools import batched
 
-from api.cli.disks.movement import deadline
+from api.admin.disks.movement import deadline
 from api.data.chunk_rows import read_rows
 from api.workers.throttle import throttled
 from cluster.config import Config

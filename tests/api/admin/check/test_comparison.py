@@ -8,17 +8,18 @@ import msgspec
 import pytest
 import trio
 
-from api.cli.check import command, replicas
-from api.cli.check.comparison import Affected, Comparison, Report
-from api.cli.check.lost import delete_lost
-from api.cli.check.orphans import INTERVALS, Orphans, find_old_orphans
-from api.cli.check.replicas import Fault, ReplicaCheck
+from api.admin.check import replicas
+from api.admin.check.comparison import Affected, Comparison, Report
+from api.admin.check.lost import delete_lost
+from api.admin.check.orphans import INTERVALS, Orphans, find_old_orphans
+from api.admin.check.replicas import Fault, ReplicaCheck
+from api.cli.check import command
 from api.data import layout
 from api.steward.orphans import HORIZONS
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BLOCK_BYTES
-from metaraft.check.references import ChunkCount, UsageCount, WrongCounters
+from metaraft.protocol.check import ChunkCount, UsageCount, WrongCounters
 from metaraft.protocol.commands.bucket_snapshots import AddSnapshot
 from metaraft.protocol.commands.buckets import SetVersioning
 from metaraft.protocol.commands.chunks import Ack, AddHolders, DropHolder, DropSurplus, StoredChunk, SurplusReplica

@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from api.cli.hosts.places import MemberPlace
-from api.cli.hosts.removal_plan import plan_removal
+from api.admin.hosts.places import MemberPlace
+from api.admin.hosts.removal_plan import plan_removal
 from cluster.config import TcpAddress
 from cluster.errors import Refused
 from cluster.node_keys.registry import KeyEntry, NodeKey, Registry

@@ -5,13 +5,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from api.cli.check.consistency import Report
-from api.cli.disks.last_replicas import removed_disks
+from api.admin.check.consistency import Report
+from api.admin.disks.last_replicas import removed_disks
 from api.cli.disks.replace import Plan, refuse_last_replicas, take_into_use
 from cluster.errors import Refused
 from metaraft.protocol.commands.chunks import Ack, AddHolders, DropHolder, StoredChunk
 from metaraft.protocol.model import Replicated
-from tests.api.cli.disks.test_remove import disks_of, leave_on, space_of
+from tests.api.admin.disks.test_remove import disks_of, leave_on, space_of
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import rows, steward, stored
 

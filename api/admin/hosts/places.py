@@ -6,15 +6,14 @@ from collections.abc import Collection, Mapping
 import msgspec
 import trio
 
-from api.cli.disks.movement import deadline
+from api.admin.disks.movement import deadline
 from api.data.nodes import NodeState
 from api.data.space import disks_in_use, disks_of_node, host_of_disk
-from cluster.config import Address, Config, MemberConfig, TcpAddress, address
+from cluster.config import Address, Config, TcpAddress, address
 from cluster.errors import Refused, Unavailable
-from cluster.local.sections import move_member, write_members
 from cluster.node_keys.registry import Registry
 from cluster.ports import host_of
-from metaraft.protocol.addresses import dial_address, remembered, with_members
+from metaraft.protocol.addresses import dial_address, with_members
 from metaraft.protocol.client import MetaClient, Metadata
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.messages import Method, decode_members
@@ -140,18 +139,6 @@ async def publish_addresses(meta: Metadata, config: Config, info: SpaceInfo) -> 
             if not disk.address or (host_of(address(place, config.base)) and not host_of_disk(disk)):
                 located = msgspec.structs.replace(disk, address=place)
                 await meta.commit(RegisterDisk(located), deadline=deadline(config))
-
-
-def follow_members(config: Config, members: Collection[MemberPlace]) -> list[MemberConfig]:
-    """Write the members that were added, removed or moved to cluster.toml, and return the former sections of those that
-    moved. Raises Refused (BadConfig)."""
-    moved, places = [], {member.name: member.address for member in members}
-    for known in write_members(config.base, with_members(config, remembered(config))).member:
-        place = places.get(known.name)
-        if isinstance(place, TcpAddress) and place != address(known.dial or known.listen, config.base):
-            move_member(config.base, known.name, place)
-            moved.append(known)
-    return moved
 
 
 def describe_survival(members: Collection[MemberPlace]) -> str:

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 import trio
 
-from api.cli.disks.movement import copies_needed, leaving, rebalancing, why_needed
+from api.admin.disks.movement import copies_needed, leaving, rebalancing, why_needed
 from api.cli.disks.remove import DiskRemoval, complete_removal, was_removed
 from cluster.errors import Refused
 from metaraft.protocol.command_and_query import Command, Query

@@ -1,0 +1,1 @@
+"""Compares the metadata with the disks, and repairs what differs."""

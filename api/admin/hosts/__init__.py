@@ -1,0 +1,1 @@
+"""Finds what runs on each host, and removes a host."""
