@@ -1,17 +1,16 @@
 """The table of storage classes that `trilith class list` and `trilith status` print."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
+from api.cli.output import table
 from api.operator.schema import ClassFacts
 from cluster.text import human_bytes, plural
 
 
-def class_table(classes: Sequence[ClassFacts]) -> Iterator[str]:
+def class_table(classes: Sequence[ClassFacts]) -> list[str]:
     """A heading, and a line for each class."""
     rows = [("class", "scheme", "content", "used", "usable", "may be lost", "disks"), *map(_cells, classes)]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for row in rows:
-        yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
+    return table(rows).splitlines()
 
 
 def _cells(one: ClassFacts) -> tuple[str, ...]:

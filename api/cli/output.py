@@ -8,7 +8,7 @@ import contextlib
 import functools
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import click
@@ -197,6 +197,13 @@ def meter(*, quiet: bool = False, in_bytes: bool = True) -> Iterator[Meter]:
         *columns, console=Console(stderr=True), transient=True, redirect_stdout=False, redirect_stderr=False
     ) as progress:
         yield Meter(progress)
+
+
+def table(rows: Sequence[Sequence[str]]) -> str:
+    """The rows as lines with aligned columns."""
+    cells = [[*map(shown, row)] for row in rows]
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in cells)
 
 
 def describe_space(space: Capacity) -> str:

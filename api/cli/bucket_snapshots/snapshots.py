@@ -6,7 +6,7 @@ import msgspec
 from api.cli.bucket_snapshots.points import resolve, snapshots_and_history
 from api.cli.bucket_snapshots.settings import describe_snapshots, remove_snapshot
 from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster, yes_option
-from api.cli.output import command, confirm, print_json, say
+from api.cli.output import command, confirm, print_json, say, table
 from api.cli.shell.names import complete_bucket
 from api.client.http import decode
 from api.client.paths import bucket_path
@@ -70,13 +70,12 @@ def snapshots(name: str, directory: str | None, endpoint: str | None, as_json: b
     if as_json:
         print_json({"bucket": name, **msgspec.to_builtins(past)})
         return
-    rows = [["label", "taken", "objects", "size", "holds", "alias"]] if past.snapshots else []
+    rows = [["label", "taken", "objects", "size", "holds", "alias"]]
     for one in past.snapshots:
         sizes = map(human_bytes, (one.bytes, one.held_bytes))
-        rows.append([shown(one.label), shown(one.created), str(one.objects), *sizes, shown(one.alias)])
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for row in rows:
-        click.echo("  ".join(map(str.ljust, row, widths)).rstrip())
+        rows.append([one.label, one.created, str(one.objects), *sizes, one.alias])
+    if past.snapshots:
+        click.echo(table(rows))
     for line in describe_snapshots(past) or ["no snapshots"]:
         click.echo(line)
 

@@ -7,9 +7,8 @@ import msgspec
 import trio
 
 from api.cli.options import config_of, dir_option, json_option
-from api.cli.output import command, describe_space, print_json
+from api.cli.output import command, describe_space, print_json, table
 from api.cli.session import operate
-from api.client.progress import shown
 from api.data.layout import capacity_of
 from api.data.nodes import Nodes, NodeState
 from api.data.space import disks_in_use
@@ -57,9 +56,7 @@ def show(directory: str | None, as_json: bool) -> None:
         print_json(found)
         return
     rows = [("name", "zone", "weight", "capacity", "free", "chunks", "state"), *map(_cells, found)]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for row in rows:
-        click.echo("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+    click.echo(table(rows))
     if space.file_systems:
         click.echo(describe_space(space))
 
@@ -94,7 +91,7 @@ def _down_s(disk: Disk, now_ms: int) -> int | None:
 def _cells(node: Listed) -> tuple[str, ...]:
     total, free = ("-" if size is None else human_bytes(size) for size in (node.bytes_total, node.bytes_free))
     chunks = "-" if node.chunks is None else str(node.chunks)
-    return shown(node.name), shown(node.zone), str(node.weight), total, free, chunks, describe(node)
+    return node.name, node.zone, str(node.weight), total, free, chunks, describe(node)
 
 
 def describe(node: Listed) -> str:

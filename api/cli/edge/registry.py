@@ -6,7 +6,7 @@ import click
 import msgspec
 
 from api.cli.options import TEXT, operator_client, reaches_operator
-from api.cli.output import command, print_json, say
+from api.cli.output import command, print_json, say, table
 from api.client.http import decode
 from api.client.progress import shown
 from api.origin.schema import EdgeAdded, EdgeFacts, EdgeList, NewEdge
@@ -57,9 +57,7 @@ def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
         say("there is no edge; `trilith edge add NAME` adds one")
     else:
         rows = [_COLUMNS, *map(_row, found.edges)]
-        widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-        for row in rows:
-            click.echo(shown("  ".join(map(str.ljust, row, widths)).rstrip()))
+        click.echo(table(rows))
 
 
 @click.command()

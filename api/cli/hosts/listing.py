@@ -3,7 +3,7 @@
 import click
 
 from api.cli.options import dir_option, json_option
-from api.cli.output import command, print_json
+from api.cli.output import command, print_json, table
 from api.client.endpoint import find
 from api.client.http import Client, decode
 from api.client.progress import shown
@@ -28,9 +28,8 @@ def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
         print_json(facts.hosts)
         return
     rows = [("host", "state", "capacity", "free", "disks", "members"), *map(_cells, facts.hosts)]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
-    for line in (*lines, *host_reasons(facts)):
+    click.echo(table(rows))
+    for line in host_reasons(facts):
         click.echo(shown(line))
 
 
