@@ -40,6 +40,8 @@ metaraft.storage < metaraft.members
 chunkd.protocol < chunkd.store < chunkd
 api.http < api.encryption < api.access, api.data
 api.http < api.server
+api.data.coding < api.data
+api.operations < api.operations.transactions < api.native, api.s3.protocol
 api.data < api.host_sync < api.operator, api.steward
 api.openapi < api.native
 api.access.policies < api.access

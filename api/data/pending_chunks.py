@@ -11,9 +11,9 @@ import trio
 
 from api.data.chunk_upload import ChunkUpload, NamedChunk, Put, Resources
 from api.data.coding.fragments import buffer_bytes
-from api.data.coding.upload import StripeUpload, encoded
 from api.data.replica_upload import ReplicaUpload
 from api.data.space import METADATA_SHARE
+from api.data.stripe_upload import StripeUpload, encoded
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError, Unavailable
 from cluster.limits import CHUNK_BYTES

@@ -16,8 +16,6 @@ from typing import Any
 import trio
 
 from api.data.buffers import PIECE_BYTES, Buffer, BufferPool
-from api.data.coding.reader import StripeReader
-from api.data.coding.sources import Sources
 from api.data.download import Download, Fetch
 from api.data.locations import Location, Locations
 from api.data.nodes import Nodes
@@ -25,6 +23,8 @@ from api.data.pipe import filled
 from api.data.read_notes import ReadNotes
 from api.data.replica_reader import Fault, ReadContext, ReplicaReader, Sink, read_hashes
 from api.data.segments import Pages, Segment
+from api.data.stripe_reader import StripeReader
+from api.data.stripe_sources import Sources
 from api.encryption.cipher import ObjectKey
 from api.encryption.decryption import inline_content
 from chunkd.protocol.client import ChunkClient

@@ -50,6 +50,7 @@ from api.operations.names import decode_key
 from api.operations.operations import Operations
 from api.operations.permissions.bucket_access import BucketAccess
 from api.operations.quotas import require_operator
+from api.operations.transactions.transactions import Transactions
 from api.operations.values import Source, maybe_upload_id
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
@@ -307,7 +308,7 @@ def compose_native(
     websites = WebsiteHandlers(operations.buckets, config)
     snapshots = SnapshotHandlers(operations, limits)
     diff = DiffHandler(operations, access.authorizer, cursors)
-    transactions = TransactionHandler(operations.transactions, access.authorizer, limits)
+    transactions = TransactionHandler(Transactions(operations), access.authorizer, limits)
     page = ("limit", "prefix", "delimiter", "cursor")
     return NativeDialect(
         authenticator,

@@ -17,8 +17,6 @@ from api.operations.objects import Objects
 from api.operations.quotas import Quotas
 from api.operations.replications import Replications
 from api.operations.rewrites import Rewrites
-from api.operations.transactions.plan import Services
-from api.operations.transactions.transactions import Transactions
 from api.operations.upload_parts import UploadParts
 from api.operations.upload_reads import UploadReads
 from api.operations.uploads import Uploads
@@ -29,7 +27,7 @@ from metaraft.protocol.model import Scheme
 
 @dataclass(frozen=True, slots=True)
 class Operations:
-    """The operations that the dialects call."""
+    """The operations that the dialects call, and the parts with which `Transactions` combines them."""
 
     buckets: Buckets
     objects: Objects
@@ -43,7 +41,10 @@ class Operations:
     feeds: Feeds
     rewrites: Rewrites
     snapshots: Snapshots
-    transactions: Transactions
+    meta: AccessMetadata
+    commits: Commits
+    writer: Writer
+    keys: ObjectKeys
 
     @classmethod
     def over(
@@ -72,24 +73,21 @@ class Operations:
         commits = Commits(meta, clock, commit_s)
         objects = Objects(meta, buckets, writer, reader, commits, keys)
         reads = UploadReads(meta, keys)
-        parts = UploadParts(meta, reads, objects, writer, commits, keys, limits)
-        uploads, listing = Uploads(reads, objects, buckets, commits, keys, limits), Listing(meta, clock)
-        quotas, lifecycles = Quotas(meta, buckets), Lifecycles(meta, buckets, day_s)
-        replications, feeds = Replications(meta, buckets), Feeds(meta, limits, clock, commit_s)
-        transactions = Transactions(meta, Services(buckets, commits, objects, uploads, writer, keys))
-        rewrites, snapshots = Rewrites(meta, buckets, keys, authorizer, clock), Snapshots(meta, clock)
         return cls(
             buckets,
             objects,
-            uploads,
-            parts,
+            Uploads(reads, objects, buckets, commits, keys, limits),
+            UploadParts(meta, reads, objects, writer, commits, keys, limits),
             reads,
-            listing,
-            quotas,
-            lifecycles,
-            replications,
-            feeds,
-            rewrites,
-            snapshots,
-            transactions,
+            Listing(meta, clock),
+            Quotas(meta, buckets),
+            Lifecycles(meta, buckets, day_s),
+            Replications(meta, buckets),
+            Feeds(meta, limits, clock, commit_s),
+            Rewrites(meta, buckets, keys, authorizer, clock),
+            Snapshots(meta, clock),
+            meta,
+            commits,
+            writer,
+            keys,
         )

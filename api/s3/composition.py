@@ -10,6 +10,7 @@ from api.access.keyring import Keyring
 from api.events.notifications.buckets import Notifications
 from api.operations.operations import Operations
 from api.operations.permissions.bucket_access import BucketAccess
+from api.operations.transactions.transactions import Transactions
 from api.s3.auth.authentication import SignatureAuthentication
 from api.s3.buckets.buckets import BucketHandlers
 from api.s3.buckets.configurations import ConfigurationHandlers
@@ -146,7 +147,7 @@ def object_handlers(
         "CopyObject": CopyHandler(
             operations.objects, operations.buckets, authorizer, new_objects, limits, long_responses, lifecycles
         ).put,
-        "RenameObject": RenameHandler(operations.transactions, authorizer).put,
+        "RenameObject": RenameHandler(Transactions(operations), authorizer).put,
         "GetObject": downloads.get,
         "HeadObject": downloads.get,
         "DeleteObject": objects.delete,

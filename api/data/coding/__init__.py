@@ -1,1 +1,1 @@
-"""Erasure coding: the format of fragments, and how a stripe is placed, written and read."""
+"""Erasure coding: the code, the format of fragments, and how a stripe is placed."""

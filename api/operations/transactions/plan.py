@@ -8,20 +8,18 @@ from functools import partial
 import trio
 
 from api.access.call import Call
-from api.data.writer import Stored, Writer
+from api.data.writer import Stored
 from api.encryption.choice import Choice, chosen
 from api.http.digests import ExpectedDigests
 from api.http.ranges import Span
-from api.kms.object_keys import NewKey, ObjectKeys
-from api.operations.buckets import Buckets
-from api.operations.commits import Commits
+from api.kms.object_keys import NewKey
 from api.operations.copies import may_share
-from api.operations.object_reads import Reads, opened, refuse_archived
+from api.operations.object_reads import opened, refuse_archived
+from api.operations.operations import Operations
 from api.operations.put_command import put_command, storing
 from api.operations.transactions.rights import Rights
 from api.operations.transactions.sources import Predicted, Sources
 from api.operations.transactions.steps import Check, Complete, Copy, Delete, Put, Rename, Step, Tag, numbered
-from api.operations.uploads import Uploads
 from api.operations.values import NewObject, Unlocked
 from cluster.errors import Refused, TrilithError
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetTags
@@ -31,18 +29,6 @@ CONCURRENT_STORES = 8
 """Contents of one transaction that are stored at once (chosen: few, so that other requests do not wait)."""
 
 
-@dataclass(frozen=True, slots=True)
-class Services:
-    """The operations and the data path that a transaction uses."""
-
-    buckets: Buckets
-    commits: Commits
-    reads: Reads
-    uploads: Uploads
-    writer: Writer
-    keys: ObjectKeys
-
-
 @dataclass(slots=True)
 class Plan:
     """One attempt at a transaction. Its contents can be committed while `stack` is open.
@@ -50,7 +36,7 @@ class Plan:
     `unshared` has the numbers of the copies that must not share the chunks of their sources.
     """
 
-    services: Services
+    operations: Operations
     rights: Rights
     sources: Sources
     stack: AsyncExitStack
@@ -99,7 +85,7 @@ class Plan:
                 return None
             case Complete(upload_id=upload_id, parts=parts):
                 self.sources.note_completed(name)
-                return await self.services.uploads.completion(name, upload_id, parts, condition, call)
+                return await self.operations.uploads.completion(name, upload_id, parts, condition, call)
             case Copy():
                 return await self._copy(number, step, await self._source(step, call), call)
             case Rename():
@@ -117,7 +103,7 @@ class Plan:
                 return CheckObject(name.bucket, name.key, condition, name.which)
 
     async def _choice(self, bucket: str, asked: Choice | None, call: Call) -> Choice | None:
-        return chosen(asked, await self.services.buckets.for_writing(bucket, call, asked))
+        return chosen(asked, await self.operations.buckets.for_writing(bucket, call, asked))
 
     async def _source(self, step: Copy | Rename, call: Call) -> Predicted:
         try:
@@ -130,7 +116,7 @@ class Plan:
 
     async def _rename(self, step: Rename, source: Predicted, call: Call) -> RenameObject:
         bucket, old, new = step.name.bucket, step.source.key, step.name.key
-        await self.services.keys.allow_rename(source.properties.encryption, (bucket, old), (bucket, new), call)
+        await self.operations.keys.allow_rename(source.properties.encryption, (bucket, old), (bucket, new), call)
         self.sources.note_deleted(step.source)
         self.sources.note_written(step.name, source.properties, source.content)
         owner = call.principal.name
@@ -148,7 +134,7 @@ class Plan:
         if choice is not None and source.revision is not None and isinstance(content, Unlocked):
             shares = may_share(content.found.version, None, choice, None)
             if shares:
-                encryption = await self.services.keys.shared(
+                encryption = await self.operations.keys.shared(
                     content.found.version, content.key, choice, (name.bucket, name.key), call
                 )
         if not shares or number in self.unshared:
@@ -178,30 +164,30 @@ class Plan:
         if isinstance(found := source.content, bytes):
             return found
         refuse_archived(found, found.key)
-        return await self.services.reads.unlock(found, found.key, None, call)
+        return await self.operations.objects.unlock(found, found.key, None, call)
 
     async def _write(self, number: int, step: Step, new: NewObject, content: Unlocked | bytes, call: Call) -> None:
         """Plan to store a content as a new object."""
         name = step.name
         key = None
         if new.encryption is not None:
-            key = await self.services.keys.new(new.encryption, (name.bucket, name.key), call)
+            key = await self.operations.keys.new(new.encryption, (name.bucket, name.key), call)
         self.sources.note_written(name, new, content if isinstance(content, bytes) else content.found)
         self._stores[number] = partial(self._store, number, step, new, key, content, call)
 
     async def _store(
         self, number: int, step: Step, new: NewObject, key: NewKey | None, content: Unlocked | bytes, call: Call
     ) -> None:
-        services, expected = self.services, ExpectedDigests()
-        call = services.commits.renewed(call)  # the contents before this one may have taken long
-        row = await services.buckets.for_writing(step.name.bucket, call)
+        operations, expected = self.operations, ExpectedDigests()
+        call = operations.commits.renewed(call)  # the contents before this one may have taken long
+        row = await operations.buckets.for_writing(step.name.bucket, call)
         if isinstance(content, bytes):
             size, body = len(content), opened(content)
         else:
             version = content.found.version
             size, expected = version.size, ExpectedDigests(algorithms=(*version.checksums,) or ("CRC64NVME",))
-            body = opened(services.reads.content(content.found, Span(0, size), call, content.key))
+            body = opened(operations.objects.content(content.found, Span(0, size), call, content.key))
         async with body as pieces:
-            context = await storing(services.writer, pieces, size, expected, row, new, key, call)
+            context = await storing(operations.writer, pieces, size, expected, row, new, key, call)
             stored = self.stored[number] = await self.stack.enter_async_context(context)
         self._builders[number] = partial(put_command, row, step.name.key, new, stored, key, step.condition, call)

@@ -15,12 +15,12 @@ from api.access.call import Call
 from api.http.conditions import with_header
 from api.http.messages import Notes
 from api.operations.commits import commit
-from api.operations.transactions.plan import Plan, Services
+from api.operations.operations import Operations
+from api.operations.transactions.plan import Plan
 from api.operations.transactions.rights import Rights
 from api.operations.transactions.sources import Sources
 from api.operations.transactions.steps import Step, numbered, operation_of
 from cluster.errors import Refused, TrilithError, Unavailable
-from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.transactions import Transact
 from metaraft.protocol.results import Transacted
 
@@ -32,8 +32,7 @@ _OUTDATED = frozenset({"SourceChanged", "UploadChanged", "EncryptionChanged", "N
 class Transactions:
     """The operation that runs a transaction."""
 
-    meta: Metadata
-    services: Services
+    operations: Operations
 
     async def run(
         self, steps: Sequence[Step], rights: Rights, call: Call, notes: Sequence[Notes], *, is_token: bool = False
@@ -49,7 +48,7 @@ class Transactions:
         request = ""
         if call.idempotency is not None:
             asked = msgspec.msgpack.encode([(type(step).__name__, step) for step in steps], order="sorted")
-            request = self.services.keys.hidden(blake3(asked).digest()).hex()
+            request = self.operations.keys.hidden(blake3(asked).digest()).hex()
         # Even a retry that is denied gets the first result. So the key names the user or role, not only the account.
         caller = call.principal.caller
         key = call.commit_key("Transact", "", "", (caller.parent_arn or caller.arn, None if is_token else request))
@@ -103,12 +102,12 @@ class _Run:
             call.notes = own
 
     async def _plan_and_commit(self, call: Call) -> Transacted:
-        services, commits, unshared = self.transactions.services, self.transactions.services.commits, set[int]()
+        operations, commits, unshared = self.transactions.operations, self.transactions.operations.commits, set[int]()
         while True:
             admitted = dict(call.admitted)
             try:
                 async with AsyncExitStack() as stack:
-                    plan = Plan(services, self.rights, Sources(services.reads), stack, unshared)
+                    plan = Plan(operations, self.rights, Sources(operations.objects), stack, unshared)
                     await self._fill(plan, commits.renewed(call))
                     return await self._commit(plan, call)
             except TrilithError as error:
@@ -121,7 +120,7 @@ class _Run:
                 is_replaced = error.code == "NoSuchBucket" and admitted != call.admitted
                 if not (is_replaced or error.code in _OUTDATED) or commits.is_over(call):
                     raise
-                services.buckets.forget(self.steps[number].name.bucket)
+                operations.buckets.forget(self.steps[number].name.bucket)
 
     async def _fill(self, plan: Plan, call: Call) -> None:
         for number, step in enumerate(self.steps):
@@ -130,7 +129,7 @@ class _Run:
         await plan.store()
 
     async def _commit(self, plan: Plan, call: Call) -> Transacted:
-        meta, commits = self.transactions.meta, self.transactions.services.commits
+        meta, commits = self.transactions.operations.meta, self.transactions.operations.commits
         call = commits.renewed(call)
         while True:
             try:
@@ -152,9 +151,9 @@ class _Run:
         """
         if self.key is None:
             return None
-        deadline = self.transactions.services.commits.renewed(call).deadline
+        deadline = self.transactions.operations.commits.renewed(call).deadline
         try:
-            return await self.transactions.meta.commit(
+            return await self.transactions.operations.meta.commit(
                 Transact(()), deadline=deadline, key=self.key, trace_id=call.trace_id
             )
         except Unavailable as error:

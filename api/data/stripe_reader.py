@@ -16,9 +16,9 @@ from collections.abc import Awaitable, Callable
 from api.data.buffers import PIECE_BYTES, BufferPool
 from api.data.coding.fragments import buffer_bytes
 from api.data.coding.reed_solomon import solve
-from api.data.coding.sources import Sources, Window
 from api.data.replica_reader import LINGER_S, ReadContext, ReplicaReader, Sink
 from api.data.segments import Segment
+from api.data.stripe_sources import Sources, Window
 from chunkd.protocol.chunk_format import cover, first_wrong
 from cluster.limits import BLOCK_BYTES
 from metaraft.protocol.queries.stripes import ListedStripe

@@ -15,7 +15,7 @@ from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.model import Coded, Replicated
 from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.chunk_daemons import all_returned
-from tests.api.data.coding.striped import coded_operations, file_of, put_whole, stop, stored_bytes, stripes_of
+from tests.api.data.striped import coded_operations, file_of, put_whole, stop, stored_bytes, stripes_of
 from tests.api.local_operations import NOTHING_EXPECTED, PLAIN, Body
 from tests.polling import until
 from tests.seeded import random_bytes

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from api.data.coding import reader
+from api.data import stripe_reader
 from api.data.coding.fragments import Shape
 from chunkd.protocol.chunk_format import DATA_OFFSET
 from chunkd.protocol.client import ChunkClient
@@ -20,7 +20,7 @@ from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.model import Coded, Replicated
 from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.chunk_daemons import all_returned
-from tests.api.data.coding.striped import ZONES, coded_operations, daemon_of, file_of, flip, put_whole, stop
+from tests.api.data.striped import ZONES, coded_operations, daemon_of, file_of, flip, put_whole, stop
 from tests.descriptors import watch_descriptors
 from tests.polling import until
 from tests.seeded import random_bytes
@@ -92,7 +92,7 @@ async def test_only_the_needed_blocks_are_read_and_nothing_is_decoded_without_a_
         data = random_bytes(CHUNK_BYTES)
         found, [stripe] = await put_whole(o, "k", data)
         with monkeypatch.context() as patched:
-            patched.delattr(reader, "solve")
+            patched.delattr(stripe_reader, "solve")
             assert await o.content(found, 3 * MIB + 5, 3 * MIB + 105) == data[3 * MIB + 5 :][:100]
         assert fetched == [(stripe.fragments[1].fragment_id, 100)]
         await stop(o, *(daemon_of(o, stripe.holders[index][0]) for index in (1, 3)))
@@ -138,7 +138,7 @@ async def test_a_fragment_is_replaced_in_mid_stream(tmp_path, fault):
 
 
 async def test_a_client_that_pauses_holds_no_window(tmp_path, monkeypatch):
-    monkeypatch.setattr(reader, "LINGER_S", 0.0)
+    monkeypatch.setattr(stripe_reader, "LINGER_S", 0.0)
     async with coded_operations(tmp_path) as o:
         data, read = random_bytes(SIZE), bytearray()
         found, [stripe] = await put_whole(o, "k", data)

@@ -1,6 +1,6 @@
 """Fetches what decoding needs from whichever fragments of a stripe work: windows, and the hash list of the chunk.
 
-`api.data.coding.reader` has the rules.
+`api.data.stripe_reader` has the rules.
 """
 
 from collections.abc import Awaitable, Callable
