@@ -39,4 +39,6 @@ def refuse_change(action: str, alias: str, call: Call) -> None:
     """Raises Refused (AccessDenied) unless the action only reads."""
     if not action.startswith(_READING):
         call.notes.refuse("an alias is read-only")
-        raise Refused("AccessDenied", f"{alias!r} shows a bucket's past and is read-only, so {action} is not possible")
+        raise Refused(
+            "AccessDenied", f"{alias!r} shows a bucket as it was and is read-only, so {action} is not possible"
+        )

@@ -43,7 +43,7 @@ class SnapshotHandlers:
 
     @described("list_snapshots", returns=schema.Past)
     async def get(self, request: NativeRequest) -> Response:
-        """The snapshots, the schedules and the history of a bucket, and what they keep."""
+        """The snapshots, the schedules and the history of a bucket, and what they preserve."""
         found = await self._snapshots.find(request.bucket, request.call)
         past, bucket = found.past, found.past.bucket
         body = schema.Past(
@@ -66,7 +66,7 @@ class SnapshotHandlers:
 
     @described("remove_snapshot")
     async def remove(self, request: NativeRequest) -> Response:
-        """Remove a snapshot: 204. What only this snapshot kept is freed in the background."""
+        """Remove a snapshot: 204. What only this snapshot preserved is freed in the background."""
         await self._snapshots.change(RemoveSnapshot(request.bucket, request.label), request.call)
         return Response(204)
 
@@ -79,7 +79,7 @@ class SnapshotHandlers:
 
     @described()
     async def delete_history(self, request: NativeRequest) -> Response:
-        """Turn the history off: 204. What only the history kept is freed in the background."""
+        """Turn the history off: 204. What only the history preserved is freed in the background."""
         await self._snapshots.change(SetHistory(request.bucket, 0), request.call)
         return Response(204)
 

@@ -26,8 +26,8 @@ def wrong_snapshot_rows(rows: Reader, space: int) -> Iterator[str]:
         bucket = decode_bucket(value)
         if bucket.snapshot or bucket.history_ms or bucket.bucket_id in with_rows:
             with_rows.discard(bucket.bucket_id)
-            yield from (f"the past of the bucket {bucket.name!r}: {fault}" for fault in _faults(rows, bucket))
-    yield from (f"rows of the past of the deleted bucket {bucket_id} are left over" for bucket_id in sorted(with_rows))
+            yield from (f"the snapshots or history of {bucket.name!r}: {fault}" for fault in _faults(rows, bucket))
+    yield from (f"rows of snapshots of the deleted bucket {bucket_id} are left over" for bucket_id in sorted(with_rows))
 
 
 def _bucket_ids(rows: Reader, space: int, kind: Kind) -> Iterator[int]:

@@ -26,13 +26,6 @@ from cluster.errors import UNDECODABLE
 from metaraft.protocol import commands
 from metaraft.protocol.clock import TOLERANCE_MS, Clock
 from metaraft.protocol.command_and_query import Done
-from metaraft.protocol.commands import bucket_snapshots as past
-from metaraft.protocol.commands import jobs, replication
-from metaraft.protocol.commands import rewrites as rewriting
-from metaraft.protocol.commands.classes import AddClass, RemoveClass, SetClassDisks
-from metaraft.protocol.commands.node_keys import SetHostState, SetRegistry, SetSharedFiles
-from metaraft.protocol.commands.quotas import SetQuota
-from metaraft.protocol.commands.targets import RemoveTarget, SetTarget
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.iam import commands as access
 from metaraft.protocol.levels import version_needed
@@ -64,13 +57,13 @@ from metaraft.state import (
     objects,
     parts,
     quotas,
+    replication,
     rewrapping,
     rewrites,
     targets,
     trash,
     uploads,
 )
-from metaraft.state import replication as links
 from metaraft.state.bucket_snapshots.history import set_history
 from metaraft.state.bucket_snapshots.snapshots import add_snapshot, remove_snapshot, set_schedules
 from metaraft.state.bucket_snapshots.trimming import erase_key, tend_snapshots
@@ -148,15 +141,15 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.buckets.SetScheme: _in_bucket(buckets.set_scheme),
     commands.buckets.SetBucketEncryption: _in_bucket(buckets.set_bucket_encryption),
     commands.buckets.SetBucketSetting: _in_bucket(buckets.set_bucket_setting),
-    SetQuota: quotas.set_quota,
-    AddClass: add_class,
-    SetClassDisks: set_class_disks,
-    RemoveClass: remove_class,
-    SetTarget: targets.set_target,
-    RemoveTarget: targets.remove_target,
-    SetRegistry: set_registry,
-    SetSharedFiles: set_shared_files,
-    SetHostState: set_host_state,
+    commands.quotas.SetQuota: quotas.set_quota,
+    commands.classes.AddClass: add_class,
+    commands.classes.SetClassDisks: set_class_disks,
+    commands.classes.RemoveClass: remove_class,
+    commands.targets.SetTarget: targets.set_target,
+    commands.targets.RemoveTarget: targets.remove_target,
+    commands.node_keys.SetRegistry: set_registry,
+    commands.node_keys.SetSharedFiles: set_shared_files,
+    commands.node_keys.SetHostState: set_host_state,
     commands.objects.PutObject: objects.put_object,
     commands.objects.CopyObject: objects.copy_object,
     commands.objects.DeleteObject: _in_bucket(objects.delete_object),
@@ -177,21 +170,21 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.lifecycle.RestoreObject: _in_bucket(lifecycle.restore_object),
     commands.lifecycle.SetLifecycle: _in_bucket(lifecycle.set_lifecycle),
     commands.lifecycle.Expire: fenced(_in_bucket(lifecycle.expire)),
-    jobs.StartJob: start_job,
-    jobs.AdvanceJob: fenced(advance_job),
-    jobs.SetJobState: fenced(set_job_state),
-    jobs.RenamePrefix: rename_prefix,
-    past.AddSnapshot: _in_bucket(add_snapshot),
-    past.RemoveSnapshot: _in_bucket(remove_snapshot),
-    past.SetHistory: _in_bucket(set_history),
-    past.SetSchedules: _in_bucket(set_schedules),
-    past.EraseKey: _in_bucket(erase_key),
-    past.TendSnapshots: fenced(_in_bucket(tend_snapshots)),
-    replication.SetReplication: _in_bucket(links.set_replication),
-    replication.AdvanceLink: fenced(links.advance_link),
-    replication.NoteDelivery: fenced(links.note_delivery),
-    replication.NoteLinkError: fenced(links.note_link_error),
-    replication.RecheckKey: links.recheck_key,
+    commands.jobs.StartJob: start_job,
+    commands.jobs.AdvanceJob: fenced(advance_job),
+    commands.jobs.SetJobState: fenced(set_job_state),
+    commands.jobs.RenamePrefix: rename_prefix,
+    commands.bucket_snapshots.AddSnapshot: _in_bucket(add_snapshot),
+    commands.bucket_snapshots.RemoveSnapshot: _in_bucket(remove_snapshot),
+    commands.bucket_snapshots.SetHistory: _in_bucket(set_history),
+    commands.bucket_snapshots.SetSchedules: _in_bucket(set_schedules),
+    commands.bucket_snapshots.EraseKey: _in_bucket(erase_key),
+    commands.bucket_snapshots.TendSnapshots: fenced(_in_bucket(tend_snapshots)),
+    commands.replication.SetReplication: _in_bucket(replication.set_replication),
+    commands.replication.AdvanceLink: fenced(replication.advance_link),
+    commands.replication.NoteDelivery: fenced(replication.note_delivery),
+    commands.replication.NoteLinkError: fenced(replication.note_link_error),
+    commands.replication.RecheckKey: replication.recheck_key,
     commands.named_keys.AddNamedKey: named_keys.add_named_key,
     commands.named_keys.ChangeNamedKey: named_keys.change_named_key,
     commands.named_keys.RotateNamedKey: named_keys.rotate_named_key,
@@ -246,10 +239,10 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.chunks.DropHolder: fenced(chunks.drop_holder),
     commands.chunks.Dereference: fenced(trash.dereference),
     commands.chunks.Convert: fenced(conversion.convert),
-    rewriting.EncryptExisting: _in_bucket(buckets.encrypt_existing),
-    rewriting.StagePart: fenced(_in_bucket(rewrites.stage_part)),
-    rewriting.Rewrite: fenced(_in_bucket(rewrites.rewrite)),
-    rewriting.NoteRewriteError: fenced(_in_bucket(rewrites.note_rewrite_error)),
+    commands.rewrites.EncryptExisting: _in_bucket(buckets.encrypt_existing),
+    commands.rewrites.StagePart: fenced(_in_bucket(rewrites.stage_part)),
+    commands.rewrites.Rewrite: fenced(_in_bucket(rewrites.rewrite)),
+    commands.rewrites.NoteRewriteError: fenced(_in_bucket(rewrites.note_rewrite_error)),
     commands.chunks.MarkGarbage: fenced(chunks.mark_garbage),
     commands.steward.AcquireLease: lease.acquire_lease,
     commands.steward.RaiseLevel: _raise_level,

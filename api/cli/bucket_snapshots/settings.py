@@ -80,7 +80,7 @@ def describe_snapshots(past: Past) -> list[str]:
         keepers = [plural(len(past.snapshots), "snapshot")] * bool(past.snapshots) + ["history"] * bool(past.history)
         kept = f"{plural(past.kept_objects, 'former object')}, {human_bytes(past.kept_bytes)}"
         freeing = "; space is being freed" if past.freeing else ""
-        lines.append(f"kept by {' and '.join(keepers) or 'nothing'}: {kept}{freeing}")
+        lines.append(f"preserved by {' and '.join(keepers) or 'nothing'}: {kept}{freeing}")
     return lines
 
 

@@ -123,4 +123,4 @@ def erase(name: str, key: str, yes: bool, directory: str | None, endpoint: str |
     elif versions:
         click.echo(f"erased {plural(versions, 'former version')} of {shown(key)}")
     else:
-        click.echo(f"nothing to erase: the past of {shown(name)} does not have {shown(key)}")
+        click.echo(f"nothing to erase: the snapshots and history of {shown(name)} do not have {shown(key)}")

@@ -34,7 +34,7 @@ const PAGES = {
   changes: { title: "Changes", view: Changes },
   settings: { title: "Settings", view: Settings },
   timeline: { title: "Timeline", view: Timeline },
-  past: { title: "Past", view: Browse },
+  past: { title: "Earlier state", view: Browse },
   diff: { title: "Changes", view: Diff },
   users: { title: "Users", icon: "users", view: Users, needs: "ReadUsers" },
   groups: { title: "Groups", icon: "group", view: Groups, needs: "ReadUsers" },

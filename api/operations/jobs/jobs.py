@@ -42,7 +42,7 @@ class Jobs:
         await self._batches.require_listing(bucket, prefix, acting)
         await self._meta.require_level(3, "a job")
         if bucket not in acting.call.admitted and parse_alias(bucket) is not None:
-            raise Refused("InvalidArgument", "a job takes the name of a bucket and a point in its past, not an alias")
+            raise Refused("InvalidArgument", "a job takes the name of a bucket and a snapshot or a time, not an alias")
         if reads_snapshots:
             await self._authorizer.require(READ_SNAPSHOTS, bucket, "", *acting)
 

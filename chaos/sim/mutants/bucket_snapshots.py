@@ -26,8 +26,8 @@ from metaraft.state.trash import release_body
 _snapshot_mutant = partial(mutant, simulator=simulate_bucket_snapshots)
 
 _ATOMIC = "transactions: all or nothing"
-_EXACT = "the past: a point shows what the bucket had"
-_FREED = "the past: what nothing covers is freed"
+_EXACT = "bucket snapshots: a point shows what the bucket had"
+_FREED = "bucket snapshots: what nothing covers is freed"
 
 
 @mutant("reads half a transaction directly", Transact, "changed_keys", _ATOMIC)

@@ -24,7 +24,7 @@ async def test_snapshots_are_taken_listed_compared_and_removed():
         assert (await trilith("bucket", "alias", "photos", "2h")).stdout == f"{alias}\n", "a label wins over a time"
         _, row, kept = (await trilith("bucket", "snapshots", "photos")).stdout.splitlines()
         assert re.split(" {2,}", row)[2:] == ["2", "10 B", "10 B", alias]
-        assert kept == "kept by 1 snapshot: 2 former objects, 10 B"
+        assert kept == "preserved by 1 snapshot: 2 former objects, 10 B"
         assert f"  {kept}\n" in (await trilith("bucket", "show", "photos")).stdout
         lines = (await trilith("bucket", "diff", "photos", "2h")).stdout.splitlines()
         assert lines == ["added    added\\x1b", "changed  changed", "deleted  deleted", "1 added, 1 changed, 1 deleted"]

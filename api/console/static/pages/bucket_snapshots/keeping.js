@@ -1,4 +1,4 @@
-// How much of its past a bucket keeps: the schedules of snapshots, the length of the history, and the erasure of one key.
+// What a bucket preserves: the schedules of snapshots, the length of the history, and the erasure of one key.
 
 import { html, useState } from "../../vendor/preact.js";
 import { bucketPath, call, query } from "../../parts/api.js";
@@ -50,7 +50,7 @@ export function Keeping({ bucket, past: { schedules, history }, onChange }) {
       erased += done.versions;
       ({ more } = done);
     }
-    if (!erased) throw new Error("The past of this bucket does not have this key.");
+    if (!erased) throw new Error("The snapshots and history of this bucket do not have this key.");
     notify(`${plural(erased, "former version")} erased.`);
     onChange();
   }

@@ -1,4 +1,4 @@
-// The parts that all pages about a bucket's past use. A point is the label of a snapshot, or a time in ISO 8601.
+// The parts that all pages about snapshots and the history use. A point is a snapshot's label, or a time in ISO 8601.
 
 import { html } from "../../vendor/preact.js";
 import { fullTime } from "../../parts/format.js";
