@@ -1,0 +1,89 @@
+"""Calls to the metadata outside a request: with a timeout, page by page, and with a default for an older leader."""
+
+import math
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
+from dataclasses import dataclass
+from typing import Any
+
+import trio
+from msgspec.structs import replace
+
+from cluster.errors import Refused
+from cluster.limits import Timings
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.command_and_query import Command, Query
+from metaraft.protocol.queries.bucket_snapshots import SnapshotSummariesFound
+from metaraft.protocol.queries.buckets import BucketsFound
+from metaraft.protocol.queries.named_keys import NamedKeysFound
+
+type Around = Callable[[], AbstractAsyncContextManager[None]]
+
+
+class MetaCalls:
+    """A client whose calls each have `timings.metadata_deadline_s`, or share the deadline `until`. Every method raises
+    the errors of the client."""
+
+    def __init__(self, client: Metadata, timings: Timings | None = None, *, until: float = math.inf) -> None:
+        assert timings is not None or until < math.inf
+        self.client = client
+        self._timeout_s = math.inf if timings is None else timings.metadata_deadline_s
+        self._until = until
+
+    def deadline(self) -> float:
+        """The deadline of a call that begins now."""
+        return min(self._until, trio.current_time() + self._timeout_s)
+
+    async def commit[R](self, command: Command[R]) -> R:
+        return await self.client.commit(command, deadline=self.deadline())
+
+    async def read[A](self, query: Query[A]) -> A:
+        return await self.client.read(query, deadline=self.deadline())
+
+    async def read_or[A, D](self, query: Query[A], default: D) -> A | D:
+        """The result, or `default` if the leader runs a release that lacks the query."""
+        try:
+            return await self.read(query)
+        except Refused as error:
+            if error.code != "BadQuery":
+                raise
+            return default
+
+    def pages[A](self, query: Query[A], around: Around = nullcontext) -> AsyncIterator[A]:
+        """The pages from that of `query` on. Each read runs inside `around()`, which may throttle it."""
+        return _Pages(self, query, around)
+
+    async def all_pages[A](self, query: Query[A]) -> list[A]:
+        """All pages, or none if the leader runs a release that lacks the query."""
+        if (first := await self.read_or(query, None)) is None:
+            return []
+        return [first] + [page async for page in _Pages(self, _next_query(query, first), nullcontext)]
+
+
+@dataclass(slots=True)
+class _Pages[A](AsyncIterator[A]):
+    """Unlike an async generator, this iterator need not be closed when a loop ends early."""
+
+    calls: MetaCalls
+    query: Query[A] | None
+    around: Around
+
+    async def __anext__(self) -> A:
+        if self.query is None:
+            raise StopAsyncIteration
+        async with self.around():
+            page = await self.calls.read(self.query)
+        self.query = _next_query(self.query, page)
+        return page
+
+
+def _next_query[A](query: Query[A], page: Any) -> Query[A] | None:
+    match page:
+        case BucketsFound():
+            return replace(query, after=page.next_after or page.buckets[-1].name) if page.more else None
+        case NamedKeysFound():
+            return replace(query, after=page.keys[-1].name) if page.more else None
+        case SnapshotSummariesFound():
+            return None if page.next_after is None else replace(query, after=page.next_after)
+        case _:
+            return None if page.cursor is None else replace(query, cursor=page.cursor)
