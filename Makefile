@@ -5,7 +5,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 # One worker for each core of a small machine. With more, the clusters of the tests take the cores from each other.
 WORKERS ?= 2
-PYTEST = $(BIN)/python -m pytest -n $(WORKERS) --dist loadscope --no-loadscope-reorder $(ARGS)
+PYTEST = $(BIN)/python -m pytest -n $(WORKERS) --durations=10 $(ARGS)
 # What `make test-full` runs. tests/parts.py assigns the tests to the parts.
 PARTS ?= cluster nodes exhaustive models faults long clients tools versions
 INSTALLED := $(VENV)/installed
@@ -26,7 +26,7 @@ help:
 	@echo 'make up         a cluster under $(DIR), in the foreground until Ctrl-C'
 	@echo 'make test       lint, types, and the quick tests'
 	@echo 'make test-guarantees  a test on real processes for each guarantee; boto3, the AWS CLI and rclone'
-	@echo 'make test-full  all other tests; PARTS=... chooses among: $(PARTS)'
+	@echo 'make test-full  all other tests, from where it stopped; PARTS=... chooses among: $(PARTS)'
 	@echo 'make versions   a cluster on the lowest and on the newest libraries that pyproject.toml allows'
 	@echo 'make bench      figures of a cluster on this machine, beside the limits of the machine'
 	@echo 'make compatibility  writes docs/compatibility.md from the tests of the S3 dialect'
@@ -69,18 +69,13 @@ test: setup
 test-quick test-guarantees: test-%: setup
 	PYTHONHASHSEED=0 $(PYTEST) --part=$*
 
-test-full: setup
-	@$(MAKE) --no-print-directory --keep-going $(addprefix part-,$(PARTS))
+# Two runs may start at once, and only one of them may install.
+test-full:
+	@flock Makefile $(MAKE) --no-print-directory --silent setup
+	@$(BIN)/python -m tests.full --workers $(WORKERS) --options="$$ARGS" $(PARTS)
 
-part-%: setup
-	@.ci/packages
-	@case $* in clients|tools) sh tests/clients/install.sh ;; esac
-	$(PYTEST) --part=$*
-
-part-versions: versions ;
-
-versions: setup
-	$(BIN)/python .ci/versions.py
+versions:
+	@$(MAKE) --no-print-directory test-full PARTS=versions
 
 compatibility: setup
 	$(BIN)/python -m tests.compatibility

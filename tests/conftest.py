@@ -24,6 +24,7 @@ from xdist.scheduler import LoadScopeScheduling
 
 import cluster.log  # noqa: F401 - sends the log to standard error, before `log_restored` notes its configuration
 import tests.examples  # noqa: F401 - registers the profiles of Hypothesis
+from tests.clients.environments import PROGRAMS
 from tests.folders import wait_removed
 from tests.parts import FAULTS, GATE, PARTS, runs_in
 
@@ -37,7 +38,7 @@ MEMORY_FREE_MIN = 4 << 30
 
 _CLIENTS = PurePosixPath("tests/clients")
 
-pytest_plugins = ["tests.ports", "tests.steady"]
+pytest_plugins = ["tests.ports", "tests.results", "tests.steady"]
 
 
 class _ByFile(LoadScopeScheduling):
@@ -69,6 +70,7 @@ def pytest_configure(config: pytest.Config) -> None:
     part = config.getoption("part")
     settings.load_profile("thorough" if part == "exhaustive" else "quick")
     os.environ.setdefault(SIM_SEED, "1" if part in (None, *GATE) else str(secrets.randbits(40)))  # for the workers too
+    os.environ["PATH"] = os.pathsep.join([str(PROGRAMS), os.environ["PATH"], "/usr/sbin"])
     if os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > MEMORY_FREE_MIN:
         tempfile.tempdir = os.environ.setdefault("TMPDIR", MEMORY)
 
@@ -127,5 +129,6 @@ def log_restored() -> Iterator[None]:
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> _ByFile:
-    """Distribute the tests by file, regardless of `--dist`."""
+    """Distribute the tests by file, regardless of `--dist`, and in the order of their collection."""
+    config.option.loadscopereorder = False
     return _ByFile(config, log)

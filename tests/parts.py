@@ -6,7 +6,7 @@
 GATE = ("quick", "guarantees")
 """The parts that CI runs. Their seeds are fixed, and none of their tests depends on the speed of the machine."""
 
-PARTS = (*GATE, "cluster", "nodes", "exhaustive", "models", "faults", "long", "clients", "tools")
+PARTS = (*GATE, "cluster", "nodes", "exhaustive", "models", "faults", "long", "clients", "tools", "versions")
 
 FAULTS = "tests/probe/test_chaos.py"
 
@@ -16,6 +16,8 @@ _TOOLS = tuple(f"tests/clients/{name}" for name in ("browser", "console", "deplo
 def part_of(test_id, markers):
     if "guarantee" in markers and "[complete" not in test_id:  # for clients, the gate has only the degraded cluster
         return "guarantees"
+    if test_id.startswith("tests/probe/test_library_versions.py"):
+        return "versions"
     if "clients" in markers:
         return "tools" if test_id.startswith(_TOOLS) else "clients"
     if "long" in markers and "probe" in markers:

@@ -1,7 +1,7 @@
 """Installs the clients of PyPI, npm and Maven, each in its own environment, and finds those of Debian.
 
-An environment is created for each list of requirements, and again when the list has changed. `install.sh` installs the
-system packages; `make test-full` runs it first.
+An environment is created for each list of requirements, and again when the list has changed. `.ci/packages` installs
+the other programs; `make test-full` runs it first.
 """
 
 import fcntl
@@ -12,7 +12,10 @@ import venv
 from pathlib import Path
 
 FOLDER = Path(__file__).resolve().parent
-ROOT = FOLDER.parent.parent / ".clients"
+ROOT = (FOLDER.parent.parent / ".clients").resolve()  # a link lets several checkouts share it
+
+PROGRAMS = ROOT / "bin"
+"""Links to the programs of conda-forge. The tests have this folder first on PATH."""
 
 
 class MissingClient(Exception):
@@ -28,9 +31,9 @@ def environment(name: str, requirements: Path | None = None) -> Path:
     with (ROOT / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # another worker may be installing the same environment
         if not stamp.exists() or stamp.read_text() != listed:
-            venv.create(folder, clear=True, with_pip=True)
-            quiet = ["--quiet", "--disable-pip-version-check"]
-            subprocess.run([python, "-m", "pip", "install", *quiet, "-r", requirements], check=True, stdout=sys.stderr)
+            venv.create(folder, clear=True)
+            pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", "--python", python]
+            subprocess.run([*pip, "install", "-r", requirements], check=True, stdout=sys.stderr)
             stamp.write_text(listed)
     return python
 
@@ -65,9 +68,8 @@ def jars(name: str) -> Path:
 def terraform_with_provider() -> tuple[Path, Path]:
     """Terraform on PATH, and the folder of providers that conda-forge installs next to it. Raises MissingClient."""
     found = shutil.which("terraform")
-    if found is None or not (plugins := Path(found).parents[1] / "plugins").is_dir():
-        how = "micromamba create -p DIR -c conda-forge terraform terraform-provider-aws, and put DIR/bin first on PATH"
-        raise MissingClient(f"there is no Terraform with the AWS provider; run {how}")
+    if found is None or not (plugins := Path(found).resolve().parents[1] / "plugins").is_dir():
+        raise MissingClient("there is no Terraform with the AWS provider; `.ci/packages clients` installs it by conda")
     return Path(found), plugins
 
 
@@ -75,7 +77,7 @@ def debian(package: str, file: str) -> Path:
     """A file of a Debian package, usually a program. Raises MissingClient."""
     found = Path(file)
     if not found.exists():
-        how = f"run tests/clients/install.sh as root, or: apt-get install {package}"
+        how = f"run `make test-full` as root, or: apt-get install {package}"
         raise MissingClient(f"there is no {file} of Debian's package {package}; {how}")
     return found
 
@@ -84,5 +86,5 @@ def program(name: str) -> Path:
     """The path of a program on PATH. Raises MissingClient."""
     found = shutil.which(name)
     if found is None:
-        raise MissingClient(f"there is no {name}; run tests/clients/install.sh as root, or: apt-get install {name}")
+        raise MissingClient(f"there is no {name}; run `make test-full` as root, or: apt-get install {name}")
     return Path(found)
