@@ -85,7 +85,7 @@ def _portable(schema: Any) -> Any:
 def _short(name: str) -> str:
     """msgspec puts the module before a name that two types have: `lifecycle.configuration.Rule` is `LifecycleRule`."""
     *module, last = name.split(".")
-    subjects = [part for part in module if part not in ("configuration", "schema")]
+    subjects = [part.removesuffix("_schema") for part in module if part not in ("configuration", "schema")]
     return "".join(subjects[-1:]).title().replace("_", "") + last
 
 
