@@ -58,20 +58,23 @@ def test_s3_operations_with_their_parameters_and_headers() -> None:
 
 async def test_each_s3_operation_is_served() -> None:
     async with running_cluster() as cluster:
-        for request, response in recorded("s3 responses"):
+        for request, response in dict.fromkeys(recorded("s3 responses")):
             assert await interface.s3_response(cluster, request) == response, request
 
 
 async def test_each_iam_and_sts_action_is_served_and_accepts_its_parameters() -> None:
     async with running_cluster() as cluster:
-        for action, response in recorded("iam responses"):
+        for action, response in dict.fromkeys(recorded("iam responses")):
             assert await interface.iam_response(cluster, action) == response, action
         for action, parameters in recorded("iam actions"):  # unsigned, so that no action changes anything
             assert "unsupported" not in await interface.iam_response(cluster, action, parameters, sign=False), action
 
 
-async def test_metrics() -> None:
+async def test_metrics_fields_of_the_status_and_names_in_the_openapi_documents() -> None:
     async with running_cluster() as cluster:
+        assert set(recorded("status fields")) - set(await interface.status_fields(cluster)) == set()
+        for section, present in (await interface.openapi(cluster)).items():
+            assert missing(section, present) == []
         assert set(recorded("metrics")) - (await interface.metrics(cluster)).items() == set()
 
 

@@ -2,8 +2,8 @@
 
     .venv/bin/python -m tests.stored.interface > tests/stored/interface-N.json
 
-`interface-1.json` describes commit 4288a60 and has only some of the sections. `interface-2.json` was written by this
-module with the program of commit bb3c8c7. Before you record a release, add its new routes to `routes.py`.
+`interface-1.json` describes commit 4288a60 and has only some of the sections. This module wrote the others, each with
+the program of its release (`releases.py`). Before you record a release, add its new routes to `routes.py`.
 """
 
 import contextlib
@@ -179,6 +179,43 @@ async def metrics(cluster: WholeCluster) -> dict[str, str]:
     return dict(re.findall(r"^# TYPE (\S+) (\S+)", response.body.decode(), re.MULTILINE))
 
 
+async def openapi(cluster: WholeCluster) -> dict[str, dict[str, list[str]]]:
+    """The names in both OpenAPI documents, from which generated clients take those of their methods, classes and
+    fields. The schemas include all fields of the status."""
+    operations, schemas = {}, {}
+    for port, app in (("object", cluster.apps.object), ("operator", cluster.apps.operator)):
+        document = (await cluster.call("GET", "/openapi.json", app=app)).json
+        for path, methods in document["paths"].items():
+            for method, each in methods.items():
+                parameters = [f"{one['in']} {one['name']}" for one in each["parameters"]]
+                names = [each["operationId"], f"tag {each['tags'][0]}", *parameters, *_schema_names(each)]
+                operations[f"{port} {method.upper()} {path}"] = names
+        for name, schema in document["components"]["schemas"].items():
+            fields = schema.get("properties", {})
+            schemas[f"{port} {name}"] = [" ".join([field, *_schema_names(fields[field])]) for field in fields]
+    return {"openapi operations": operations, "openapi schemas": schemas}
+
+
+def _schema_names(part: Any) -> list[str]:
+    return sorted(set(re.findall(r"#/components/schemas/(\w+)", json.dumps(part))))
+
+
+async def status_fields(cluster: WholeCluster) -> list[str]:
+    """The fields that have a value in the status of a new cluster, such as `members.name`."""
+    return sorted(set(_fields((await cluster.call("GET", "/status", app=cluster.apps.operator)).json, "")))
+
+
+def _fields(value: Any, path: str) -> Iterator[str]:
+    if isinstance(value, dict):
+        for name, inner in value.items():
+            if inner is not None:
+                yield path + name
+                yield from _fields(inner, f"{path}{name}.")
+    elif isinstance(value, list):
+        for inner in value:
+            yield from _fields(inner, path)
+
+
 def _s3_requests() -> Iterator[str]:
     """The least request of each S3 operation that is implemented, or that reports that nothing is configured."""
     paths = {"service": "/", "bucket": "/default", "object": "/default/k"}
@@ -203,6 +240,8 @@ async def _record() -> dict[str, Any]:
         table = cluster.apps.router.iam._operations
         actions = {f"{each.service}:{name}": sorted(each.parameters) for name, each in table.items()}
         served = {
+            "status fields": await status_fields(cluster),
+            **await openapi(cluster),
             "s3 responses": {request: await s3_response(cluster, request) for request in _s3_requests()},
             "iam actions": dict(sorted(actions.items())),
             "iam responses": {action: await iam_response(cluster, action) for action in sorted(actions)},

@@ -1,11 +1,13 @@
 """One request for each route of both ports, with the response that only the route's handler gives.
 
 The requests of a list depend on each other and are sent in order. A route is written as in `interface-*.json`, where
-`b` stands for a bucket, `k` for a key, and `u` for an upload or a user.
+`b` stands for a bucket, `k` for a key, `j` for a job, `n` for another name, and `u` for an upload or a user.
 """
 
 import json
+import socket
 from typing import Any, NamedTuple
+from urllib.parse import urlencode
 
 from tests.api.whole_cluster import ACCESS, KEY, SECRET, WholeCluster
 
@@ -24,8 +26,76 @@ _READ = {"Effect": "Allow", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::
 _BUCKET_POLICY = {"Version": "2012-10-17", "Statement": [{**_READ, "Sid": "Recorded", "Principal": "*"}]}
 _CORS = {"CORSRule": [{"AllowedOrigin": ["https://example.org"], "AllowedMethod": ["GET"]}]}
 
+_LIFECYCLE = {"Rules": [{"ID": "Recorded", "Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}]}
+_REPLICATION = {"Rules": [{"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::far"}}]}
+_PUT = {"op": "put", "bucket": "bucket", "key": "k", "base64": "AA=="}
+_CLONE = {"kind": "clone", "into": "clone", "at": "n"}
+
 _HEALTH = [
-    Step(f"{method} /minio/health/{check}", 200) for method in ("GET", "HEAD") for check in ("live", "ready", "cluster")
+    *(
+        Step(f"{method} /minio/health/{check}", 200)
+        for method in ("GET", "HEAD")
+        for check in ("live", "ready", "cluster", "cluster/read")
+    ),
+    Step("GET /.well-known/trilith/ca.pem", 404, "issued no certificate"),
+]
+
+_BUCKET_SETTINGS = [
+    Step("PUT /buckets/b/caching", 200, body={"cache_control": "max-age=7"}),
+    Step("GET /buckets/b/caching", 200, "max-age=7"),
+    Step("GET /buckets/b/copies/plan", 200, '"planned_bytes"', query="?copies=2"),
+    Step("PUT /buckets/b/encryption", 200, body={"mode": "SSE-S3"}),
+    Step("GET /buckets/b/encryption", 200, '"mode":"SSE-S3"'),
+    Step("PUT /buckets/b/encryption/existing", 202),
+    Step("DELETE /buckets/b/encryption", 204),
+    Step("PUT /buckets/b/feed", 200, body={"feed": True}),
+    Step("GET /buckets/b/feed", 200, '"feed":true'),
+    Step("POST /_trilith/transactions", 200, '"results":[{', {"operations": [_PUT]}),
+    Step("GET /buckets/b/changes", 200, '"key":"k"', query="?since=start&wait=0"),
+    Step("POST /buckets/b/lifecycle/plan", 200, '"due":[{', _LIFECYCLE, "?days=9"),
+    Step("PUT /buckets/b/lifecycle", 204, body=_LIFECYCLE),
+    Step("GET /buckets/b/lifecycle", 200, "Recorded"),
+    Step("DELETE /buckets/b/lifecycle", 204),
+    Step("POST /buckets/b/restore", 403, "InvalidObjectState", query="?key=k&days=1"),
+    Step("PUT /buckets/b/quota", 200, body={"objects_max": 77}),
+    Step("GET /buckets/b/quota", 200, '"objects_max":77'),
+    Step("PUT /buckets/b/website", 200, body={"index": "start.html"}),
+    Step("GET /buckets/b/website", 200, "start.html"),
+    Step("DELETE /buckets/b/website", 200, '"website":null'),
+]
+
+_SNAPSHOTS_AND_JOBS = [
+    Step("PUT /buckets/b/history", 204, body={"window_s": 3600}),
+    Step("PUT /buckets/b/schedules", 204, body={"schedules": [{"every_s": 7200, "keep": 2}]}),
+    Step("POST /buckets/b/snapshots", 201, '"label":"n"', {"label": "n"}),
+    Step("GET /buckets/b/snapshots", 200, '"every_s":7200'),
+    Step("GET /buckets/b/alias", 200, '"alias"', query="?at=n"),
+    Step("DELETE /buckets/b/objects/k", 204),
+    Step("GET /buckets/b/diff", 200, '"key":"k"', query="?from=n"),
+    Step("POST /buckets/b/jobs/plan", 200, '"steps":[{', {"kind": "restore", "to": "n"}),
+    Step("POST /buckets/b/jobs", 202, '"kind":"clone"', _CLONE),
+    Step("GET /buckets/b/jobs", 200, '"jobs":[{'),
+    Step("GET /buckets/b/jobs/j", 200, '"state":"running"'),
+    Step("DELETE /buckets/b/jobs/j", 200, '"state":"cancelled"'),
+    Step("POST /buckets/b/erase", 200, '"versions":1', query="?key=k"),
+    Step("DELETE /buckets/b/snapshots/n", 204),
+    Step("DELETE /buckets/b/history", 204),
+]
+
+_LOCKS_AND_REPLICATION = [
+    Step("PUT /buckets/b/versioning", 200, body={"versioning": "enabled"}),
+    Step("PUT /buckets/b/lock", 200, body={"default": None}),
+    Step("GET /buckets/b/lock", 200, '"enabled":true'),
+    Step("PUT /buckets/b/objects/k", 201, body=b"content"),
+    Step("PUT /buckets/b/hold?key=k", 204),
+    Step("PUT /buckets/b/retention?key=k", 204, body={"mode": "GOVERNANCE", "until": "2099-01-01T00:00:00Z"}),
+    Step("GET /buckets/b/objects/k", 200, '"legal_hold":true', query="?metadata=true"),
+    Step("DELETE /buckets/b/hold?key=k", 204),
+    Step("DELETE /buckets/b/retention?key=k", 204, query="&bypass=true"),
+    Step("PUT /buckets/b/replication", 204, body=_REPLICATION),
+    Step("GET /buckets/b/replication", 200, '"target":"far"'),
+    Step("GET /buckets/b/replication/failures", 200, '"failures":[]'),
+    Step("DELETE /buckets/b/replication", 204),
 ]
 
 _OBJECT_PORT = [
@@ -67,6 +137,11 @@ _OBJECT_PORT = [
     Step("GET /buckets/b/versioning", 200, '"versioning":"enabled"'),
     Step("DELETE /buckets/b", 204),
     Step("GET /buckets/b", 404, "NoSuchBucket"),
+    Step("PUT /buckets/b", 201),
+    *_BUCKET_SETTINGS,
+    *_SNAPSHOTS_AND_JOBS,
+    *_LOCKS_AND_REPLICATION,
+    Step("GET /openapi.json", 200, '"/buckets"'),
     Step("OPTIONS *", 200, "allow: DELETE, GET"),
     *_HEALTH,
 ]
@@ -88,6 +163,33 @@ _OPERATOR_API = [
     Step("DELETE /keys/k", 404, "NoSuchAccessKey"),
     Step("DELETE /users/u", 204),
     Step("GET /users", 200, '"users":[]'),
+    Step("POST /users", 201, body={"name": "u"}),
+    Step("PUT /users/u/quota", 200, body={"objects_max": 77}),
+    Step("GET /users/u/quota", 200, '"objects_max":77'),
+    Step("DELETE /users/u", 204),
+    Step("POST /classes", 201, body={"name": "GLACIER", "copies": 2}),
+    Step("PUT /classes/GLACIER", 204, body={"disks": []}),
+    Step("DELETE /classes/GLACIER", 204),
+    Step("POST /edges", 201, '"token"', {"name": "n", "origins": ["http://{closed}"]}),
+    Step("GET /edges", 200, '"name":"n"'),
+    Step("DELETE /edges/n", 204),
+    Step("POST /kms", 201, '"version":1', {"name": "n"}),
+    Step("POST /kms/n/rotate", 200, '"version":2'),
+    Step("PUT /kms/n", 200, body={"enabled": False}),
+    Step("GET /kms/n", 200, '"enabled":false'),
+    Step("GET /kms", 200, '"keys":[{"name":"n"'),
+    Step("DELETE /kms/n", 204),
+    Step("POST /targets", 201, '"name":"n"', {"name": "n", "url": "http://{closed}/"}),
+    Step("PUT /targets/n", 200, body={"allow": ["*"]}),
+    Step("GET /targets", 200, '"allow":["*"'),
+    Step("POST /targets/n/test", 200, '"ok":false'),
+    Step("POST /notifications/default", 200, body={"id": "n", "target": "n", "events": ["s3:ObjectCreated:*"]}),
+    Step("GET /notifications/default", 200, '"target":"n"'),
+    Step("POST /targets/n/skip", 200, '"buckets"', {"all": True}),
+    Step("POST /targets/n/replay", 200, '"buckets"', {"since": "2020-01-01T00:00:00Z"}),
+    Step("DELETE /notifications/default", 200, '"rules":[]', query="?id=n"),
+    Step("DELETE /targets/n", 204),
+    Step("GET /openapi.json", 200, '"/status"'),
 ]
 
 _CONSOLE = [
@@ -111,6 +213,13 @@ _CONSOLE = [
     Step("PUT /console/api/s3/b/k?tagging", 200, body={"TagSet": {"Tag": [{"Key": "colour", "Value": "blue"}]}}),
     Step("GET /console/api/s3/b/k?tagging", 200, "blue"),
     Step("POST /console/api/links", 200, "X-Amz-Signature", {"bucket": "bucket", "key": "k"}),
+    Step("POST /console/api/zip", 200, '"ticket"', {"bucket": "bucket", "keys": ["k"]}),
+    Step("POST /console/zip", 200, "application/zip", b"{ticket}"),
+    Step("GET /console/api/endpoint", 200, '"region"'),
+    Step("GET /console/api/credentials", 403, "from an issuer"),
+    Step("GET /console/api/issuers", 200, '"issuers":[]'),
+    Step("POST /console/api/issuers/begin", 400, "client_id", {"issuer": "n", "page": "http://test/console/"}),
+    Step("POST /console/api/issuers/finish", 400, "not begun", {"attempt": "n", "code": "n", "state": "n"}),
     Step("POST /console/api/s3/b?delete", 200, '"Deleted"', {"Object": [{"Key": "k"}]}),
     Step("DELETE /console/api/rest/buckets/b", 204),
     Step("POST /console/api/iam", 200, '"Users"', {"Action": "ListUsers"}),
@@ -122,20 +231,36 @@ STEPS = {"object port": _OBJECT_PORT, "operator port": [*_OPERATOR_API, *_HEALTH
 
 async def wrong_responses(cluster: WholeCluster, port: str) -> list[str]:
     """Send the requests of a port, and describe each response that is not the expected one."""
+    with socket.socket() as closed:  # the address of all targets, which refuses connections
+        closed.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{closed.getsockname()[1]}"
+        target = {"name": "far", "url": f"s3+http://{address}/far", "user": "KEY", "secret": "secret"}
+        await cluster.call("POST", "/targets", json.dumps(target).encode(), app=cluster.apps.operator)
+        return await _send_steps(cluster, port, address)
+
+
+async def _send_steps(cluster: WholeCluster, port: str, closed: str) -> list[str]:
     app = cluster.apps.object if port == "object port" else cluster.apps.operator
-    wrong, upload, cookie = [], "", ""
+    wrong, upload, job, ticket, cookie = [], "", "", b"", ""
     for step in STEPS[port]:
         method, target = step.route.split(" ")
         path, mark, query = (target + step.query).partition("?")
         path = "/".join("bucket" if segment == "b" else segment for segment in path.split("/"))
         path = path.replace("/uploads/u", f"/uploads/{upload}").replace("/keys/k", "/keys/RECORDEDKEY")
+        path = path.replace("/jobs/j", f"/jobs/{job}")
         body = json.dumps(step.body).encode() if isinstance(step.body, dict) else step.body
+        body = body and body.replace(b"{closed}", closed.encode()).replace(b"{ticket}", ticket)
         credentials = {"x-console": "1", "cookie": cookie} if path.startswith("/console") else KEY
         response = await cluster.call(method, path + mark + query, body, key=credentials, app=app)
-        text = "".join(f"{name}: {value}\n" for name, value in response.headers.items()) + response.body.decode()
+        text = "".join(f"{name}: {value}\n" for name, value in response.headers.items())
+        text += response.body.decode(errors="replace")
         if response.status != step.status or step.shows not in text:
             wrong.append(f"{step.route}: expected {step.status} {step.shows!r}, got {response.status} {text[-300:]!r}")
         elif step.shows == "upload_id":
             upload = response.json["upload_id"]
+        elif step.body is _CLONE:
+            job = response.json["id"]
+        elif step.shows == '"ticket"':
+            ticket = urlencode({"ticket": response.json["ticket"]}).encode()
         cookie = response.headers.get("set-cookie", cookie).partition(";")[0]
     return wrong

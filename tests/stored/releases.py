@@ -1,0 +1,52 @@
+"""The earlier releases, and their source from the history of this repository."""
+
+import io
+import os
+import subprocess
+import tarfile
+from pathlib import Path
+from typing import NamedTuple
+
+CHECKOUT = Path(__file__).resolve().parents[2]
+
+FETCH_S = 300
+
+
+class Release(NamedTuple):
+    """`level` is the feature level at which the release creates a cluster."""
+
+    commit: str
+    version: str
+    level: int
+
+
+RELEASES = (
+    Release("4288a60937f0eb2c5abc40262a6f1ec3148612b8", "0.1.0", 1),
+    Release("bb3c8c731acc23e9e05c54ae159dff47cd20b98e", "0.1.0", 2),
+    Release("dbe15e1d948ce901e0bd51c6b107f21ac6eb863e", "0.1.0", 3),
+)
+"""The oldest first. Release number N has `interface-N.json` and `cluster-N.tar.xz` in this folder."""
+
+
+def extract_source(commit: str, folder: Path, checkout: Path = CHECKOUT) -> None:
+    """Write the files of a commit to `folder`. A clone that lacks the commit fetches it. Raises LookupError."""
+    errors = []
+
+    def git(*arguments: str) -> bytes:
+        line = ["git", "-c", f"safe.directory={checkout}", *arguments]  # CI may check out as another user
+        environment = os.environ | {"GIT_TERMINAL_PROMPT": "0"}
+        done = subprocess.run(line, cwd=checkout, env=environment, capture_output=True, timeout=FETCH_S, check=False)
+        if done.returncode:
+            errors.append(f"git {' '.join(arguments)}: {done.stderr.decode(errors='replace').strip()}")
+        return b"" if done.returncode else done.stdout
+
+    # Some servers refuse to send a commit by its id.
+    fetches = [(remote, wanted) for remote in git("remote").decode().split() for wanted in (commit, "--unshallow")]
+    while not (archive := git("archive", commit)):
+        if not fetches:
+            advice = "run this test in a clone with the whole history (`git fetch --unshallow`)"
+            problem = f"{checkout} lacks the release {commit} and cannot fetch it; {advice}"
+            raise LookupError("\n".join([problem, *dict.fromkeys(errors)]))
+        git("fetch", *fetches.pop(0))
+    with tarfile.open(fileobj=io.BytesIO(archive)) as files:
+        files.extractall(folder, filter="data")
