@@ -2,6 +2,7 @@
 
 With the default timings, a process that waits half a second for a core causes an election, and one that waits five
 seconds fails a request. Tests that measure what the defaults achieve do not use this module, and are not in CI.
+A stall of 1.5 s, also one just before a heartbeat is due, causes no election here.
 """
 
 from contextlib import contextmanager
@@ -12,12 +13,12 @@ from cluster.local.create import Shape, create
 from cluster.ports import free_ports
 
 PATIENT = {
-    "election_timeout_min_s": 1.5,
-    "election_timeout_max_s": 3.0,
-    "leader_fallback_s": 3.0,
+    "election_timeout_min_s": 2.5,
+    "election_timeout_max_s": 4.0,
+    "leader_fallback_s": 4.0,
     "metadata_deadline_s": 25.0,
     "memory_wait_s": 25.0,
-    "connect_s": 10.0,
+    "connect_s": 5.0,  # a command waits this long for a member that is down
 }
 
 

@@ -146,6 +146,20 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         item.add_marker(pytest.mark.trio(run=run), append=False)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
+    """A command that a test calls in this process has its own run of trio, which gets a steady clock too."""
+    if any(map(item.get_closest_marker, REAL_TIME)):
+        return (yield)
+    real = trio.run
+
+    def run_steadily(*arguments, clock=None, **options):
+        return real(*arguments, clock=clock or SteadyClock(), **options)
+
+    with patch.object(trio, "run", run_steadily):
+        return (yield)
+
+
 def pytest_collection_finish() -> None:
     """Hide the collected tests from the garbage collector, which would else pause for a second to examine them."""
     gc.collect()

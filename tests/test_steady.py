@@ -29,3 +29,12 @@ async def test_no_time_is_skipped_while_a_thread_works(run) -> None:
     began, real = trio.current_time(), time.perf_counter()
     await run(time.sleep, 4 * STEP_S)
     assert trio.current_time() - began <= time.perf_counter() - real + 2 * STEP_S
+
+
+def test_a_stall_ends_no_timeout_of_a_command_with_its_own_run() -> None:
+    async def command() -> None:
+        began = trio.current_time()
+        time.sleep(3 * STEP_S)  # noqa: ASYNC251 - the stall
+        assert trio.current_time() - began < 2 * STEP_S
+
+    trio.run(command)

@@ -141,7 +141,9 @@ async def test_orphans_of_an_interrupted_upload_leave_the_disks() -> None:
         assert (await w.get("/objects/kept")).body == data
 
 
-async def test_another_steward_takes_over_from_a_stopped_one() -> None:
+async def test_another_steward_takes_over_from_a_stopped_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    """State time follows the wall clock, so the lease is short only while the test waits for its end."""
+    monkeypatch.setattr(lease_rows, "STEWARD_LEASE_MS", 3_600_000)
     async with stewarded(stewards=2) as w:
         await stored(w, "a")
         await w.start("steward-1")
@@ -152,7 +154,9 @@ async def test_another_steward_takes_over_from_a_stopped_one() -> None:
         await w.stop("steward-1")
         await stored(w, "b")
         await w.call("DELETE", "/objects/b")
-        await until(lambda: files(w) == [])
+        with monkeypatch.context() as shortened:
+            shortened.setattr(lease_rows, "STEWARD_LEASE_MS", 500)
+            await until(lambda: files(w) == [])
         assert await holder(w) == "steward-2"
 
 

@@ -18,7 +18,7 @@ import trio
 from cluster.config import Config, address
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
-from cluster.limits import KIB
+from cluster.limits import KIB, Timings
 from cluster.rpc.server import TransferPool
 from metaraft.backup import backup_stream
 from metaraft.backup import save as save_module
@@ -31,9 +31,9 @@ from metaraft.protocol.messages import SERVICE
 from metaraft.protocol.model import Inline, Replicated
 from metaraft.rows.schema import Kind, bucket_key
 from metaraft.snapshot.snapshot_file import SnapshotInfo, create_snapshot, open_snapshot
-from tests.metaraft.cluster import SMALL, Members, cluster_folder, equal_rows, identity, members_of, soon
+from tests.metaraft.cluster import Members, cluster_folder, equal_rows, identity, members_of, soon
+from tests.patience import PATIENT
 from tests.polling import PATIENCE_S, until
-from tests.seeded import random_bytes
 
 
 class Usage(NamedTuple):
@@ -64,14 +64,25 @@ class Heard(Watcher):
 
 @pytest.fixture(autouse=True)
 def patient_status(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A save runs in real time, and leaves out the members whose status is late."""
+    """A save has its own clock, and leaves out the members whose status is late."""
     monkeypatch.setattr("metaraft.protocol.client.STATUS_TIMEOUT_S", PATIENCE_S)
+
+
+@pytest.fixture
+def endless_first_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first snapshot is written at one byte a second, so it ends only if it is stopped."""
+    rates = iter([1])
+
+    def create(*arguments: Any, bytes_per_s: int, **options: Any) -> SnapshotInfo:
+        return create_snapshot(*arguments, bytes_per_s=next(rates, bytes_per_s), **options)
+
+    monkeypatch.setattr("metaraft.snapshot.snapshot_file.create_snapshot", create)
 
 
 async def saved(
     members: Members, file: Path, *, replace: bool = False, heard: Watcher | None = None, deadline_s: float = PATIENCE_S
 ) -> Manifest:
-    """Save as the command does, in a trio run of its own, which is in real time."""
+    """Save as the command does, in a trio run of its own."""
     timings = msgspec.structs.replace(members.config.timings, metadata_deadline_s=deadline_s, connect_s=PATIENCE_S)
     config = msgspec.structs.replace(members.config, timings=timings)
     work = partial(save, config, identity(config, "operator"), file, replace=replace, watcher=heard or Heard())
@@ -221,7 +232,7 @@ async def test_a_full_disk_leaves_no_partial_file(tmp_path: Path) -> None:
 
     It writes no bytecode: CPython 3.13.0 would leave a truncated file, and no later process could import that module.
     """
-    with cluster_folder(members=1) as config:
+    with cluster_folder(members=1, timings=Timings(**PATIENT)) as config:
         async with members_of(config) as (members, client):
             await fill(client, 1)
             with pytest.raises(OSError, match="No such file"):
@@ -367,14 +378,11 @@ def test_a_completed_save_does_not_remove_the_partial_file_of_another(tmp_path: 
     assert names_in(tmp_path) == ["file"]
 
 
+@pytest.mark.usefixtures("endless_first_snapshot")
 async def test_a_client_that_disconnects_stops_the_snapshot(tmp_path: Path) -> None:
-    """At this rate it takes seconds."""
-    with cluster_folder(members=1, limits=msgspec.structs.replace(SMALL, snapshot_bytes_per_s=200 * KIB)) as config:
+    with cluster_folder(members=1) as config:
         async with members_of(config) as (members, client):
             await fill(client, 1)
-            for number in range(40):
-                big = PutObject("b", 1, f"big{number}", 16_000, "e", "t", Inline(random_bytes(16_000)))
-                await client.commit(big, deadline=soon())
             folder = config.path(config.member[0].directory)
             with (tmp_path / "file").open("wb") as target:
                 async with trio.open_nursery() as nursery:
@@ -387,14 +395,11 @@ async def test_a_client_that_disconnects_stops_the_snapshot(tmp_path: Path) -> N
             assert await saved(members, tmp_path / "next") == verify(tmp_path / "next")[0]
 
 
+@pytest.mark.usefixtures("endless_first_snapshot")
 async def test_a_member_that_disconnects_during_the_transfer_is_skipped(tmp_path: Path) -> None:
-    """At this rate each snapshot takes seconds."""
-    with cluster_folder(limits=msgspec.structs.replace(SMALL, snapshot_bytes_per_s=200 * KIB)) as config:
+    with cluster_folder() as config:
         async with members_of(config) as (members, client):
             await fill(client, 1)
-            for number in range(20):
-                big = PutObject("b", 1, f"big{number}", 16_000, "e", "t", Inline(random_bytes(16_000)))
-                await client.commit(big, deadline=soon())
             heard = Heard()
             done: list[Manifest] = []
 
