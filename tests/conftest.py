@@ -37,6 +37,13 @@ MEMORY_FREE_MIN = 4 << 30
 """Chosen: the largest test needs about 2 GiB, and a folder is removed after its test."""
 
 _CLIENTS = PurePosixPath("tests/clients")
+_LONGEST = (
+    str(_CLIENTS),
+    "tests/security/test_sockets.py",
+    *(f"tests/probe/test_{name}.py" for name in ("backup", "faults", "rolling_upgrade", "joining_hosts", "upgrade")),
+    *(f"tests/probe/test_{name}.py" for name in ("runbook", "coded_hosts", "members", "steward", "notifications")),
+    "tests/probe",
+)
 
 pytest_plugins = ["tests.ports", "tests.results", "tests.steady"]
 
@@ -55,11 +62,18 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--part", choices=PARTS, help="run one part of the tests (tests/parts.py)")
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Each worker would need seconds to import all test files, of which few have a guarantee."""
+    if config.getoption("part") == "guarantees" and collection_path.match("test_*.py"):
+        return b"guarantee" not in collection_path.read_bytes() or None
+    return None
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Select the tests of the part. The groups that take longest come first: the clients, and the idle sockets."""
+    """Select the tests of the part. The groups that take longest come first, so that the workers end together."""
     if part := config.getoption("part"):
         items[:] = [item for item in items if runs_in(part, item)]
-        items.sort(key=lambda item: not item.nodeid.startswith((str(_CLIENTS), "tests/security/test_sockets.py")))
+        items.sort(key=lambda item: [not item.nodeid.startswith(group) for group in _LONGEST])
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -33,7 +33,7 @@ def environment(name: str, requirements: Path | None = None) -> Path:
         if not stamp.exists() or stamp.read_text() != listed:
             venv.create(folder, clear=True)
             pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", "--python", python]
-            subprocess.run([*pip, "install", "-r", requirements], check=True, stdout=sys.stderr)
+            subprocess.run([*pip, "install", "--no-compile", "-r", requirements], check=True, stdout=sys.stderr)
             stamp.write_text(listed)
     return python
 

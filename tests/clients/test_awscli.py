@@ -206,7 +206,6 @@ def test_current_aws_s3api_sends_single_requests(aws: Aws) -> None:
     check_calls(aws)
 
 
-@pytest.mark.guarantee
 def test_current_aws_manages_users_roles_policies_and_acls(aws: Aws) -> None:
     check_access(aws)
 

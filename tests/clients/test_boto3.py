@@ -16,13 +16,11 @@ def test_current_boto3_does_everyday_work(programs: Programs, scenario: str) -> 
     programs.scenario(environment("aws"), scenario)
 
 
-@pytest.mark.guarantee
 def test_current_boto3_uses_virtual_host_style(programs: Programs) -> None:
     programs.scenario(environment("aws"), "boto3_core", programs.store.virtual)
 
 
-@pytest.mark.guarantee
-@pytest.mark.parametrize("https", [False, True], ids=["http", "https"])
+@pytest.mark.parametrize("https", [False, pytest.param(True, marks=pytest.mark.guarantee)], ids=["http", "https"])
 def test_current_boto3_sends_checksums_and_writes_conditionally(programs: Programs, https: bool) -> None:
     programs.scenario(environment("aws"), "boto3_current", programs.store.https if https else "")
 

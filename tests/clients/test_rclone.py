@@ -42,7 +42,6 @@ def test_rclone_synchronises_and_compares_folders(rclone: Client) -> None:
     assert bucket.removeprefix("t:") not in rclone("lsd", "t:")
 
 
-@pytest.mark.guarantee
 def test_rclone_lists_and_fetches_versions_and_cleans_them_up(rclone: Client) -> None:
     bucket = rclone.bucket("versions")
     rclone("backend", "versioning", bucket, "Enabled")

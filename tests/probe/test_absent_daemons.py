@@ -61,7 +61,6 @@ def test_a_daemon_that_stays_down_is_replaced_until_it_returns(folder: Path) -> 
             assert http("GET", f"/objects/{key}").body == body
 
 
-@pytest.mark.guarantee
 def test_chunks_written_during_a_short_outage_get_their_replicas_when_it_ends(folder: Path) -> None:
     """No disk is down long enough to count as absent, and no periodic scan is due."""
 

@@ -132,7 +132,7 @@ def writing(site: Site) -> Iterator[dict[str, str]]:
         if http("PUT", path, data).status == 201:
             acknowledged[path] = digest(data)
 
-    with load_in_threads(*(partial(write, writer) for writer in range(3))):
+    with load_in_threads(*(partial(write, writer) for writer in range(3)), pause_s=0.05):
         yield acknowledged
 
 

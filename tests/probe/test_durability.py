@@ -1,7 +1,11 @@
-"""Data is synced to disk before a PUT is acknowledged: strace records the system calls of all daemons and members."""
+"""Data is synced to disk before a PUT is acknowledged, and a PUT that is aborted stores nothing.
+
+strace records the system calls of all daemons and members.
+"""
 
 import re
 import shutil
+import socket
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -30,7 +34,7 @@ def roles(short_folder: Path, traces: Path) -> Iterator[Roles]:
     strace = shutil.which("strace")
     assert strace is not None, "this test needs strace: apt-get install strace"
     names = [f"{kind}-{n}" for kind in ("meta", "chunk") for n in (1, 2, 3)]
-    options = ["-D", "-f", "-ttt", "-T", "-y", "-e", CALLS]
+    options = ["-D", "-f", "--seccomp-bpf", "-ttt", "-T", "-y", "-e", CALLS]
     wrap = {name: [strace, *options, "-o", str(traces / f"{name}.trace")] for name in names}
     with Roles(patient(short_folder), wrap=wrap) as running:
         assert Http(running.access())("PUT", "/objects/first", b"x").status == 201
@@ -92,3 +96,17 @@ def test_chunks_directories_and_journals_are_synced_before_the_response(traces: 
 @pytest.mark.guarantee
 def test_a_small_object_is_synced_in_two_journals_before_the_response(traces: Path, http_to: Http) -> None:
     assert synced_journals(traces, *timed_put(http_to, "small", b"x" * 1000)) >= 2
+
+
+@pytest.mark.guarantee
+def test_an_aborted_upload_creates_no_object(roles: Roles, http_to: Http) -> None:
+    access = roles.access()
+    host, _, port = access.endpoint.removeprefix("http://").partition(":")
+    for sent in (0, 1, 4097, 8 * 1024 * 1024, 9_000_000):
+        with socket.create_connection((host, int(port))) as raw:
+            head = (
+                "PUT /objects/aborted HTTP/1.1\r\nHost: x\r\nContent-Length: 10000000\r\n"
+                f"Authorization: Bearer {access.access_key}:{access.secret_key}\r\n\r\n"
+            )
+            raw.sendall(head.encode() + bytes(sent))
+    assert http_to("GET", "/objects/aborted").status == 404

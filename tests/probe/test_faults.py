@@ -6,7 +6,6 @@ The processes run without a supervisor and use TCP with mutual TLS, as on separa
 import hashlib
 import http.client
 import os
-import socket
 import subprocess
 import threading
 import time
@@ -203,20 +202,6 @@ def raw_get(http_to: Http, path: str) -> tuple[int, bytes]:
     except (http.client.HTTPException, ConnectionError):
         return 200, b""
     return reply.status, reply.body
-
-
-@pytest.mark.guarantee
-def test_an_aborted_upload_creates_no_object(roles: Roles, http_to: Http) -> None:
-    access = roles.access()
-    host, _, port = access.endpoint.removeprefix("http://").partition(":")
-    for sent in (0, 1, 4097, 8 * 1024 * 1024, 9_000_000):
-        with socket.create_connection((host, int(port))) as raw:
-            head = (
-                "PUT /objects/aborted HTTP/1.1\r\nHost: x\r\nContent-Length: 10000000\r\n"
-                f"Authorization: Bearer {access.access_key}:{access.secret_key}\r\n\r\n"
-            )
-            raw.sendall(head.encode() + bytes(sent))
-    assert http_to("GET", "/objects/aborted").status == 404
 
 
 def test_uploads_succeed_when_a_chunk_daemon_is_killed_meanwhile(roles: Roles, http_to: Http) -> None:

@@ -18,7 +18,7 @@ from tests.clients.environments import environment
 from tests.folders import short_folder
 from tests.polling import block_until
 
-pytestmark = [pytest.mark.probe, pytest.mark.guarantee]
+pytestmark = pytest.mark.probe
 
 ROOT = Path(__file__).parents[2]
 NAMES = ("api", "chaos", "chunkd", "cluster", "metaraft")
@@ -95,12 +95,14 @@ def test_a_role_runs_from_the_source_that_pythonpath_names(installed):
     assert run(installed, *line, PYTHONPATH=str(installed / "project")) == "another release\n"
 
 
+@pytest.mark.guarantee
 def test_no_other_program_finds_our_packages(installed):
     (installed / "project" / "tool.py").write_text(FINDS)
     for line in (("-c", FINDS), ("-m", "tool"), ("-m", "tool", "api"), ("tool.py", "-m", "api", "--config", "--node")):
         assert run(installed, "python", *line) == "[]\n", line
 
 
+@pytest.mark.guarantee
 def test_a_project_with_a_package_api_without_init_keeps_working(installed):
     api = installed / "project" / "api"
     api.mkdir()
@@ -147,6 +149,7 @@ def test_a_local_cluster_that_cannot_start_says_why_and_leaves_nothing(installed
     assert list(temporary.iterdir()) == []
 
 
+@pytest.mark.guarantee
 def test_a_cluster_runs_beside_other_packages_with_the_same_names(installed):
     packages = packages_of(installed / "venv")
     assert not {path.name for path in packages.iterdir()}.intersection(NAMES)

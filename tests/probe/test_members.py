@@ -30,7 +30,7 @@ def storing(access: Access) -> Iterator[list[str]]:
         if http("PUT", f"/objects/{number}", b"%d" % number).status in (200, 201):
             stored.append(str(number))
 
-    with load_in_threads(store):
+    with load_in_threads(store, pause_s=0.05):
         yield stored
 
 

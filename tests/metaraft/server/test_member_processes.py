@@ -90,7 +90,6 @@ async def test_killed_leaders_lose_nothing_and_recover() -> None:
         await until(client.status, equal_rows)
 
 
-@pytest.mark.guarantee
 async def test_after_a_kill_of_all_members_no_acknowledged_write_is_missing() -> None:
     async with running() as (_, processes, client):
         for number in range(20):
