@@ -268,14 +268,20 @@ def address(text: str, base: str = "") -> Address:
 def load(file: Path) -> Config:
     """Read and check a configuration. Raises Refused (BadConfig) naming the key and what is allowed."""
     try:
-        raw = tomllib.loads(decode_text(file.read_bytes()))
+        raw = parse_toml(file.read_bytes(), file)
     except FileNotFoundError:
         raise Refused("BadConfig", f"there is no {file}; `trilith init` creates one") from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise Refused("BadConfig", f"{file} is not TOML: {error}") from error
     if raw.get("format") != FORMAT:
         raise Refused("BadConfig", f"{file}: format is {raw.get('format')!r}; this version reads {FORMAT}")
     return checked(raw | {"base": str(file.resolve().parent)}, file)
+
+
+def parse_toml(content: bytes, file: Path) -> dict[str, Any]:
+    """The values in the content of a file. Raises Refused (BadConfig)."""
+    try:
+        return tomllib.loads(decode_text(content))
+    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+        raise Refused("BadConfig", f"{file} is not TOML: {error}") from error
 
 
 def checked(raw: dict[str, Any], file: Path) -> Config:
@@ -459,34 +465,34 @@ def dump(config: Config) -> str:
     omit values that equal their defaults."""
     values = msgspec.to_builtins(config)
     del values["base"]
-    for key in ("coded", "founders"):
-        if not values[key]:  # earlier releases refuse the key
-            del values[key]
     lines = ["# Bootstrap configuration of a Trilith cluster, created by `trilith init`.", ""]
     tables: list[str] = []
     for name, value in values.items():
-        if isinstance(value, dict):
-            tables += [f"[{name}]", *map(_toml_line, value.items()), ""] if value else []
-        elif isinstance(value, list | tuple) and name != "founders":
-            for item in value:
-                tables += _toml_table(name, item)
-        else:
-            lines.append(_toml_line((name, value)))
+        if sections := sections_of(value):
+            tables += [dump_section(name, one, is_repeated=one is not value) for one in sections if one]
+        elif value not in ((), []) and (value or name != "coded"):  # earlier releases refuse `coded` and `founders`
+            lines.append(f"{name} = {toml_value(value)}")
     return "\n".join([*lines, "", *tables])
 
 
-def dump_section(node: ChunkdConfig | MemberConfig) -> str:
-    """The section of a chunk daemon or a member as TOML."""
-    return "\n".join(_toml_table("member" if isinstance(node, MemberConfig) else "chunkd", msgspec.to_builtins(node)))
+def sections_of(value: Any) -> list[dict[str, Any]]:
+    """The sections in which a top-level value is written; none for a plain value."""
+    return [one for one in (value if isinstance(value, list | tuple) else [value]) if isinstance(one, dict)]
 
 
-def _toml_table(name: str, item: dict[str, Any]) -> list[str]:
-    return [f"[[{name}]]", *map(_toml_line, item.items()), ""]
+def dump_section(name: str, values: dict[str, Any], *, is_repeated: bool) -> str:
+    """The section `[name]`, or one of the sections `[[name]]`."""
+    header = f"[[{name}]]\n" if is_repeated else f"[{name}]\n"
+    return header + "".join(f"{key} = {toml_value(value)}\n" for key, value in values.items())
 
 
-def _toml_line(item: tuple[str, Any]) -> str:
-    name, value = item
+def toml_value(value: Any) -> str:
+    """A value as TOML on one line."""
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{name} = {toml_value(one)}" for name, one in value.items()) + "}"
+    if isinstance(value, list | tuple):
+        return f"[{', '.join(map(toml_value, value))}]"
     if isinstance(value, float):
-        return f"{name} = {value!r}"  # TOML has inf, JSON has not
+        return repr(value)  # TOML has inf, JSON has not
     # All other JSON values are valid TOML, except that TOML requires DEL to be escaped.
-    return f"{name} = {json.dumps(value, ensure_ascii=False)}".replace("\x7f", "\\u007f")
+    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")

@@ -33,6 +33,15 @@ def decode_text(raw: bytes) -> str:
     return raw.decode("utf-16" if raw.startswith(_UTF_16) else "utf-8-sig")
 
 
+def encode_like(original: bytes, text: str) -> bytes:
+    """The text with the encoding and the byte-order mark of `original`, and with CRLF if all its lines have that."""
+    encoding = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}.get(original[:2], "utf-8")
+    before = original.decode(encoding)
+    if before.count("\r\n") == before.count("\n"):
+        text = text.replace("\r\n", "\n").replace("\n", "\r\n")
+    return (f"\ufeff{text}" if before.startswith("\ufeff") else text).encode(encoding)
+
+
 def decode_json[T](raw: bytes, shape: type[T]) -> T:
     """Decode JSON. Raises NotJson, which names the line; ValueError if the value does not match `shape`."""
     try:

@@ -14,15 +14,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
-import msgspec
 import trio
 
 from api.client.endpoint import Access, find
 from api.client.http import Client, decode
 from chaos.harness.members import RECOVERY_S_MAX
-from cluster.config import FILE_NAME, Config, dump, load
+from cluster.config import FILE_NAME, Config, load
 from cluster.errors import TrilithError
 from cluster.local.create import default_apis
+from cluster.local.sections import edit_config
 from cluster.process import read_pid
 
 NO_STATE = {"XDG_STATE_HOME": os.devnull}
@@ -160,6 +160,4 @@ class LocalCluster:
         self._replace("timings", values)
 
     def _replace(self, section: str, values: dict[str, Any]) -> None:
-        config = self.config
-        changed = msgspec.structs.replace(getattr(config, section), **values)
-        (self.folder / FILE_NAME).write_text(dump(msgspec.structs.replace(config, **{section: changed})))
+        edit_config(str(self.folder), lambda document: document.setdefault(section, {}).update(values))

@@ -7,9 +7,10 @@ from pathlib import Path
 
 import msgspec
 
-from cluster.config import FILE_NAME, ChunkdConfig, Config, UnixAddress, address, dump, invalid
+from cluster.config import ChunkdConfig, Config, UnixAddress, address, invalid
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
+from cluster.local.sections import Document, edit_config
 from cluster.ports import free_ports
 
 RESTORED_FILE = "restored.json"
@@ -66,9 +67,8 @@ def read_restored(folder: Path) -> Restored:
         raise Refused("NotRestored", f"{file} cannot be read: {error}") from error
 
 
-def place_disk(config: Config, disk: OldDisk, folder: Path, name: str | None, sockets: str) -> Config:
-    """Return the configuration with a chunk daemon for the disk in `folder`. The daemon is added, or updated if it
-    exists.
+def place_disk(config: Config, disk: OldDisk, folder: Path, name: str | None, sockets: str) -> ChunkdConfig:
+    """The chunk daemon for the disk in `folder`: a new one, or the present one with that folder and name.
 
     A new daemon's Unix socket, if it uses one, is in the folder `sockets`. Raises Refused (BadConfig).
     """
@@ -76,25 +76,31 @@ def place_disk(config: Config, disk: OldDisk, folder: Path, name: str | None, so
     where = str(folder.relative_to(base)) if folder.is_relative_to(base) else str(folder)
     placed = next((chunkd for chunkd in config.chunkd if chunkd.disk_id == disk.disk_id), None)
     if placed is not None:
-        moved = msgspec.structs.replace(placed, directory=where, name=name or placed.name)
-        chunkds = tuple(moved if chunkd is placed else chunkd for chunkd in config.chunkd)
+        node = msgspec.structs.replace(placed, directory=where, name=name or placed.name)
     else:
         name = name or disk.node
         if isinstance(address(config.member[0].listen, config.base), UnixAddress):
             listen = f"unix:{sockets}/{name}.sock"
         else:
             listen = f"tcp:127.0.0.1:{free_ports(1)[0]}"
-        made = ChunkdConfig(
+        node = ChunkdConfig(
             name=name, disk_id=disk.disk_id, listen=listen, directory=where, zone=disk.zone, weight=disk.weight
         )
-        chunkds = (*config.chunkd, made)
-    wanted = msgspec.structs.replace(config, chunkd=chunkds)
-    reason = invalid(wanted)
+    others = (chunkd for chunkd in config.chunkd if chunkd is not placed)
+    reason = invalid(msgspec.structs.replace(config, chunkd=(*others, node)))
     if reason is not None:
         raise Refused("BadConfig", f"{reason}; --name gives the daemon another name")
-    return wanted
+    return node
 
 
-def write_config(config: Config) -> None:
-    """Replace the configuration's file atomically."""
-    write_file(Path(config.base, FILE_NAME), dump(config).encode())
+def write_disk(folder: str, node: ChunkdConfig) -> None:
+    """Add or update the section of the daemon from `place_disk`. Raises as `edit_config`."""
+
+    def change(document: Document) -> None:
+        for section in document.setdefault("chunkd", []):
+            if section["disk_id"] == node.disk_id:
+                section.update(name=node.name, directory=node.directory)
+                return
+        document["chunkd"].append(msgspec.to_builtins(node))
+
+    edit_config(folder, change)

@@ -6,11 +6,8 @@ returns to its defaults.
 
 from pathlib import Path
 
-import msgspec
-
-from cluster.config import FILE_NAME, checked, dump, load
 from cluster.disk import write_file
-from cluster.local.sections import LOCK_FILE, locked_for_change
+from cluster.local.sections import Document, edit_config
 from cluster.local.settings import read_sections
 
 APPLIED_FILE = "settings.applied.toml"
@@ -21,10 +18,11 @@ def apply_settings(folder: Path, file: Path) -> None:
     text, applied = file.read_bytes(), folder / APPLIED_FILE
     wanted = read_sections(text, file)
     former = read_sections(applied.read_bytes(), applied) if applied.exists() else {}
-    with locked_for_change(folder / LOCK_FILE):
-        present = load(folder / FILE_NAME)
-        kept = {name: value for name, value in msgspec.to_builtins(present).items() if name not in former}
-        config = checked(kept | wanted, file)
-        if config != present:
-            write_file(folder / FILE_NAME, dump(config).encode(), (folder / FILE_NAME).stat().st_mode & 0o777)
-        write_file(applied, text, 0o600)
+
+    def change(document: Document) -> None:
+        for name in former:
+            document.pop(name, None)
+        document.update(wanted)
+
+    edit_config(str(folder), change, source=file)
+    write_file(applied, text, 0o600)

@@ -18,7 +18,7 @@ from cluster import identity
 from cluster.config import FILE_NAME, Config, Identity, TcpAddress, address, load, role_of
 from cluster.errors import Refused
 from cluster.local.create import Origin, create, require_utf8_path, socket_folder
-from cluster.local.restored import Restored, Snapshot, place_disk, read_restored, write_config
+from cluster.local.restored import Restored, Snapshot, place_disk, read_restored, write_disk
 from cluster.local.supervisor import RUN_NAME, locked
 
 
@@ -124,13 +124,11 @@ def adopt(folder: Path, directory: str | None, name: str | None, owner: str | No
                 f"it: --from {found.cluster_id}",
             )
         sockets = socket_folder(Path(config.base), config.cluster_id)
-        wanted = place_disk(config, disk, folder, name, sockets)
-        node = next(chunkd for chunkd in wanted.chunkd if chunkd.disk_id == disk.disk_id)
+        node = place_disk(config, disk, folder, name, sockets)
         if isinstance(address(node.listen, config.base), TcpAddress):
             identity.make_node_certificate(config.path(config.identity.tls), node.name, role_of(node))
         done = adopt_disk(folder, config.cluster_id)
-        if wanted != config:
-            write_config(wanted)
+        write_disk(config.base, node)
     if as_json:
         print_json({"name": node.name, "directory": node.directory, **msgspec.structs.asdict(done)})
         return

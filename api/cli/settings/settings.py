@@ -15,10 +15,10 @@ from api.cli.options import config_of, dir_option, json_option
 from api.cli.output import command, print_json, say
 from api.cli.sharing import Sharing
 from api.host_sync.items import SETTING
-from cluster.config import Config
+from cluster.config import Config, toml_value
 from cluster.errors import Refused
 from cluster.limits import RENAMED
-from cluster.local.settings import change_settings, read_sections, setting_keys, setting_value, toml_value
+from cluster.local.settings import change_settings, read_sections, setting_keys, setting_value
 
 _NAMED_MAX = 3
 _PASSWORD = re.compile(r"(?<=://)([^/:@]*):[^/]*@")

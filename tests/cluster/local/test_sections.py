@@ -2,11 +2,13 @@
 
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, dump_section, load
 from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
+from cluster.local.restored import write_disk
 from cluster.local.sections import LOCK_FILE, add_section, move_member, remove_section, set_dials
 
 NODES = [
@@ -67,7 +69,9 @@ def test_all_sections_can_be_removed(file: Path) -> None:
     ],
 )
 def test_a_section_is_removed_with_the_comments_that_touch_it(file: Path, name: str, comments: list[str]) -> None:
-    one, two, three = (dump_section(node).rstrip() for node in NODES[:3])
+    one, two, three = (
+        dump_section("chunkd", msgspec.to_builtins(node), is_repeated=True).rstrip() for node in NODES[:3]
+    )
     head, _, _ = file.read_text().partition("[[chunkd]]")
     sections = (
         f"# rack 1\n\n# one\n{one}\n\n# rack 2\n\n# two\n# lines\n{two}\n# weight = 1\n\n",
@@ -89,7 +93,7 @@ def test_the_section_of_an_unknown_node_is_removed_already(file: Path) -> None:
     assert file.read_bytes() == before
 
 
-def test_a_file_that_cannot_be_changed_safely_stays_as_it_is(file: Path) -> None:
+def test_daemons_in_inline_tables_are_added_and_removed(file: Path) -> None:
     text = file.read_text()
     keys = 'disk_id = "", listen = "unix:c", directory = ""'
     inline = ", ".join(f'{{name = "{node.name}", {keys}}}' for node in NODES[:2])
@@ -97,11 +101,20 @@ def test_a_file_that_cannot_be_changed_safely_stays_as_it_is(file: Path) -> None
     top, _, rest = head.partition("[[member]]")
     file.write_text(f"{top}chunkd = [{inline}]\n[[member]]{rest}")
     assert names(load(file)) == ["chunk-0", "chunk-1"]
+    add_section(str(file.parent), NODES[2])
+    remove_section(str(file.parent), "chunk-1")
+    assert names(load(file)) == ["chunk-0", "chunk-2"]
+
+
+def test_a_file_that_cannot_be_changed_safely_stays_as_it_is(file: Path, monkeypatch) -> None:
     before = file.read_bytes()
-    with pytest.raises(Refused, match=r'add this to it:\n\[\[chunkd\]\]\nname = "chunk-2"'):
+    with pytest.raises(Refused, match="given twice: chunk-1"):
+        add_section(str(file.parent), NODES[1])
+    monkeypatch.setattr(
+        "cluster.local.toml_text.with_values", lambda text, _: f"copies = 1\n{text}".replace("copies = 3", "")
+    )
+    with pytest.raises(Refused, match="cannot be changed automatically"):
         add_section(str(file.parent), NODES[2])
-    with pytest.raises(Refused, match="remove the section of chunk-1"):
-        remove_section(str(file.parent), "chunk-1")
     assert file.read_bytes() == before
 
 
@@ -133,3 +146,25 @@ def test_dials_are_set_or_added_and_the_comments_stay(file: Path) -> None:
         ("unix:c1", "tcp:[fd::1]:9011"),
     ]
     assert "# the slow one\n[[ chunkd ]] # second\n" in file.read_text()
+
+
+def test_an_adopted_disk_keeps_its_comments_under_another_name(file: Path) -> None:
+    before = file.read_text()
+    write_disk(str(file.parent), msgspec.structs.replace(NODES[1], name="new", directory="there"))
+    assert file.read_text() == before.replace('"chunk-1"', '"new"').replace('"c1"', '"there"') + "\n"
+
+
+def test_a_section_after_those_of_other_names_stays_in_its_place(file: Path) -> None:
+    add_section(str(file.parent), NODES[2])
+    before = file.read_bytes()
+    set_dials(str(file.parent), {"chunk-2": TcpAddress("h", 1)})
+    assert file.read_bytes() == before.replace(b'c2"\ndial = ""', b'c2"\ndial = "tcp:h:1"')
+
+
+def test_a_link_stays_and_its_target_keeps_a_mode_beyond_the_umask(file: Path) -> None:
+    link = file.parent / "linked" / FILE_NAME
+    link.parent.mkdir()
+    link.symlink_to(file)
+    file.chmod(0o666)
+    assert add_section(str(link.parent), NODES[2]) == load(file)
+    assert (link.is_symlink(), file.stat().st_mode & 0o777) == (True, 0o666)

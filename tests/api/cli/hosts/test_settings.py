@@ -25,6 +25,7 @@ def test_sections_come_and_go_with_the_file(tmp_path):
     assert (changed.copies, changed.s3.trusted_proxies, len(changed.oidc)) == (2, ("10.0.0.0/8",), 1)
     assert changed.metrics.buckets == ("by-hand",)
     assert applied(tmp_path, "") == before
+    assert "# a comment\n" in (tmp_path / FILE_NAME).read_text()
 
 
 @pytest.mark.parametrize(

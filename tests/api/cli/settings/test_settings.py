@@ -76,7 +76,8 @@ def test_a_file_replaces_whole_sections(file):
     assert (config.s3.region, config.s3.sigv2, config.oidc[0].audiences) == ("eu-1", True, ("a",))
 
 
-def test_a_value_of_several_lines_is_replaced(file):
+def test_a_value_of_several_lines_is_replaced_and_the_comments_stay(file):
     file.write_text(file.read_text().replace('["a.example"]', '[\n  "a.example",\n]'))
     assert run(file, "set", "s3.domains=b.example").exit_code == 0
     assert (load(file).s3.domains, load(file).s3.sigv2) == (("b.example",), False)
+    assert file.read_text().endswith(COMMENTED.replace('["a.example"]', '[\n  "b.example",\n]'))

@@ -1,0 +1,124 @@
+"""Gives a TOML text other values, and keeps its comments, its order and the spelling of all unchanged values. Pure.
+
+A comment belongs to the header directly below it, or else to the section directly above it. It is removed only with
+that section, or with the key on whose lines it stands.
+
+tomlkit edits one section at a time. In a whole document it would move all `[[chunkd]]` together, and would count the
+comments above a header as part of the previous section.
+"""
+
+import tomllib
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import reduce
+from itertools import pairwise
+from operator import getitem
+from typing import Any
+
+import tomlkit
+from tomlkit.items import Array, Null
+
+from cluster.config import dump_section, sections_of, toml_value
+
+
+def with_values(text: str, wanted: dict[str, Any]) -> str:
+    """The text of a valid configuration with the values `wanted`. New sections come last."""
+    (top, gap), *parts = _split(text)
+    document = tomlkit.parse(top)
+    pending = {
+        name: sections_of(value)
+        for name, value in wanted.items()
+        if name not in document and (sections_of(value) or value == [])
+    }
+    _update(document, {name: value for name, value in wanted.items() if name not in pending})
+    written = {_key_of(section): section for section, _ in parts}
+
+    def take(name: str) -> str:
+        values = pending[name].pop(0)
+        if (section := written.get((name, _identity(values)))) is None:
+            return dump_section(name, values, is_repeated=isinstance(wanted[name], list))
+        parsed = tomlkit.parse(section)
+        _update(sections_of(parsed[name])[0], values)
+        return parsed.as_string()
+
+    text = document.as_string() + gap
+    for section, gap in parts:
+        name, identity = _key_of(section)
+        if pending.get(name) and identity in map(_identity, sections_of(wanted[name])):
+            text += take(name) + gap  # another section of that name, if their order has changed
+        elif gap:
+            text = f"{text.rstrip()}\n{gap}"
+    for name, left in pending.items():
+        while left:
+            text = f"{text.rstrip()}\n\n{take(name)}"
+    return text
+
+
+def _update(root: Any, wanted: dict[str, Any], *path: str) -> None:
+    """Give the table at `path` the wanted values."""
+    present = reduce(getitem, path, root).unwrap()
+    for key in wanted | present:
+        table = reduce(getitem, path, root)  # tomlkit's view of dotted keys is not valid after a deletion
+        if key not in wanted:
+            del table[key]
+        elif wanted[key] == present.get(key):
+            continue
+        elif isinstance(item := table.get(key), dict):
+            _update(root, wanted[key], *path, key)
+        elif isinstance(item, Array) and "\n" in item.as_string():
+            table[key] = tomlkit.value(_array_of_lines(item, wanted[key]))
+        else:
+            table[key] = tomlkit.value(toml_value(wanted[key]))  # tomlkit may write TOML 1.1, which tomllib refuses
+
+
+def _array_of_lines(array: Array, wanted: list[Any]) -> str:
+    """An array with one value a line. A removed value that has a comment is commented out."""
+    identities, lines = [_identity(value) for value in wanted], [[f"{toml_value(value)},"] for value in wanted]
+    removed, above = list[str](), list[str]()
+    for row in array._value:  # tomlkit has no public access to the comments of an array
+        comment = "" if row.comment is None else row.comment.trivia.comment
+        if row.value is None or isinstance(row.value, Null):
+            above += [comment] if comment else []
+            continue
+        if (identity := _identity(row.value.unwrap())) in identities:
+            at = identities.index(identity)
+            if isinstance(row.value, dict):
+                _update(row.value, wanted[at])
+            identities[at], lines[at] = None, [*above, f"{row.value.as_string()},  {comment}".rstrip()]
+        else:
+            removed += [*above, f"# {toml_value(row.value.unwrap())},  {comment}"] if comment else above
+        above = []
+    return "[\n" + "".join(f"  {line}\n" for group in (removed, *lines, above) for line in group) + "]"
+
+
+def _identity(value: Any) -> object:
+    """What distinguishes an element from the others of its array. A disk may get another name."""
+    return value.get("disk_id") or value.get("name") or value.get("issuer") if isinstance(value, dict) else value
+
+
+def _key_of(section: str) -> tuple[str, object]:
+    [(name, value)] = tomllib.loads(section).items()
+    return name, _identity(sections_of(value)[0])
+
+
+def _split(text: str) -> Iterator[tuple[str, str]]:
+    """The keys before the first header, then each section. Each has its comments, and is paired with the blank lines
+    and other comments that follow it."""
+    statements = list(_statements(text))
+    kinds = "".join(statement.lstrip()[:1] or " " for statement in statements)  # `[`, `#`, blank, or a key's letter
+    starts = [len(kinds[:at].rstrip("#")) for at, kind in enumerate(kinds) if kind == "["]
+    for start, stop in pairwise([0, *starts, len(kinds)]):
+        after_keys = kinds[len(kinds[:stop].rstrip("# ")) : stop]
+        gap = stop - len(after_keys.lstrip("#"))
+        yield "".join(statements[start:gap]), "".join(statements[gap:stop])
+
+
+def _statements(text: str) -> Iterator[str]:
+    """The lines of the text, with all lines of one value joined."""
+    statement = ""
+    for line in text.removesuffix("\n").split("\n"):
+        statement += f"{line}\n"
+        with suppress(tomllib.TOMLDecodeError):
+            tomllib.loads(statement)
+            yield statement
+            statement = ""
