@@ -39,7 +39,7 @@ metaraft.query < metaraft.direct < metaraft.storage
 metaraft.storage < metaraft.members
 chunkd.protocol < chunkd.store < chunkd
 api.http < api.encryption < api.access, api.data
-api.http < api.server
+api.http, api.outbound < api.server
 api.data.coding < api.data
 api.operations < api.operations.transactions < api.native, api.s3.protocol
 api.data < api.host_sync < api.operator, api.steward
@@ -56,7 +56,7 @@ api.outbound < api.events.senders < api.events
 api.events, api.operations < api.events.notifications < api.operator, api.s3.protocol, api.steward
 api.access, api.data < api.operations < api.native, api.s3.protocol, api.steward
 api.operations.lifecycle, api.operations.replication < api.operations
-api.access, api.encryption, api.events.senders < api.kms < api.operations
+api.access, api.encryption, api.outbound < api.kms < api.operations
 api.operations < api.operations.permissions, api.operations.settings < api.native, api.s3.protocol
 api.native, api.server < api.operator < api.operator.status < api.operator.metrics < api
 api.s3.protocol < api.s3.auth, api.s3.formats < api.s3.permissions < api.s3.buckets, api.s3.objects < api.s3

@@ -12,11 +12,11 @@ the addresses that are registered there.
 import base64
 import hashlib
 import hmac
-import http.client
 import re
 import secrets
+import ssl
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -46,7 +46,7 @@ DISCOVERY_S = 300.0
 """How long a discovery document is used (chosen)."""
 
 CALLS_MAX = 8
-"""Requests to issuers at a time (chosen). Anybody can cause them, so they have threads of their own."""
+"""Requests to issuers at a time (chosen). Anybody can cause them."""
 
 _BOUND_TO = "console sign-in"
 _BODY_BYTES_MAX = 16 * KIB
@@ -96,7 +96,7 @@ class IssuerSignIn:
         self._sessions = sessions
         self._sealer = sealer
         self._discovered: dict[str, tuple[float, Discovery]] = {}
-        self._threads = trio.CapacityLimiter(CALLS_MAX)
+        self._calls = trio.CapacityLimiter(CALLS_MAX)
 
     def offered(self) -> Response:
         """The issuers for the sign-in page."""
@@ -185,23 +185,24 @@ class IssuerSignIn:
             known = self._discovered[config.issuer] = trio.current_time() + DISCOVERY_S, found
         return known[1]
 
-    async def _call[T](self, config: OidcConfig, what: str, blocking: Callable[[], T]) -> T:
-        """Talk to an issuer in a thread. Raises Refused (SignInFailed), Unavailable (IssuerUnavailable)."""
+    async def _call[T](self, config: OidcConfig, what: str, call: Callable[[], Awaitable[T]]) -> T:
+        """Call an issuer. Raises Refused (SignInFailed), Unavailable (IssuerUnavailable)."""
         reason = "it did not respond in time"
         try:
             with trio.move_on_after(2 * FETCH_S):
-                return await trio.to_thread.run_sync(blocking, abandon_on_cancel=True, limiter=self._threads)
-        except (OSError, http.client.HTTPException, ValueError, RecursionError) as error:
+                async with self._calls:
+                    return await call()
+        except (OSError, ValueError, RecursionError) as error:
             reason = str(error)
-            if "CERTIFICATE_VERIFY_FAILED" in reason:
+            if isinstance(error, ssl.SSLCertVerificationError):
                 reason += "; oidc.ca_file names the authority of a private issuer"
         _log.warning("oidc_sign_in_failed", issuer=config.issuer, reason=reason)
         raise Unavailable("IssuerUnavailable", f"the server could not {what} {config.issuer}: {reason}")
 
 
-def _endpoints(config: OidcConfig) -> Discovery:
-    """The discovery document, with checked addresses. Blocks, and raises as `fetch`."""
-    found = discover(fetch, config)
+async def _endpoints(config: OidcConfig) -> Discovery:
+    """The discovery document, with checked addresses. Raises as `fetch`."""
+    found = await discover(fetch, config)
     secure_url(config, "authorization_endpoint", found.authorization_endpoint)
     secure_url(config, "token_endpoint", found.token_endpoint)
     if found.end_session_endpoint:
@@ -209,15 +210,15 @@ def _endpoints(config: OidcConfig) -> Discovery:
     return found
 
 
-def _id_token(config: OidcConfig, found: Discovery, attempt: _Attempt, code: str) -> str:
-    """Exchange the code. Blocks. Raises Refused (SignInFailed), and as `fetch`."""
+async def _id_token(config: OidcConfig, found: Discovery, attempt: _Attempt, code: str) -> str:
+    """Exchange the code. Raises Refused (SignInFailed), and as `fetch`."""
     form = {"grant_type": "authorization_code", "code": code, "redirect_uri": attempt.page}
     form |= {"client_id": config.client_id, "code_verifier": attempt.verifier}
     headers = {"Accept": "application/json", "Content-Type": "application/x-www-form-urlencoded"}
     said = ""
-    for in_headers, in_form in _client_proofs(config):
+    for in_headers, in_form in await trio.to_thread.run_sync(_client_proofs, config):
         sent = urlencode(form | in_form).encode()
-        status, body = exchange(found.token_endpoint, config.ca_file, headers | in_headers, sent)
+        status, body = await exchange(found.token_endpoint, config.ca_file, headers | in_headers, sent)
         try:
             tokens = msgspec.json.decode(body, type=_Tokens)
         except ValueError:

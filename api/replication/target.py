@@ -19,8 +19,8 @@ from api.client.http import PIECE_BYTES, Response, status_of
 from api.client.s3 import S3Client, path_of
 from api.events.notifications.schema import WITHOUT_VERSIONING
 from api.events.senders import Destination
-from api.events.senders.tls import tls_context
 from api.http.messages import Buffer
+from api.outbound.tls import tls_context
 from api.s3.auth.signer import DEFAULT_REGION
 from api.s3.formats.replication import ACCEPTS_REPLICAS
 from cluster.errors import Refused, TrilithError, Unavailable
@@ -75,7 +75,7 @@ class _Client(S3Client):
         return response
 
     def tls_context(self) -> ssl.SSLContext:
-        return tls_context(self._destination)
+        return tls_context(self._destination.ca, self._destination.certificate)
 
     def sign(self, method: str, target: str, headers: dict[str, str]) -> dict[str, str]:
         if self.abandoned.is_set():  # `interrupt` cannot stop a client that is still connecting

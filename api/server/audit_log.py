@@ -6,28 +6,23 @@ neither a request nor the other destination. Lines that do not fit a queue, or w
 line written to that destination has their number. No line contains a secret, a signature or a query string.
 """
 
-import base64
 import errno
-import http.client
 import os
 import time
-import urllib.error
-import urllib.request
 from collections import deque
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from urllib.parse import unquote_to_bytes, urlsplit
 
 import msgspec
 import trio
 
 from api.http.messages import Notes, Request
 from api.http.timestamps import iso_time
+from api.outbound.http import Service
 from cluster.config import AuditConfig
 from cluster.limits import MIB
 from cluster.log import get_logger
-from cluster.outside_tls import outside_context
 from cluster.text import printable_json
 
 FILE_BYTES_MAX = 64 * MIB
@@ -103,7 +98,8 @@ class AuditLog:
         if config.enabled:
             self._destinations.append(_Destination("file", partial(_append, folder / f"{name}.jsonl")))
             if config.webhook:
-                self._destinations.append(_Destination("webhook", partial(_post, config.webhook)))
+                # A post has its own event loop in the thread, so that the end of `run` does not abort it.
+                self._destinations.append(_Destination("webhook", lambda lines: trio.run(_post, config.webhook, lines)))
 
     def note(self, request: Request, status: int, code: str) -> None:
         """Queue the line of a request, if it needs one."""
@@ -200,33 +196,13 @@ def _numbered(file: Path, number: int) -> Path:
     return file.with_name(f"{file.name}.{number}") if number else file
 
 
-class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    """Makes a redirect an error: urllib would follow it with the password, and without the lines."""
-
-    def redirect_request(self, *_arguments: object, **_named: object) -> None:
-        return None
-
-
-def _post(webhook: str, lines: bytes) -> None:
-    """Post lines to the webhook.
-
-    Raises OSError or ValueError. Their text contains neither the password nor the path, which may be a secret too.
-    """
-    url = urlsplit(webhook.rstrip())
-    userinfo, _, host = url.netloc.rpartition("@")
+async def _post(webhook: str, lines: bytes) -> None:
+    """Raises OSError, whose text contains neither the password nor the path, which may be a secret too."""
     headers = {"content-type": "application/x-ndjson"}
-    if userinfo:
-        user, _, password = userinfo.partition(":")
-        headers["authorization"] = "Basic " + base64.b64encode(unquote_to_bytes(f"{user}:{password}")).decode()
-    request = urllib.request.Request(url._replace(netloc=host).geturl(), lines, headers)  # noqa: S310 - checked at load
-    try:
-        secure = urllib.request.HTTPSHandler(context=outside_context())
-        urllib.request.build_opener(_NoRedirects, secure).open(request, timeout=WEBHOOK_S).close()
-    except urllib.error.HTTPError as error:
-        error.close()
-        raise ValueError(f"the response has status {error.code}") from error
-    except http.client.HTTPException as error:  # its text may quote the request
-        raise ValueError(f"no valid HTTP response: {type(error).__name__}") from error
+    async with Service(WEBHOOK_S, uses_proxy=True) as service:
+        status, _ = await service.call(webhook.rstrip(), headers, lines, reads_body=False)
+    if not 200 <= status < 300:
+        raise OSError(f"the response has status {status}")
 
 
 def _line(request: Request, notes: Notes, status: int, code: str, now: float) -> Line:

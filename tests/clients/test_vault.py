@@ -6,8 +6,7 @@ import httpx2
 import pytest
 import trio
 
-from api.events.senders import Destination
-from api.events.senders.tls import tls_context
+from api.outbound.tls import tls_context
 from api.steward.rewrapping import Rewrapping
 from tests.api.kms.keyed_cluster import Keyed, get, put, under
 from tests.api.whole_cluster import refused, running_cluster
@@ -48,8 +47,8 @@ class Vault(Server):
         return ["vault", "server", "-config", "vault.hcl"]
 
     def call(self, path, body=None, method="POST"):
-        client = Destination(self.url, ca=self.ca, certificate=(self.folder / "client.pem").read_text())
-        with httpx2.Client(verify=tls_context(client), trust_env=False, timeout=60) as http:
+        tls = tls_context(self.ca, (self.folder / "client.pem").read_text())
+        with httpx2.Client(verify=tls, trust_env=False, timeout=60) as http:
             response = http.request(method, f"{self.url}/v1/{path}", json=body, headers={"x-vault-token": self.root})
         assert response.is_success, response.text
         return response.json() if response.content else None

@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import trio
 
 from api.client.endpoint import Access
 from api.client.http import Client
@@ -23,8 +24,12 @@ def call(url, ca_file=None):
         client.call("GET", "/").body()
 
 
+def fetch_keys(url):
+    trio.run(fetch, url)
+
+
 def post_audit_lines(url):
-    _post(url, b"{}\n")
+    trio.run(_post, url, b"{}\n")
 
 
 def export_a_span(url):
@@ -37,7 +42,7 @@ def export_a_span(url):
     return subprocess.Popen([sys.executable, "-c", program], env=environment, stdin=subprocess.PIPE, cwd=root)
 
 
-@pytest.mark.parametrize("connect", [call, fetch, post_audit_lines])
+@pytest.mark.parametrize("connect", [call, fetch_keys, post_audit_lines])
 @pytest.mark.parametrize("variable", VARIABLES)
 @pytest.mark.parametrize("trusted", ["root", "middle"])
 def test_an_authority_in_a_usual_variable_is_trusted(server, tmp_path, monkeypatch, connect, variable, trusted):

@@ -11,9 +11,9 @@ from msgspec import UNSET
 
 from api.events.notifications.schema import TargetChange
 from api.events.senders import KINDS, Destination, load
-from api.events.senders.tls import tls_context
 from api.events.senders.webhook import new_signing_secret
 from api.events.targets import destination_of, seal_credentials
+from api.outbound.tls import tls_context
 from cluster.errors import Refused
 from cluster.sealing import Sealer
 from metaraft.protocol.targets import Target, TargetKind
@@ -60,7 +60,7 @@ def changed(target: Target, change: TargetChange, sealer: Sealer) -> Target:
     elif not (_ACCESS_KEY.fullmatch(destination.user) and _ACCESS_KEY.fullmatch(destination.secret)):
         raise _invalid("another store needs an access key as the user, and its secret key")
     if destination.ca or destination.certificate:
-        tls_context(destination)
+        tls_context(destination.ca, destination.certificate)
     public = {name: given[name] for name in ("url", "user", "ca", "bucket", "region", "bytes_per_s") if name in given}
     sealed = seal_credentials(
         sealer, target.name, destination.secret, destination.certificate, destination.signing_secret

@@ -18,7 +18,7 @@ from pika.spec import Basic, BasicProperties
 
 from api.events.senders import Destination, Message, Sender
 from api.events.senders.broker import BrokerError, BrokerUrl, in_thread, invalid_url, parse_url, set_if_pending
-from api.events.senders.tls import tls_context
+from api.outbound.tls import tls_context
 
 _FORM = "amqp://HOST[:PORT][,HOST...][/VHOST]?queue=NAME or ?exchange=NAME[&routing_key=KEY], or amqps://... for TLS"
 _NAME_BYTES_MAX = 255
@@ -52,7 +52,7 @@ def _parameters(to: Destination, host: str, port: int, virtual_host: str) -> pik
     elif to.certificate:
         parameters.credentials = pika.credentials.ExternalCredentials()
     if to.url.startswith("amqps:"):
-        parameters.ssl_options = pika.SSLOptions(tls_context(to), host)
+        parameters.ssl_options = pika.SSLOptions(tls_context(to.ca, to.certificate), host)
     return parameters
 
 

@@ -9,7 +9,7 @@ from nats.js.errors import NoStreamResponseError
 
 from api.events.senders import Destination, Message, Sender
 from api.events.senders.broker import BrokerError, BrokerUrl, address, in_thread, invalid_url, parse_url
-from api.events.senders.tls import tls_context
+from api.outbound.tls import tls_context
 from cluster.limits import BROKER_WAIT_S
 
 _FORM = "nats://HOST[:PORT][,HOST...]/SUBJECT, or natss://... for TLS"
@@ -51,7 +51,7 @@ class _Connection:
             await self._client.connect(
                 f"nats://{address(host, port)}",
                 name="trilith",
-                tls=tls_context(to) if to.url.startswith("natss:") else None,
+                tls=tls_context(to.ca, to.certificate) if to.url.startswith("natss:") else None,
                 user=to.user or None,
                 password=to.secret if to.user else None,
                 token=None if to.user else to.secret or None,

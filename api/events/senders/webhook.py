@@ -23,7 +23,7 @@ import httptools
 import trio
 
 from api.events.senders import Destination, Message, Sender
-from api.events.senders.tls import tls_context
+from api.outbound.tls import tls_context
 from cluster.errors import Refused, Unavailable
 from cluster.limits import KIB
 
@@ -66,7 +66,8 @@ def check(destination: Destination) -> None:
 async def connect(destination: Destination) -> AsyncIterator[Sender]:
     """A sender that keeps its connections open."""
     is_secure = destination.url.startswith("https:")
-    webhook = _Webhook(destination, await trio.to_thread.run_sync(tls_context, destination) if is_secure else None)
+    tls = await trio.to_thread.run_sync(tls_context, destination.ca, destination.certificate) if is_secure else None
+    webhook = _Webhook(destination, tls)
     try:
         yield webhook
     finally:

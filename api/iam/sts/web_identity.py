@@ -5,20 +5,18 @@ never from one in a token, and without redirects. They are cached, and read agai
 """
 
 import base64
-import http.client
 import math
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from pathlib import Path
+from functools import partial
 from typing import TYPE_CHECKING
-from urllib.parse import urlsplit
 
 import msgspec
 import trio
 
+from api.outbound.http import Service
 from cluster.errors import Refused
-from cluster.limits import KIB
 from cluster.log import get_logger
 from cluster.oidc import JWKS_URL, OidcConfig
 from cluster.outside_tls import outside_context
@@ -36,54 +34,37 @@ NEW_KEYS_S = 60.0
 """Between two reads because of tokens with unknown keys, and after one that failed (chosen)."""
 
 FETCH_S = 5.0
-KEYS_BYTES_MAX = 256 * KIB
+"""How long an issuer may be silent (chosen)."""
 
 _BEARER_TOKEN = re.compile(rb"[!-~]+")
 
 _log = get_logger("api")
 
-type Fetch = Callable[[str, str, str], bytes]
-"""As `fetch`; runs in a thread."""
+type Fetch = Callable[[str, str, str], Awaitable[bytes]]
+"""As `fetch`."""
 
 
-def fetch(url: str, ca_file: str = "", token_file: str = "") -> bytes:
-    """GET a small document. Redirects are refused. Raises OSError, ValueError, HTTPException.
+async def fetch(url: str, ca_file: str = "", token_file: str = "") -> bytes:
+    """GET a small document. Redirects are refused. Raises OSError, ValueError.
 
     Both files are read each time, because Kubernetes replaces them while a program runs.
     """
     headers = {"Accept": "application/json, application/jwk-set+json, */*"}
     if token_file:
-        token = Path(token_file).read_bytes().strip()
-        if not _BEARER_TOKEN.fullmatch(token):  # the error of http.client would show it
+        token = (await trio.Path(token_file).read_bytes()).strip()
+        if not _BEARER_TOKEN.fullmatch(token):
             raise ValueError(f"{token_file} does not contain one token")
         headers["Authorization"] = f"Bearer {token.decode()}"
-    status, body = exchange(url, ca_file, headers)
+    status, body = await exchange(url, ca_file, headers)
     if status != 200:
         raise ValueError(f"status {status} with {len(body)} bytes; wanted 200")
     return body
 
 
-def exchange(url: str, ca_file: str, headers: Mapping[str, str], form: bytes | None = None) -> tuple[int, bytes]:
-    """Status and body of the response to a GET, or to the POST of a form. Blocks, and raises as `fetch`."""
-    parts = urlsplit(url)
-    host = parts.hostname or ""
-    if parts.scheme == "https":
-        context = outside_context(ca_file or None)
-        connection: http.client.HTTPConnection = http.client.HTTPSConnection(
-            host, parts.port, timeout=FETCH_S, context=context
-        )
-    else:
-        connection = http.client.HTTPConnection(host, parts.port, timeout=FETCH_S)
-    try:
-        target = f"{parts.path or '/'}{parts.query and '?'}{parts.query}"
-        connection.request("GET" if form is None else "POST", target, form, headers)
-        response = connection.getresponse()
-        body = response.read(KEYS_BYTES_MAX + 1)
-    finally:
-        connection.close()
-    if len(body) > KEYS_BYTES_MAX:
-        raise ValueError(f"the response has more than {KEYS_BYTES_MAX} bytes")
-    return response.status, body
+async def exchange(url: str, ca_file: str, headers: Mapping[str, str], form: bytes | None = None) -> tuple[int, bytes]:
+    """Status and body of the response to a GET, or to the POST of a form. Raises as `fetch`."""
+    async with Service(FETCH_S, partial(outside_context, ca_file if url.startswith("https:") else "")) as service:
+        return await service.call(url, headers, form)
 
 
 class Discovery(msgspec.Struct, frozen=True):
@@ -96,10 +77,10 @@ class Discovery(msgspec.Struct, frozen=True):
     end_session_endpoint: str | None = None
 
 
-def discover(get: Fetch, config: OidcConfig) -> Discovery:
-    """The discovery document of an issuer. Blocks, and raises as `fetch`."""
-    document = get(f"{config.issuer.rstrip('/')}/.well-known/openid-configuration", config.ca_file, config.token_file)
-    found = msgspec.json.decode(document, type=Discovery)
+async def discover(get: Fetch, config: OidcConfig) -> Discovery:
+    """The discovery document of an issuer. Raises as `fetch`."""
+    url = f"{config.issuer.rstrip('/')}/.well-known/openid-configuration"
+    found = msgspec.json.decode(await get(url, config.ca_file, config.token_file), type=Discovery)
     if found.issuer != config.issuer:
         raise ValueError(f"the discovery document is that of the issuer {found.issuer[:200]!r}")
     return found
@@ -112,10 +93,10 @@ def secure_url(config: OidcConfig, field: str, url: str) -> str:
     return url
 
 
-def _read_keys(get: Fetch, config: OidcConfig) -> bytes:
-    """The key set of an issuer. Blocks, and raises as `fetch`."""
-    url = config.jwks_url or secure_url(config, "jwks_uri", discover(get, config).jwks_uri)
-    return get(url, config.ca_file, config.token_file)
+async def _read_keys(get: Fetch, config: OidcConfig) -> bytes:
+    """The key set of an issuer. Raises as `fetch`."""
+    url = config.jwks_url or secure_url(config, "jwks_uri", (await discover(get, config)).jwks_uri)
+    return await get(url, config.ca_file, config.token_file)
 
 
 class _Claims(msgspec.Struct):
@@ -163,10 +144,10 @@ class Issuers:
             if now - issuer.read_at >= (age_s if issuer.keys else NEW_KEYS_S):
                 issuer.read_at = now
                 try:
-                    keys = await trio.to_thread.run_sync(_read_keys, self._fetch, issuer.config, abandon_on_cancel=True)
+                    keys = await _read_keys(self._fetch, issuer.config)
                     check_keys(keys)
                     issuer.keys = keys
-                except (OSError, http.client.HTTPException, ValueError, msgspec.DecodeError, RecursionError) as error:
+                except (OSError, ValueError, msgspec.DecodeError, RecursionError) as error:
                     _log.warning("oidc_keys_unavailable", issuer=issuer.config.issuer, reason=str(error))
             if issuer.keys is None:
                 raise Refused("IDPCommunicationError", "the keys of the identity provider cannot be read; try again")

@@ -190,24 +190,27 @@ async def test_new_keys_of_the_issuer_are_found_and_missing_ones_asked_for_rarel
 
 @pytest.mark.parametrize("keys", [b"ok\n", b"[]", b'{"keys":[1]}', b"[" * 100_000], ids=range(4))
 async def test_a_document_that_has_no_keys_is_a_failure_of_the_issuer(keys: bytes) -> None:
+    async def get(*_: str) -> bytes:
+        return keys
+
     with pytest.raises(Refused) as caught:
-        await Issuers((CONFIG,), lambda *_: keys).verify(token(), time.time())
+        await Issuers((CONFIG,), get).verify(token(), time.time())
     assert caught.value.code == "IDPCommunicationError"
 
 
 async def test_a_hanging_issuer_does_not_delay_other_tokens_with_known_keys(mock_clock: Any) -> None:
-    get, responding = Provider(RSA), threading.Event()
+    get, responding = Provider(RSA), trio.Event()
 
-    def slow(url: str, *_files: str) -> bytes:
-        keys = get(url)
-        responding.wait()
+    async def slow(url: str, *_files: str) -> bytes:
+        keys = await get(url)
+        await responding.wait()
         return keys
 
     mock_clock.rate = 1
     issuers = Issuers((CONFIG,), slow)
     responding.set()
     await issuers.verify(token(), time.time())
-    responding.clear()
+    responding = trio.Event()
     mock_clock.jump(KEYS_S)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(issuers.verify, token(), time.time())
@@ -240,7 +243,7 @@ def origin() -> Iterator[str]:
         thread.join()
 
 
-def test_keys_are_read_without_following_redirects(origin: str) -> None:
-    assert fetch(f"{origin}/keys?a=1") == b"keys"
+async def test_keys_are_read_without_following_redirects(origin: str) -> None:
+    assert await fetch(f"{origin}/keys?a=1") == b"keys"
     with pytest.raises(ValueError, match="status 302"):
-        fetch(f"{origin}/other")
+        await fetch(f"{origin}/other")

@@ -32,7 +32,7 @@ class Provider:
         self.keys = keys
         self.reads: list[str] = []
 
-    def __call__(self, url: str, *_files: str) -> bytes:
+    async def __call__(self, url: str, *_files: str) -> bytes:
         self.reads.append(url)
         if not self.keys:
             raise OSError("unreachable")

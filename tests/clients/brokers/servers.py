@@ -14,7 +14,7 @@ from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from api.events.senders import Destination
-from api.events.senders.tls import tls_context
+from api.outbound.tls import tls_context
 from cluster.ports import free_ports
 from tests.clients.environments import debian, jars, program
 from tests.polling import block_until
@@ -96,7 +96,11 @@ class Nats(Server):
 
     def _with_stream(self, use):
         async def run():
-            signed = {"tls": tls_context(self.destination), "user": USER, "password": PASSWORD}
+            signed = {
+                "tls": tls_context(self.destination.ca, self.destination.certificate),
+                "user": USER,
+                "password": PASSWORD,
+            }
             async with await nats.connect(f"127.0.0.1:{self.port}", allow_reconnect=False, **signed) as client:
                 return await use(client.jetstream(timeout=60))
 

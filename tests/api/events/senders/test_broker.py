@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from api.events.senders import KINDS, Destination, Message, broker, load
-from api.events.senders.tls import tls_context
+from api.outbound.tls import tls_context
 from cluster.errors import Refused, Unavailable
 from cluster.ports import free_ports
 from tests.polling import until
@@ -59,7 +59,7 @@ def test_a_missing_library_names_its_extra(monkeypatch, kind, module):
 @pytest.mark.parametrize("field", ["ca", "certificate"])
 def test_text_that_is_no_pem_is_refused(field):
     with pytest.raises(Refused, match="PEM"):
-        tls_context(Destination("natss://host/a", **{field: "/etc/ssl/a.pem"}))
+        tls_context(**{"ca": "", "certificate": "", field: "/etc/ssl/a.pem"})
 
 
 @pytest.mark.parametrize("form", ["nats://127.0.0.1:{}/a", "amqp://127.0.0.1:{}?queue=a"])

@@ -1,25 +1,27 @@
-"""The TLS context for a destination."""
+"""The TLS context for an outside service whose authorities and client certificate are stored as text."""
 
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from api.events.senders import Destination
 from cluster.errors import Refused
 from cluster.outside_tls import outside_context
 from cluster.rpc.shared_memory import create_memory_file
 
 
-def tls_context(destination: Destination) -> ssl.SSLContext:
-    """A context with the destination's authorities and client certificate. It may read files, so it blocks."""
+def tls_context(ca: str, certificate: str) -> ssl.SSLContext:
+    """A client context from PEM texts, either of which may be empty. It may read files, so it blocks.
+
+    `ca` replaces the system's authorities. `certificate` is followed by its key. Raises Refused (InvalidArgument).
+    """
     try:
-        with _in_memory(destination.ca) as path:
-            context = outside_context(path if destination.ca else None)
+        with _in_memory(ca) as path:
+            context = outside_context(path if ca else None)
     except OSError:
         raise Refused("InvalidArgument", "the target's authority is not a certificate in PEM format") from None
-    if destination.certificate:
+    if certificate:
         try:
-            with _in_memory(destination.certificate) as path:
+            with _in_memory(certificate) as path:
                 context.load_cert_chain(path, password=b"")  # without a password, OpenSSL would ask the terminal
         except OSError:
             message = "the client's certificate must be in PEM format, followed by its key without a passphrase"

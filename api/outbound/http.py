@@ -1,0 +1,127 @@
+"""HTTP calls to Vault, OpenID Connect issuers and the audit webhook. All of them keep these rules:
+
+* The authorities are those of `cluster.outside_tls`.
+* A connection is direct, unless the caller asks for the proxy of the environment.
+* A redirect is never followed, because it would take secrets to another address. No cookie is kept.
+* The silence of the server, the time of the whole call and the size of the response are limited.
+* An error shows neither the URL nor a header nor the server's bytes, any of which may have a secret.
+"""
+
+import ssl
+from base64 import b64encode
+from collections.abc import Callable, Mapping
+from contextlib import aclosing
+from functools import partial
+from typing import TYPE_CHECKING
+from urllib.parse import unquote_to_bytes
+
+import trio
+
+from cluster import import_lazily
+from cluster.limits import KIB
+from cluster.outside_tls import outside_context
+
+if TYPE_CHECKING:
+    import httpx2
+else:
+    httpx2 = import_lazily("httpx2")
+
+CALL_S_MAX = 120.0
+"""The time for a call to a server that is never silent for long (chosen: the largest audit batch at 0.5 MB/s)."""
+
+RESPONSE_BYTES_MAX = 256 * KIB
+"""The size of a response's body (chosen: the key set of an issuer is the largest)."""
+
+CONNECTIONS_MAX = 32
+"""Connections of one `Service` (chosen)."""
+
+
+class Service(trio.abc.AsyncResource):
+    """The connections to one server. `tls` makes their context, in a thread, at the first call.
+
+    `uses_proxy` obeys the variables http_proxy, https_proxy and no_proxy.
+    """
+
+    def __init__(
+        self, silence_s: float, tls: Callable[[], ssl.SSLContext] = outside_context, *, uses_proxy: bool = False
+    ) -> None:
+        self._silence_s = silence_s
+        self._open = partial(_open_transport, tls=tls, uses_proxy=uses_proxy)
+        self._transport: httpx2.AsyncHTTPTransport | None = None
+        self._opening = trio.Lock()
+
+    async def call(
+        self, url: str, headers: Mapping[str, str], body: bytes | None = None, *, reads_body: bool = True
+    ) -> tuple[int, bytes]:
+        """Status and body of the response to a GET, or to the POST of `body`. A user and a password in the URL are sent
+        by Basic authentication. Raises OSError, and the errors of `tls`."""
+        try:
+            with trio.fail_after(CALL_S_MAX):
+                async with self._opening:
+                    if self._transport is None:
+                        self._transport = await trio.to_thread.run_sync(self._open, url)
+                response = await self._transport.handle_async_request(self._request(url, headers, body))
+                async with aclosing(response):
+                    return response.status_code, await _read(response) if reads_body else b""
+        except (trio.TooSlowError, httpx2.TimeoutException):
+            raise TimeoutError("it did not respond in time") from None
+        except httpx2.ProxyError as error:
+            raise OSError(f"the proxy has refused the connection: {error}") from None
+        except (httpx2.HTTPError, httpx2.InvalidURL, UnicodeError) as error:
+            raise _system_error(error) or OSError(f"no valid HTTP exchange: {type(error).__name__}") from None
+
+    async def aclose(self) -> None:
+        """Close the connections. A later call opens new ones."""
+        transport, self._transport = self._transport, None
+        if transport is not None:
+            await transport.aclose()
+
+    def _request(self, url: str, headers: Mapping[str, str], body: bytes | None) -> "httpx2.Request":
+        sent = {"user-agent": "Trilith", "accept-encoding": "identity"}
+        if userinfo := httpx2.URL(url).userinfo:
+            login = unquote_to_bytes(userinfo if b":" in userinfo else userinfo + b":")
+            sent["authorization"] = f"Basic {b64encode(login).decode()}"
+        method, limits = "GET" if body is None else "POST", {"timeout": httpx2.Timeout(self._silence_s).as_dict()}
+        return httpx2.Request(method, url, headers={**sent, **headers}, content=body, extensions=limits)
+
+
+def _open_transport(url: str, tls: Callable[[], ssl.SSLContext], *, uses_proxy: bool) -> "httpx2.AsyncHTTPTransport":
+    """Blocks: it imports httpx2, and reads authorities. httpx2's client is not used, because it logs each URL."""
+    server = httpx2.URL(url)
+    if not 0 <= (server.port or 0) <= 65535:  # the resolver would take the number modulo 65536
+        raise httpx2.InvalidURL("the port is out of range")
+    return httpx2.AsyncHTTPTransport(
+        verify=tls(),
+        limits=httpx2.Limits(max_connections=CONNECTIONS_MAX),
+        proxy=_proxy(server) if uses_proxy else None,
+    )
+
+
+def _proxy(server: "httpx2.URL") -> "httpx2.Proxy | None":
+    from urllib.request import getproxies, proxy_bypass  # slow to import
+
+    scheme, _, address = getproxies().get(server.scheme, "").rpartition("://")
+    if not address or proxy_bypass(server.netloc.decode()):
+        return None
+    if scheme == "https" and server.scheme == "http":
+        return httpx2.Proxy(f"https://{address}", ssl_context=outside_context())
+    return httpx2.Proxy(f"http://{address}")  # as in urllib, a tunnel begins without TLS whatever the scheme
+
+
+async def _read(response: "httpx2.Response") -> bytes:
+    body = bytearray()
+    with trio.CancelScope() as reading:
+        async for piece in response.aiter_raw():
+            body += piece
+            if len(body) > RESPONSE_BYTES_MAX:
+                reading.cancel()  # leaving the loop would not close the inner generators of httpx2
+    if reading.cancel_called:
+        raise OSError(f"the response has more than {RESPONSE_BYTES_MAX} bytes")
+    return bytes(body)
+
+
+def _system_error(error: BaseException | None) -> OSError | None:
+    """The error of the socket or of TLS behind an error of httpx2, whose own text is often empty."""
+    while error is not None and not (isinstance(error, OSError) and error.errno):
+        error = error.exceptions[0] if isinstance(error, ExceptionGroup) else error.__cause__ or error.__context__
+    return error
