@@ -1,28 +1,22 @@
 """The headers and parts with which a version is sent, so that its replica equals it. Pure."""
 
 import re
-from base64 import b64encode
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from api.client.s3 import forwarded_header
-from api.client.s3_writes import LARGE_PART_BYTES, PART_BYTES_MIN, SINGLE_BYTES_MAX, tagging_header
+from api.client.s3_writes import LARGE_PART_BYTES, PART_BYTES_MIN, SINGLE_BYTES_MAX, lasting_lock, tagging_header
 from api.encryption.choice import Choice
 from api.encryption.headers import encryption_headers
 from api.http.digests import DIGESTS
 from api.http.ranges import Span
-from api.http.timestamps import parse_iso_ms
 from api.s3.formats.headers import METADATA, object_headers
 from api.s3.formats.locks import lock_headers
 from api.s3.protocol.checksums import HEADERS
-from metaraft.protocol.locks import Lock, Retention
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, PartHead, Version
 from metaraft.protocol.replication import Route
 
 _MD5 = re.compile(r"[0-9a-f]{32}")
-
-_RETENTION_MS_MIN = 60_000
-"""A retention that ends sooner is not sent, because a target refuses a date that has passed by its clock."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,27 +70,8 @@ def object_description(version: Version, route: Route, now_ms: float, *, raw: bo
     if route.storage_class:
         headers["x-amz-storage-class"] = route.storage_class
     if version.lock is not None:
-        headers.update(lock_headers(Lock(retention_of(version, now_ms), version.lock.hold or None)))
+        headers.update(lock_headers(lasting_lock(version.lock, now_ms)))
     if (encryption := version.encryption) is not None:
         choice = Choice(encryption.mode, route.kms_key if encryption.mode == "kms" else "", encryption.context)
         headers.update(encryption_headers(choice, with_context=True))
     return headers
-
-
-def retention_of(version: Version, now_ms: float) -> Retention | None:
-    """The retention of a version, unless it is over."""
-    retention = version.lock and version.lock.retention
-    return retention if retention and retention.until_ms > now_ms + _RETENTION_MS_MIN else None
-
-
-def stronger(retention: Retention | None, mode: str, until: str) -> Retention | None:
-    """The retention to give to a replica that shows this mode and date, if any. A replica's is never weakened."""
-    until_ms = parse_iso_ms(until) or 0
-    if retention is None or (retention.until_ms <= until_ms and mode in (retention.mode, "COMPLIANCE")):
-        return None
-    return Retention("COMPLIANCE" if mode == "COMPLIANCE" else retention.mode, max(until_ms, retention.until_ms))
-
-
-def md5_header(md5: bytes) -> dict[str, str]:
-    """The header with which the target verifies a body."""
-    return {"content-md5": b64encode(md5).decode()}

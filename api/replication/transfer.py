@@ -7,7 +7,6 @@ The target verifies each request by its Content-MD5. A multipart upload is recor
 attempt, also of another steward, continues it.
 """
 
-import hashlib
 import time
 from collections.abc import Awaitable, Callable
 from email.message import Message
@@ -19,23 +18,24 @@ from msgspec.structs import replace
 from api.access.call import Call
 from api.client.http import status_of
 from api.client.s3 import path_of
-from api.client.s3_writes import begin_upload, complete_upload, part_element, stored_parts, tagging_document
+from api.client.s3_writes import (
+    begin_upload,
+    complete_upload,
+    lock_in,
+    md5_header,
+    part_element,
+    put_document,
+    raise_lock,
+    stored_parts,
+    tagging_document,
+)
 from api.encryption.cipher import ObjectKey
 from api.http.storage_classes import class_headers
 from api.http.version_ids import NULL, version_id
 from api.operations.object_reads import Reads, opened
-from api.replication.description import (
-    Piece,
-    algorithm_of,
-    md5_header,
-    object_description,
-    pieces_of,
-    retention_of,
-    stronger,
-)
+from api.replication.description import Piece, algorithm_of, object_description, pieces_of
 from api.replication.target import Remote, checked_id
 from api.s3.formats.headers import METADATA
-from api.s3.formats.locks import HOLD, MODE, UNTIL, write_hold, write_retention
 from api.s3.formats.replication import REPLICA, maybe_origin, origin_text
 from api.s3.protocol.checksums import elements_of, headers_of
 from cluster.errors import Refused, Unavailable
@@ -160,18 +160,12 @@ class Transfer:
         version, shown = self._version, None if self._is_marker else await self._head(which)
         if shown is not None and self._origin_in(shown) == self._origin:
             if version.tags or shown.get("x-amz-tagging-count", "0") != "0":
-                await self._set("tagging", which, tagging_document(version.tags))
-            wanted = retention_of(version, time.time() * 1000)
-            if (retention := stronger(wanted, shown.get(MODE, ""), shown.get(UNTIL, ""))) is not None:
-                await self._set("retention", which, write_retention(retention))
-            if version.lock is not None and version.lock.hold not in (None, shown.get(HOLD) == "ON"):
-                await self._set("legal-hold", which, write_hold(bool(version.lock.hold)))
+                query, tags = {"tagging": "", **_query(which)}, tagging_document(version.tags)
+                await self._remote.run(lambda client: put_document(client, self._path, query, tags))
+            if (lock := version.lock) is not None:
+                present = lock_in(shown)
+                await self._remote.run(lambda client: raise_lock(client, self._path, _query(which), present, lock))
         return Delivery(self.delivery.link, "completed", which)
-
-    async def _set(self, what: str, which: str, document: bytes) -> None:
-        headers = md5_header(hashlib.md5(document, usedforsecurity=False).digest())
-        query = {what: "", **_query(which)}
-        await self._remote.run(lambda client: client.send("PUT", self._path, document, query, headers).body())
 
     # ---- writing
 

@@ -1,14 +1,14 @@
 """What an object has besides its bytes: headers, tags, lock and encryption are copied; the rest is reported."""
 
 import contextlib
+import time
 from collections.abc import Iterator, Mapping
 
 from api.cli.importing.listing import Version
-from api.cli.importing.locks import lock_in
 from api.cli.importing.source_settings import read_acl
 from api.client.http import Response, status_of
 from api.client.s3 import S3Client, forwarded_header, path_of
-from api.client.s3_writes import tagging_document, tagging_header
+from api.client.s3_writes import lasting_lock, lock_in, tagging_document, tagging_header
 from api.http.storage_classes import STORAGE_CLASS
 from api.s3.formats.headers import CONTENT_HEADERS, METADATA, REDIRECT
 from api.s3.formats.locks import lock_headers
@@ -32,7 +32,7 @@ def describe(
     headers |= _encryption(given)
     if given.get(STORAGE_CLASS, STANDARD) != STANDARD:
         headers[STORAGE_CLASS] = given[STORAGE_CLASS]
-    lost, lock = list(_lost(given)), lock_headers(lock_in(given))
+    lost, lock = list(_lost(given)), lock_headers(lasting_lock(lock_in(response.headers), time.time() * 1000))
     if has_lock:
         headers.update(lock)
     elif lock:
