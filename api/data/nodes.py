@@ -49,6 +49,7 @@ from cluster.identity import NodeIdentity
 from cluster.log import get_logger
 from cluster.placement import cached_at
 from cluster.ports import host_of
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.model import Disk, Scheme, SpaceInfo
@@ -108,7 +109,7 @@ class Nodes:
         `connect` creates the clients of nodes that are discovered later.
         """
         self._nodes = {client.disk_id: client for client in clients}
-        self._meta = meta
+        self._meta = MetaCalls(meta, config.timings)
         self._config = config
         self._me = me
         self._connect = connect
@@ -456,13 +457,12 @@ class Nodes:
         `trilith disk add` may have registered the disk meanwhile. Without the address, processes that were started
         earlier would not find the daemon.
         """
-        deadline = trio.current_time() + self._timings.metadata_deadline_s
         try:
-            await self._meta.commit(RegisterDisk(disk), deadline=deadline)
+            await self._meta.commit(RegisterDisk(disk))
         except Refused as error:
             if error.code != "LevelTooLow":
                 raise
-            await self._meta.commit(RegisterDisk(msgspec.structs.replace(disk, address="")), deadline=deadline)
+            await self._meta.commit(RegisterDisk(msgspec.structs.replace(disk, address="")))
 
     def _note_registered(self, disk_id: bytes) -> None:
         self._registered.add(disk_id)
@@ -495,6 +495,5 @@ class Nodes:
         """Send a daemon the present revision, once after each of its starts."""
         if self._introduced.get(node.disk_id) != boot:
             info = await self.space.read(since=trio.current_time())
-            deadline = trio.current_time() + self._timings.metadata_deadline_s
-            await node.present(boot, info.revision, deadline=deadline)
+            await node.present(boot, info.revision, deadline=self._meta.deadline())
             self._introduced[node.disk_id] = boot

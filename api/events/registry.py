@@ -5,32 +5,26 @@ from collections.abc import Callable
 from api.events.targets import resealed
 from cluster.errors import Refused
 from cluster.sealing import Sealer
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.queries.targets import ListTargets
 from metaraft.protocol.targets import Target
 
 
-async def read_targets(meta: Metadata, deadline: float) -> tuple[Target, ...]:
+async def read_targets(meta: MetaCalls) -> tuple[Target, ...]:
     """All targets. Raises Unavailable."""
-    try:
-        return (await meta.read(ListTargets(), deadline=deadline)).targets
-    except Refused as error:
-        if error.code != "BadQuery":  # a leader of an older release has no targets
-            raise
-        return ()
+    found = await meta.read_or(ListTargets(), None)
+    return () if found is None else found.targets
 
 
-async def reseal_targets(
-    meta: Metadata, sealer: Sealer, deadline: Callable[[], float], warn: Callable[[str], None]
-) -> int:
+async def reseal_targets(meta: MetaCalls, sealer: Sealer, warn: Callable[[str], None]) -> int:
     """Encrypt the credentials of all targets with the current cluster key, and return how many needed that. `warn`
     is told of those that no key decrypts.
 
     Raises Refused (TargetChanged, NoSuchTarget), Unavailable, OutcomeUnknown.
     """
     count = 0
-    for target in await read_targets(meta, deadline()):
+    for target in await read_targets(meta):
         if sealer.is_current(target.sealed):
             continue
         try:
@@ -38,6 +32,6 @@ async def reseal_targets(
         except Refused as error:
             warn(error.message)
         else:
-            await meta.commit(command, deadline=deadline())
+            await meta.commit(command)
             count += 1
     return count

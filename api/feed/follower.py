@@ -17,6 +17,7 @@ from api.feed.window import Window, backoff_s
 from cluster.errors import TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.feeds import ReportProgress
 from metaraft.protocol.feed import Change, Feed, Gap, Progress, Subscription
@@ -78,7 +79,7 @@ class Follower:
         subscription: Subscription,
     ) -> None:
         self.generation = subscription.generation
-        self._meta = meta
+        self._meta = MetaCalls(meta, timings)
         self._watch = watch
         self._timings = timings
         self._epoch = epoch
@@ -144,7 +145,7 @@ class Follower:
                 await self._room.wait()
             try:
                 query = ReadChanges(bucket_id, max(position, window.cursor), subscription=subscription)
-                found = await self._meta.read(query, deadline=self._deadline())
+                found = await self._meta.read(query)
             except TrilithError as error:
                 if error.code != "SubscriptionChanged":  # the steward is about to replace this follower
                     self._log_once("feed_not_read", error)
@@ -177,7 +178,7 @@ class Follower:
                 await self._progressed.wait()
                 continue
             command = ReportProgress(self._subscription.id, self.generation, progress, gap is None, self._epoch)
-            await self._meta.commit(command, deadline=self._deadline())
+            await self._meta.commit(command)
             self._stored = progress, gap
             self._subscription = replace(self._subscription, progress=progress, gap=gap)
             if not failing:
@@ -190,7 +191,7 @@ class Follower:
 
     def _note_failure(self, error: Exception) -> None:
         self._failures += 1
-        self._error = _describe(error)[1][:MESSAGE_CHARACTERS_MAX], self._meta.state_time_ms
+        self._error = _describe(error)[1][:MESSAGE_CHARACTERS_MAX], self._meta.client.state_time_ms
         self._log_once("delivery_failed", error)
         self._note_progress()
 
@@ -199,9 +200,6 @@ class Follower:
         if code != self._logged:
             _log.warning(event, bucket=self._feed.bucket, target=self._subscription.name, code=code, reason=reason)
         self._logged = code
-
-    def _deadline(self) -> float:
-        return trio.current_time() + self._timings.metadata_deadline_s
 
 
 def _describe(error: Exception) -> tuple[str, str]:

@@ -5,6 +5,7 @@ import math
 import trio
 
 from cluster.errors import TrilithError
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.feeds import FeedState, ListFeeds, WatchFeeds
 from metaraft.protocol.retry import ATTEMPT_S
@@ -78,21 +79,6 @@ class FeedWatch:
                 woken.set()
 
 
-async def read_feeds(meta: Metadata, deadline: float, *, configs: bool = False) -> list[FeedState]:
+async def read_feeds(meta: MetaCalls) -> list[FeedState]:
     """All feeds; none below level 3. Raises Unavailable."""
-    return (await read_feeds_as_of(meta, deadline, configs=configs))[0]
-
-
-async def read_feeds_as_of(meta: Metadata, deadline: float, *, configs: bool) -> tuple[list[FeedState], int]:
-    """All feeds, and a revision whose changes they all show. Raises Unavailable."""
-    try:
-        page = await meta.read(ListFeeds(0, configs), deadline=deadline)
-    except TrilithError as error:
-        if error.code == "BadQuery":  # the leader runs a release without feeds
-            return [], 0
-        raise
-    feeds, revision = list(page.feeds), page.revision
-    while page.cursor is not None:
-        page = await meta.read(ListFeeds(page.cursor, configs), deadline=deadline)
-        feeds += page.feeds
-    return feeds, revision
+    return [feed for page in await meta.all_pages(ListFeeds()) for feed in page.feeds]

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from api.host_sync.envelope import Recipient
 from api.host_sync.items import AUTHORITY, read_item
-from api.host_sync.registration import SyncState, change_registry, deadline, own_gate, own_sponsor, read_sync_state
+from api.host_sync.registration import SyncState, change_registry, own_gate, own_sponsor, read_sync_state
 from api.host_sync.sharing import apply_shared, opened, own_recipient, share
 from api.host_sync.survey import SERVERS, survey
 from cluster.config import FILE_NAME, Config
@@ -19,6 +19,7 @@ from cluster.log import get_logger
 from cluster.node_keys.host_keys import HostKeys, host_keys, reloaded
 from cluster.node_keys.peer_check import stored_key
 from cluster.node_keys.registry import RECIPIENT, NodeKey, Registry, with_keys_in_use
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.node_keys import SetHostState
 from metaraft.protocol.node_keys import HostState
@@ -136,7 +137,7 @@ class HostSync:
         if state in synced.hosts:
             self._reported = state
         elif state != self._reported and not await trio.to_thread.run_sync(apis_with_other_keys, config):
-            await meta.commit(SetHostState(state), deadline=deadline(config))
+            await MetaCalls(meta, config.timings).commit(SetHostState(state))
             self._reported = state  # not sent again, in case another process of this host sees it differently
         return state
 

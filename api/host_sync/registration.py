@@ -5,7 +5,6 @@ import time
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 
-import trio
 from msgspec.structs import replace
 
 from cluster.config import CHUNK_DAEMON, Config
@@ -13,6 +12,7 @@ from cluster.errors import Refused
 from cluster.identity import operator_name, speaks_tcp
 from cluster.node_keys.peer_check import PeerCheck, encode_registry, peer_check_in, stored_key
 from cluster.node_keys.registry import Registry, Sponsor, key_in, with_keys, without_hosts
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.node_keys import SetRegistry
 from metaraft.protocol.node_keys import NODE_KEYS_LEVEL, HostState, SharedFiles
@@ -33,10 +33,6 @@ class SyncState:
     files: SharedFiles
     hosts: tuple[HostState, ...]
     version: int = 0
-
-
-def deadline(config: Config) -> float:
-    return trio.current_time() + config.timings.metadata_deadline_s
 
 
 def own_gate(config: Config) -> PeerCheck:
@@ -64,13 +60,8 @@ async def read_sync_state(config: Config, meta: Metadata, last: SyncState | None
     check = own_gate(config)
     known = check.current()
     version = last.version if last is not None and last.registry == known else 0
-    try:
-        found = await meta.read(GetNodeKeys(known.signature, version), deadline=deadline(config))
-    except Refused as error:
-        if error.code != "BadQuery":  # the leader runs an earlier release
-            raise
-        return None
-    if found.level < NODE_KEYS_LEVEL:
+    found = await MetaCalls(meta, config.timings).read_or(GetNodeKeys(known.signature, version), None)
+    if found is None or found.level < NODE_KEYS_LEVEL:
         return None
     if version and found.version == version:
         return last
@@ -95,7 +86,7 @@ async def change_registry(config: Config, meta: Metadata, change: Callable[[Regi
             return changed
         changed = own_sponsor(config).next_revision(changed)
         try:
-            await meta.commit(SetRegistry(changed), deadline=deadline(config))
+            await MetaCalls(meta, config.timings).commit(SetRegistry(changed))
         except Refused as error:
             if error.code != "TrustChanged" or (attempts := attempts + 1) == ATTEMPTS:
                 raise

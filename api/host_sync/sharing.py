@@ -14,12 +14,13 @@ import msgspec
 
 from api.host_sync.envelope import KEY_FILE, Recipient, seal
 from api.host_sync.items import AUTHORITY, SETTING, files_of, has_item, write_items
-from api.host_sync.registration import ATTEMPTS, SyncState, deadline, read_sync_state
+from api.host_sync.registration import ATTEMPTS, SyncState, read_sync_state
 from api.host_sync.restarts import needs_restart
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
 from cluster.node_keys.host_keys import reloaded
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.node_keys import SetSharedFiles
 from metaraft.protocol.node_keys import HostState, SharedFiles
@@ -82,7 +83,7 @@ async def share(
         versions = {name: before[name] for name in items} | dict.fromkeys(changes, revision)
         files = seal({**items, **changes}, revision, versions, [one.key.public for one in synced.registry.recipients])
         try:
-            await meta.commit(SetSharedFiles(files), deadline=deadline(config))
+            await MetaCalls(meta, config.timings).commit(SetSharedFiles(files))
         except Refused as error:
             if error.code != "TrustChanged":
                 raise

@@ -11,7 +11,7 @@ import trio
 from msgspec.structs import replace
 
 from api.data.space import disks_in_use
-from api.host_sync.registration import change_registry, deadline
+from api.host_sync.registration import change_registry
 from chunkd.protocol.messages import Method as DiskMethod
 from cluster.config import CHUNK_DAEMON, MEMBER, Config, address
 from cluster.errors import UNDECODABLE, TrilithError
@@ -19,6 +19,7 @@ from cluster.identity import NodeIdentity
 from cluster.node_keys.host_keys import HostKeys, decode_host_keys
 from cluster.node_keys.registry import Registry, Sponsor, with_keys
 from cluster.rpc.client import Channel
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import Method as MemberMethod
 from metaraft.protocol.queries.chunks import GetSpace
@@ -29,7 +30,8 @@ SERVERS = (MEMBER, CHUNK_DAEMON)
 
 async def survey(config: Config, meta: MetaClient, me: NodeIdentity, sponsor: Sponsor) -> None:
     """Register the keys that are reported. Enforce the registry if nothing is missing. Raises TrilithError."""
-    space = (await meta.read(GetSpace(), deadline=deadline(config))).space
+    calls = MetaCalls(meta, config.timings)
+    space = (await calls.read(GetSpace())).space
     places = {node.name: node.dial or node.listen for node in config.chunkd}
     disks = {disk.node: disk.address or places.get(disk.node, "") for disk in disks_in_use(space)}
     logged = {disk.node for disk in space.disks} | {disk.disk_id.hex() for disk in space.disks}
@@ -40,7 +42,7 @@ async def survey(config: Config, meta: MetaClient, me: NodeIdentity, sponsor: Sp
     async def ask(channel: Channel, method: int) -> None:
         with trio.move_on_after(2 * config.timings.connect_s), suppress(TrilithError, *UNDECODABLE):
             await channel.wait_connected()
-            reports[channel.peer] = decode_host_keys(await channel.call(method, b"", deadline=deadline(config)))
+            reports[channel.peer] = decode_host_keys(await channel.call(method, b"", deadline=calls.deadline()))
 
     async with trio.open_nursery() as connections:
         async with trio.open_nursery() as asking:

@@ -16,6 +16,7 @@ from api.kms.service import KeyService
 from cluster.config import KEY_NAME
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.ports import is_loopback
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.named_keys import (
@@ -49,7 +50,7 @@ class KeyAdministration:
 
     async def show_all(self, call: Call) -> NamedKeyList:
         """All keys with their uses."""
-        listed = await read_keys(self._meta, call.deadline)
+        listed = await read_keys(MetaCalls(self._meta, until=call.deadline))
         problems = await self._problems.find(listed)
         names: dict[str, str] = {}
         entries = [await self._entry(one, one.key, names, call) for one in listed if one.key is not None]
@@ -59,7 +60,7 @@ class KeyAdministration:
 
     async def show(self, name: str, call: Call) -> NamedKeyEntry:
         """One key with its uses; Vault is not probed. Raises Refused (NoSuchNamedKey)."""
-        for one in await read_keys(self._meta, call.deadline):
+        for one in await read_keys(MetaCalls(self._meta, until=call.deadline)):
             if one.name == name and one.key is not None:
                 entry = await self._entry(one, one.key, {}, call)
                 entry.problem = None if opens(self._keys.sealer, one.needed or one.key) else WRONG_CLUSTER_KEY

@@ -4,6 +4,7 @@ from api.access.call import Call
 from api.operations.buckets import Buckets
 from api.operations.commits import commit, read
 from cluster.errors import Refused
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.model import Bucket
@@ -33,7 +34,7 @@ class Quotas:
 
     async def list(self, deadline: float) -> list[Quota]:
         """All quotas. Raises Unavailable."""
-        return await all_quotas(self._meta, deadline)
+        return await all_quotas(MetaCalls(self._meta, until=deadline))
 
 
 def require_operator(call: Call) -> None:
@@ -52,17 +53,6 @@ async def check_room(
         await read(meta, CheckRoom(bucket.name, key, size or 0, part, call.idempotency is not None), call)
 
 
-async def all_quotas(meta: Metadata, deadline: float) -> list[Quota]:
+async def all_quotas(meta: MetaCalls) -> list[Quota]:
     """All quotas. Raises Unavailable."""
-    quotas: list[Quota] = []
-    cursor: bytes | None = b""
-    while cursor is not None:
-        try:
-            found = await meta.read(ListQuotas(cursor), deadline=deadline)
-        except Refused as error:
-            if error.code != "BadQuery":  # a leader of an older release has no quotas
-                raise
-            break
-        quotas += found.quotas
-        cursor = found.cursor
-    return quotas
+    return [quota for page in await meta.all_pages(ListQuotas()) for quota in page.quotas]

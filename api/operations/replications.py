@@ -16,6 +16,7 @@ from api.operations.commits import commit, read
 from api.operations.replication.configuration import Configuration, decode, encode
 from api.operations.replication.states import LinkState, link_states
 from cluster.errors import Refused
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.replication import SetReplication
 from metaraft.protocol.queries.replication import GetReplication, LinksFound, ListBacklog
@@ -91,13 +92,9 @@ class Replications:
     async def _check_targets(self, bucket: str, names: set[str], call: Call) -> None:
         """The refusal does not tell an account whether the target exists."""
         accounts = {(await self._buckets.find(bucket, call)).bucket.owner, ALL_ACCOUNTS}
-        try:
-            targets = (await read(self._meta, ListTargets(), call)).targets
-        except Refused as error:
-            if error.code != "BadQuery":
-                raise
-            raise Refused("LevelTooLow", "replication needs feature level 3; see `trilith level`") from None
-        is_operator = call.is_operator
+        if (found := await MetaCalls(self._meta, until=call.deadline).read_or(ListTargets(), None)) is None:
+            raise Refused("LevelTooLow", "replication needs feature level 3; see `trilith level`")
+        targets, is_operator = found.targets, call.is_operator
         usable = {one.name for one in targets if one.kind == "s3" and (is_operator or accounts & set(one.accounts))}
         for name in sorted(names - usable):
             message = f"Destination bucket must exist: there is no S3 target {name[:80]!r} that this bucket may use"

@@ -22,6 +22,7 @@ from api.origin.schema import EdgeAdded, EdgeList, NewEdge
 from api.origin.token import Token, digest_of, new_secret
 from cluster.config import Config
 from cluster.errors import Refused
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.edges import AddEdge, RemoveEdge
 
@@ -36,7 +37,9 @@ def edges_blueprint(
     @described(action="trilith:ReadStatus", returns=EdgeList)
     async def list_edges() -> ResponseReturnValue:
         """All edges, with their last reports."""
-        return jsonify(EdgeList(edge_facts(await read_edges(meta, begin("admin:ListEdges").deadline)))), NO_STORE
+        return jsonify(
+            EdgeList(edge_facts(await read_edges(MetaCalls(meta, until=begin("admin:ListEdges").deadline))))
+        ), NO_STORE
 
     @blueprint.post("/edges")
     @described(body=NewEdge, returns=EdgeAdded, status=201)

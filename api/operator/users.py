@@ -47,6 +47,7 @@ from cluster.errors import Refused, TrilithError
 from cluster.identity import Credentials
 from cluster.limits import LIST_LIMIT_MAX, Limits
 from cluster.text import decode_json
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
 
 
@@ -144,7 +145,7 @@ async def _page(users: Users, meta: AccessMetadata, query: dict[str, str], call:
     found = await users.list(query.get("after", ""), page_limit(query, LIST_LIMIT_MAX), call)
     detailed, more, keys = query.get("details") == "true", found.more, 0
     entries: list[UserEntry] = []
-    limits = await all_quotas(meta, call.deadline) if detailed else []
+    limits = await all_quotas(MetaCalls(meta, until=call.deadline)) if detailed else []
     quotas = {quota.name: quota_entry(quota) for quota in limits if quota.kind == "user"}
     for user, access_keys in found.users:
         created = iso_time(user.created_ms)

@@ -8,7 +8,8 @@ import trio
 from api.feed.watch import ANY_FEED, FeedWatch
 from api.origin.token import digest_of
 from cluster.errors import Refused
-from metaraft.protocol.client import AccessMetadata, Metadata
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.edges import EdgeReport, ReportEdge
 from metaraft.protocol.iam.changes import edge_subject
 from metaraft.protocol.queries.edges import EdgesFound, EvictionsFound, ListEdges, ReadEvictions
@@ -49,7 +50,7 @@ class Registry:
         is_current = not fresh and self._meta.access_changes.leave_valid((edge_subject(name),), revision)
         if is_current and hmac.compare_digest(digest, known):
             return name
-        found = await read_edges(self._meta, deadline, name)
+        found = await read_edges(MetaCalls(self._meta, until=deadline), name)
         if found.edges:
             self._digests[name] = found.edges[0].digest, found.access_revision
             if hmac.compare_digest(digest, found.edges[0].digest):
@@ -83,11 +84,6 @@ class Registry:
                 self.waiting -= 1
 
 
-async def read_edges(meta: Metadata, deadline: float, name: str | None = None) -> EdgesFound:
+async def read_edges(meta: MetaCalls, name: str | None = None) -> EdgesFound:
     """All edges, or the one of that name. Raises Unavailable."""
-    try:
-        return await meta.read(ListEdges(name), deadline=deadline)
-    except Refused as error:
-        if error.code != "BadQuery":  # a leader of an older release has no edges
-            raise
-        return EdgesFound((), 0, 0)
+    return await meta.read_or(ListEdges(name), EdgesFound((), 0, 0))

@@ -76,7 +76,7 @@ class LinkSender:
             error = failure.message
         self._is_usable &= not error
         if error != self._error:
-            await self._cluster.commit(NoteLinkError(self._link.link_id, error, self._cluster.epoch))
+            await self._cluster.meta.commit(NoteLinkError(self._link.link_id, error, self._cluster.epoch))
             self._error = error
             _log.info("replication_target", bucket=self._link.bucket, target=self._link.target, error=error)
         self._is_usable = not error
@@ -88,7 +88,7 @@ class LinkSender:
         retries = trio.current_time() >= self._retry_at
         while self._is_usable:
             began = trio.current_time()
-            page = (await self._cluster.read(ListBacklog(self._link.link_id, start))).waiting
+            page = (await self._cluster.meta.read(ListBacklog(self._link.link_id, start))).waiting
             if not page:
                 break
             await self._read_settings(remote, max(self._checked_turn, *(waiting.turn for waiting in page)))
@@ -108,8 +108,8 @@ class LinkSender:
 
         Raises Refused (LinkChanged) if `remote` is outdated. The steward replaces this sender at its next poll.
         """
-        rules = (await self._cluster.read(GetReplication(self._link.bucket))).rules
-        if (await self._cluster.read(GetTarget(self._link.target))).targets != (remote.target,):
+        rules = (await self._cluster.meta.read(GetReplication(self._link.bucket))).rules
+        if (await self._cluster.meta.read(GetTarget(self._link.target))).targets != (remote.target,):
             raise Refused("LinkChanged", f"the target {self._link.target!r} has been changed")
         if turn >= self._checked_turn:  # another key's task may have read newer routes meanwhile
             self._checked_turn, self._routes = turn, () if rules is None else rules.routes
@@ -120,7 +120,7 @@ class LinkSender:
             task_status.started()
             try:
                 while self._is_usable:
-                    page = (await self._cluster.read(ListBacklog(self._link.link_id, key, 1))).waiting
+                    page = (await self._cluster.meta.read(ListBacklog(self._link.link_id, key, 1))).waiting
                     if not page or page[0].key != key or not await self._send(remote, page[0]):
                         break
             except TrilithError as error:
@@ -133,7 +133,9 @@ class LinkSender:
         cluster, link, key = self._cluster, self._link, waiting.key
         if waiting.turn > self._checked_turn:
             await self._read_settings(remote, waiting.turn)
-        found = await cluster.read(GetObject(link.bucket, key, which=Which(None if waiting.null else waiting.revision)))
+        found = await cluster.meta.read(
+            GetObject(link.bucket, key, which=Which(None if waiting.null else waiting.revision))
+        )
         delivery = None if found.version.replicas is None else found.version.replicas.on(link.link_id)
         if delivery is None:  # the bucket has just been created again, or has other rules
             return False
@@ -167,7 +169,7 @@ class LinkSender:
 
     async def _note(self, waiting: Waiting, delivery: Delivery, error: str = "") -> None:
         command = NoteDelivery(waiting.key, waiting.revision, waiting.turn, delivery, error, self._cluster.epoch)
-        await self._cluster.commit(command)
+        await self._cluster.meta.commit(command)
 
     async def _note_failure(self, waiting: Waiting, delivery: Delivery, error: TrilithError) -> None:
         """Only an error that a retry is unlikely to cure makes a version FAILED."""
@@ -179,7 +181,7 @@ class LinkSender:
         """Another steward may have sent newer versions before this one's request arrived, and not every store refuses
         such a request. The next steward then sends the newest version again."""
         with trio.move_on_after(_RECHECK_S, shield=True), suppress(TrilithError):
-            await self._cluster.commit(RecheckKey(self._link.link_id, key))
+            await self._cluster.meta.commit(RecheckKey(self._link.link_id, key))
 
     def _log_failure(self, error: TrilithError) -> None:
         if error.code not in ("NoSuchVersion", "NoSuchBucket", "NoSuchTarget", "LinkChanged"):  # deleted or changed

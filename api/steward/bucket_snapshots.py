@@ -13,6 +13,7 @@ from api.workers.throttle import throttled
 from api.workers.worker import Job
 from cluster.errors import Refused
 from cluster.limits import Timings
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.bucket_snapshots import TendSnapshots
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries
@@ -25,8 +26,7 @@ class SnapshotTending:
     """The job of one steward."""
 
     def __init__(self, meta: Metadata, timings: Timings) -> None:
-        self._meta = meta
-        self._timings = timings
+        self._meta = MetaCalls(meta, timings)
 
     def job(self, epoch: int) -> Job:
         """The job for the steward of that epoch."""
@@ -35,7 +35,8 @@ class SnapshotTending:
     async def step(self, epoch: int) -> float:
         """Work for about `POLL_S`, or until nothing is due. Raises the errors of the metadata client."""
         began = trio.current_time()
-        due = await self._due()
+        pages = await self._meta.all_pages(ListSnapshotSummaries())
+        due = [summary.bucket.name for page in pages for summary in page.pasts if summary.due]
         pause_s = max(POLL_S, 10 * (trio.current_time() - began))  # thousands of buckets take long to list
         until = trio.current_time() + pause_s
         while due:
@@ -44,27 +45,12 @@ class SnapshotTending:
                 return 0.0
         return until - trio.current_time()
 
-    async def _due(self) -> list[str]:
-        due: list[str] = []
-        after: int | None = 0
-        while after is not None:
-            try:
-                page = await self._meta.read(ListSnapshotSummaries(after), deadline=self._deadline())
-            except Refused:  # by a member of a release without snapshots
-                break
-            due += [past.bucket.name for past in page.pasts if past.due]
-            after = page.next_after
-        return due
-
     async def _tend(self, bucket: str, epoch: int) -> bool:
         """Send one command, and return whether the bucket has more to free."""
         try:
             async with throttled(SLEEP_PER_COMMAND):
-                return (await self._meta.commit(TendSnapshots(bucket, epoch), deadline=self._deadline())).more
+                return (await self._meta.commit(TendSnapshots(bucket, epoch))).more
         except Refused as error:
             if error.code != "NoSuchBucket":
                 raise
             return False
-
-    def _deadline(self) -> float:
-        return trio.current_time() + self._timings.metadata_deadline_s

@@ -9,13 +9,12 @@ need new files are only queued here, for `api.steward.rewrites`.
 from collections.abc import Callable
 from functools import partial
 
-import trio
-
 from api.data.nodes import Nodes
 from api.workers.throttle import throttled
 from api.workers.worker import Job
 from cluster.limits import Timings
 from cluster.log import get_logger
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import Convert
 
@@ -32,9 +31,8 @@ class BucketConversion:
     """Converts buckets to their new schemes. `on_converted` is called after the scheme of any chunk has changed."""
 
     def __init__(self, meta: Metadata, nodes: Nodes, timings: Timings, on_converted: Callable[[], object]) -> None:
-        self._meta = meta
+        self._meta = MetaCalls(meta, timings)
         self._nodes = nodes
-        self._timings = timings
         self._on_converted = on_converted
 
     def job(self, epoch: int) -> Job:
@@ -51,8 +49,7 @@ class BucketConversion:
         references, more = 0, True
         while more:
             async with throttled():
-                deadline = trio.current_time() + self._timings.metadata_deadline_s
-                done = await self._meta.commit(Convert(REFERENCES, epoch), deadline=deadline)
+                done = await self._meta.commit(Convert(REFERENCES, epoch))
             references += done.references
             more = done.more
         if references:

@@ -17,6 +17,7 @@ from chunkd.protocol.failure_detector import DOWN_S
 from cluster.errors import Refused
 from cluster.limits import Timings
 from cluster.log import get_logger
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.disks import NoteDown
 
@@ -27,7 +28,7 @@ class DownDisks:
     """Compares the state of the daemons with the metadata, and records each change."""
 
     def __init__(self, meta: TimedMetadata, nodes: Nodes, timings: Timings) -> None:
-        self._meta = meta
+        self._meta = MetaCalls(meta, timings)
         self._nodes = nodes
         self._timings = timings
         self._unknown: dict[bytes, float] = {}  # when each disk was first seen without a daemon
@@ -61,7 +62,7 @@ class DownDisks:
                 since, is_down = state.responded_at, state.liveness == "down"
             if is_down and disk.down_since_ms is None:
                 silent_ms = int((now - since) * 1000)
-                await self._commit(NoteDown(disk.disk_id, self._meta.state_time_ms - silent_ms, epoch))
+                await self._commit(NoteDown(disk.disk_id, self._meta.client.state_time_ms - silent_ms, epoch))
                 _log.warning("disk_down", node=disk.node, disk=disk.disk_id.hex())
             elif state is not None and state.liveness == "up" and disk.down_since_ms is not None and _serves(state):
                 await self._commit(NoteDown(disk.disk_id, None, epoch))
@@ -69,7 +70,7 @@ class DownDisks:
 
     async def _commit(self, command: NoteDown) -> None:
         try:
-            await self._meta.commit(command, deadline=trio.current_time() + self._timings.metadata_deadline_s)
+            await self._meta.commit(command)
         except Refused as error:
             if error.code != "NoSuchDisk":  # the disk was removed meanwhile
                 raise

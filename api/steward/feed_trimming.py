@@ -12,6 +12,7 @@ import trio
 from api.feed.watch import read_feeds
 from api.workers.worker import Job
 from cluster.limits import Limits, Timings
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.feeds import TrimFeed
 from metaraft.protocol.queries.feeds import FeedState
@@ -41,9 +42,8 @@ class FeedTrimming:
     """The trimming job of one steward."""
 
     def __init__(self, meta: TimedMetadata, limits: Limits, timings: Timings) -> None:
-        self._meta = meta
+        self._meta = MetaCalls(meta, timings)
         self._cap_bytes = limits.feed_bytes_max
-        self._timings = timings
         self._retention_ms = int(timings.feed_retention_s * 1000)
         self._poll_s = min(POLL_S, timings.feed_retention_s)
 
@@ -53,7 +53,7 @@ class FeedTrimming:
 
     async def _step(self, epoch: int) -> float:
         began = trio.current_time()
-        feeds = await read_feeds(self._meta, self._deadline())
+        feeds = await read_feeds(self._meta)
         is_behind = False
         for state, allowed in zip(feeds, allowances(feeds, self._cap_bytes), strict=True):
             is_over = state.stored.bytes > allowed
@@ -61,7 +61,7 @@ class FeedTrimming:
                 # What a feed has recorded since it was listed is left to the next step.
                 excess = state.feed.bytes - allowed if is_over else 0
                 command = TrimFeed(state.feed.bucket_id, self._retention_ms, excess, epoch)
-                is_behind |= (await self._meta.commit(command, deadline=self._deadline())).more
+                is_behind |= (await self._meta.commit(command)).more
         elapsed_s = trio.current_time() - began
         return elapsed_s if is_behind else max(self._poll_s, 10 * elapsed_s)
 
@@ -75,6 +75,3 @@ class FeedTrimming:
         if oldest is None or is_needed:
             return False
         return oldest.revision <= state.feed.floor or state.stored.age_ms > self._retention_ms * 1.01
-
-    def _deadline(self) -> float:
-        return trio.current_time() + self._timings.metadata_deadline_s

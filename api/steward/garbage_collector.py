@@ -45,8 +45,8 @@ from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
-from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.queries.buckets import GetBucket
@@ -81,7 +81,7 @@ class GarbageCollector:
     """The collector of one steward. Another task adds the samples of `horizon`."""
 
     def __init__(self, meta: TimedMetadata, nodes: Nodes, horizon: Horizon, timings: Timings) -> None:
-        self._meta = meta
+        self._meta = MetaCalls(meta, timings)
         self._nodes = nodes
         self._horizon = horizon
         self._timings = timings
@@ -128,27 +128,23 @@ class GarbageCollector:
         """Abort uploads by the time of their creation, not of their last part, as AbortIncompleteMultipartUpload does
         in S3. An upload to which such a rule applies is left to `api.steward.lifecycle`, however old it is.
         """
-        clock = (await self._read(GetSpace())).space.clock
-        now_ms = self._meta.state_time_ms if clock is None else clock.passed_ms
+        clock = (await self._meta.read(GetSpace())).space.clock
+        now_ms = self._meta.client.state_time_ms if clock is None else clock.passed_ms
         if not now_ms:
             return
         made_before_ms = now_ms - int(self._timings.upload_abandoned_s * 1000)
-        cursor: bytes | None = b""
-        while cursor is not None:
-            async with throttled():
-                found = await self._read(ListStaleUploads(made_before_ms, cursor))
+        async for found in self._meta.pages(ListStaleUploads(made_before_ms), throttled):
             for bucket, key, upload_id in found.uploads:
                 async with throttled():
                     tally.uploads += await self._abort(AbortUpload(bucket, key, upload_id, made_before_ms, epoch))
-            cursor = found.cursor
 
     async def _abort(self, command: AbortUpload) -> bool:
         try:
-            lifecycle = (await self._read(GetBucket(command.bucket))).bucket.lifecycle
-            rules = await self._rules.get(self._read, command.bucket, lifecycle)
+            lifecycle = (await self._meta.read(GetBucket(command.bucket))).bucket.lifecycle
+            rules = await self._rules.get(self._meta.read, command.bucket, lifecycle)
             if rules is not None and rules.upload(command.key, 0) is not None:
                 return False
-            await self._commit(msgspec.structs.replace(command, lifecycle=lifecycle))
+            await self._meta.commit(msgspec.structs.replace(command, lifecycle=lifecycle))
         except (Refused, Corrupt) as error:
             # Completed or aborted meanwhile, or the rules of the bucket are new or unreadable.
             if error.code in ("NoSuchUpload", "NoSuchBucket", "NotStale", "UnreadableSetting"):
@@ -160,7 +156,7 @@ class GarbageCollector:
         more = True
         while more:
             async with throttled():
-                done = await self._commit(Dereference(REFERENCES, epoch))
+                done = await self._meta.commit(Dereference(REFERENCES, epoch))
             tally.references += done.references
             more = done.more
 
@@ -174,11 +170,11 @@ class GarbageCollector:
         """
         self._failed.clear()
         space = await self._nodes.space.read()
-        horizon = max(space.horizon, self._horizon.at(self._meta.state_time_ms))
+        horizon = max(space.horizon, self._horizon.at(self._meta.client.state_time_ms))
         cursor: bytes | None = b""
         while cursor is not None:
             async with throttled():
-                page = await self._commit(MarkGarbage(horizon, MARKED, cursor, epoch))
+                page = await self._meta.commit(MarkGarbage(horizon, MARKED, cursor, epoch))
             replicas = sorted(((disk_id, one) for one in page.chunks for disk_id in one.holders), key=itemgetter(0))
             for batch in batched(replicas, DELETED, strict=False):
                 async with throttled():
@@ -213,7 +209,7 @@ class GarbageCollector:
     ) -> list[GarbageChunk] | None:
         """Ask a daemon to delete chunks. Returns those that are gone, or None if the call failed."""
         try:
-            answers = await node.delete([chunk.chunk_id for chunk in chunks], horizon, deadline=self._deadline())
+            answers = await node.delete([chunk.chunk_id for chunk in chunks], horizon, deadline=self._meta.deadline())
         except TrilithError as error:
             if self._logged.get(node.name) != error.code:
                 _log.warning("chunks_not_deleted", node=node.name, code=error.code, reason=error.message)
@@ -230,7 +226,7 @@ class GarbageCollector:
 
         async def commit(command: DropHolder) -> None:
             try:
-                await self._commit(command)
+                await self._meta.commit(command)
             except TrilithError as error:
                 errors.append(error)
 
@@ -239,12 +235,3 @@ class GarbageCollector:
                 nursery.start_soon(commit, command)
         if errors:
             raise errors[0]
-
-    async def _commit[R](self, command: Command[R]) -> R:
-        return await self._meta.commit(command, deadline=self._deadline())
-
-    async def _read[A](self, query: Query[A]) -> A:
-        return await self._meta.read(query, deadline=self._deadline())
-
-    def _deadline(self) -> float:
-        return trio.current_time() + self._timings.metadata_deadline_s

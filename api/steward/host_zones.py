@@ -12,7 +12,6 @@ from collections.abc import Collection, Iterable
 from functools import partial
 
 import msgspec
-import trio
 
 from api.data.coding.bucket_schemes import schemes_in_use
 from api.data.layout import grouped
@@ -21,6 +20,7 @@ from api.data.space import disks_in_use, host_of_disk
 from api.workers.worker import Job
 from cluster.limits import Timings
 from cluster.log import get_logger
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.classes import new_shortage
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.disks import ChangeDisk
@@ -35,20 +35,19 @@ _log = get_logger("steward")
 
 def merging_job(meta: Metadata, nodes: Nodes, timings: Timings) -> Job:
     """The job that merges zones."""
-    return Job("host_zones", partial(_step, meta, nodes, timings), BLOCKED_S)
+    return Job("host_zones", partial(_step, MetaCalls(meta, timings), nodes, timings), BLOCKED_S)
 
 
-async def _step(meta: Metadata, nodes: Nodes, timings: Timings) -> float:
+async def _step(meta: MetaCalls, nodes: Nodes, timings: Timings) -> float:
     space = await nodes.space.read()
     disks = disks_in_use(space)
     if not (merged := merged_disks(disks)):
         return timings.reconnect_s
-    schemes = [*await schemes_in_use(meta, trio.current_time() + timings.metadata_deadline_s)]
+    schemes = [*await schemes_in_use(meta)]
     if stops_writes([*schemes, *(one.storage_class.scheme for one in space.classes.values())], disks, merged):
         return BLOCKED_S
     for disk in merged:
-        deadline = trio.current_time() + timings.metadata_deadline_s
-        await meta.commit(ChangeDisk(disk.disk_id, zone=disk.zone), deadline=deadline)
+        await meta.commit(ChangeDisk(disk.disk_id, zone=disk.zone))
         _log.info("zone_merged", node=disk.node, zone=disk.zone)
     return timings.reconnect_s
 

@@ -25,6 +25,7 @@ from cluster.identity import Credentials, random_credentials, read_credentials
 from cluster.log import get_logger
 from cluster.sealing import Sealer
 from cluster.tasks import open_tasks
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.jobs import AdvanceJob, SetJobState
 from metaraft.protocol.jobs import BucketJob
@@ -42,7 +43,7 @@ class JobTurns:
 
     def __init__(self, config: Config, meta: AccessMetadata, sealer: Sealer) -> None:
         self._config = config
-        self._meta = meta
+        self._meta = MetaCalls(meta, config.timings)
         self._sealer = sealer
         self._deciders: dict[str, tuple[Keyring, Batches]] = {}
         self._ahead: dict[tuple[int, str], tuple[Acting, Batch]] = {}  # by job and cursor
@@ -59,7 +60,7 @@ class JobTurns:
             if error.code not in ("JobChanged", "NoSuchJob") and reason != job.error:
                 _log.warning("job_stopped", job=job.job_id, code=error.code, reason=error.message)
                 command = SetJobState(job.job_id, "failed" if error.code in _FINAL else "running", reason, epoch)
-                await self._meta.commit(command, deadline=self._deadline())
+                await self._meta.commit(command)
             return False
 
     async def _advance(self, job: BucketJob, epoch: int) -> bool:
@@ -80,7 +81,7 @@ class JobTurns:
         async with open_tasks() as nursery:
             if batch.until is not None:
                 nursery.start_soon(self._decide_ahead, job, batch.until)
-            done = await maybe_commit(self._meta, command, acting.call, None)
+            done = await maybe_commit(self._meta.client, command, acting.call, None)
         if done is None:  # the access rules have changed, so the batch is decided again
             return True
         job.cursor, job.is_checking, job.error = done.job.cursor, done.job.is_checking, ""
@@ -92,7 +93,7 @@ class JobTurns:
     async def _decide(self, job: BucketJob, after: str) -> tuple[Acting, Batch]:
         actor = decode_actor(job.starter.actor)
         keyring, batches = self._decider(actor.root)
-        acting = await act_as(actor, keyring, time.time(), self._deadline(), f"{job.job_id:016x}")
+        acting = await act_as(actor, keyring, time.time(), self._meta.deadline(), f"{job.job_id:016x}")
         if job.scope.kind == "rename":
             await batches.require_folders(job.scope, acting)
         return acting, await batches.decide(job.scope, job.base, after, acting)
@@ -105,7 +106,7 @@ class JobTurns:
     def _decider(self, root: str) -> tuple[Keyring, Batches]:
         """The access control of an API process, for the root account with this id."""
         if root not in self._deciders:
-            config, meta = self._config, self._meta
+            config, meta = self._config, self._meta.client
             try:
                 root_key = read_credentials(config.path(config.identity.credentials))
             except Refused:  # a host without an API; only temporary credentials that root has made need its secret
@@ -116,6 +117,3 @@ class JobTurns:
             authorizer = Authorizer(meta, keyring, may_exist, regions.of, lambda key_id: keys.arn(key_name(key_id)))
             self._deciders[root] = keyring, Batches(meta, authorizer, ObjectKeys(meta, keys))
         return self._deciders[root]
-
-    def _deadline(self) -> float:
-        return trio.current_time() + self._config.timings.metadata_deadline_s

@@ -8,6 +8,7 @@ from api.operations.jobs.running import running_jobs
 from api.workers.worker import Job
 from cluster.config import Config
 from cluster.sealing import Sealer
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
 
 POLL_S = 1.0
@@ -21,7 +22,7 @@ def bucket_jobs(config: Config, meta: AccessMetadata, sealer: Sealer, epoch: int
 
 async def _step(config: Config, meta: AccessMetadata, sealer: Sealer, epoch: int) -> float:
     until = trio.current_time() + POLL_S
-    jobs = [*await running_jobs(meta, trio.current_time() + config.timings.metadata_deadline_s)]
+    jobs = [*await running_jobs(MetaCalls(meta, config.timings))]
     if jobs:
         from api.steward.job_turns import JobTurns  # imported late: most stewards never need access control
 

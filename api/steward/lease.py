@@ -11,6 +11,7 @@ import trio
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.steward import AcquireLease
 from metaraft.protocol.model import STEWARD_LEASE_MS
@@ -26,7 +27,7 @@ class StewardLease:
 
     def __init__(self, holder: str, meta: Metadata, timings: Timings) -> None:
         self._holder = holder
-        self._meta = meta
+        self._meta = MetaCalls(meta, timings)
         self._timings = timings
 
     async def hold(self, work: Callable[[int], Awaitable[None]]) -> None:
@@ -70,6 +71,5 @@ class StewardLease:
                 logged, wait_s = error.code, self._timings.reconnect_s
 
     async def _commit(self, epoch: int) -> int:
-        deadline = trio.current_time() + self._timings.metadata_deadline_s
-        done = await self._meta.commit(AcquireLease(self._holder, epoch), deadline=deadline)
+        done = await self._meta.commit(AcquireLease(self._holder, epoch))
         return done.epoch

@@ -23,8 +23,8 @@ from api.workers.worker import Job
 from cluster.errors import Corrupt, Refused
 from cluster.limits import KIB, Timings
 from cluster.log import get_logger
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.lifecycle import Expire, Expiry, ScanStep
 from metaraft.protocol.model import Bucket
 
@@ -56,8 +56,7 @@ class Expiration:
     """The lifecycle job of one steward."""
 
     def __init__(self, meta: Metadata, timings: Timings) -> None:
-        self._meta = meta
-        self._timings = timings
+        self._meta = MetaCalls(meta, timings)
         self._cache = RulesCache(timings.lifecycle_day_s)
         self._poll_s = min(POLL_S, timings.lifecycle_day_s / 2)
         self._unreadable: set[int] = set()
@@ -74,7 +73,7 @@ class Expiration:
     async def work(self, epoch: int, until: float = math.inf) -> None:
         """Advance the scans that are due now, until they are complete or the time `until` has come. Raises the errors
         of the metadata client."""
-        found = await due_scans(self._read, self._cache.day_ms)
+        found = await due_scans(self._meta, self._cache.day_ms)
         first, daily = deque[_Scan](), deque[_Scan]()
         # The scans that have examined the fewest rows come first, so none starves if the time ends before its turn.
         for bucket, scan in sorted(found.due, key=lambda one: 0 if one[1].cursor is None else one[1].rows):
@@ -105,27 +104,21 @@ class Expiration:
     async def _advance(self, scan: _Scan, passed_ms: int, epoch: int) -> bool:
         name, lifecycle = scan.bucket.name, scan.bucket.lifecycle
         async with throttled():
-            rules = await self._cache.get(self._read, name, lifecycle)
+            rules = await self._cache.get(self._meta.read, name, lifecycle)
             if rules is None:
                 return False
-            step = await next_step(self._read, name, rules, scan.cursor, passed_ms)
+            step = await next_step(self._meta.read, name, rules, scan.cursor, passed_ms)
         batches = list(_batches(due.expiry for due in step.due))
         for batch in batches:
             progress = ScanStep(scan.began_ms, step.rows, step.cursor, step.locked) if batch is batches[-1] else None
             async with throttled(SLEEP_PER_COMMAND):
                 command = Expire(name, lifecycle, tuple(batch), progress, epoch)
-                await self._meta.commit(command, deadline=self._deadline())
+                await self._meta.commit(command)
         if step.cursor is None:
             _log.info("lifecycle_scan_done", bucket=name)
             return False
         scan.cursor = step.cursor
         return True
-
-    async def _read[A](self, query: Query[A]) -> A:
-        return await self._meta.read(query, deadline=self._deadline())
-
-    def _deadline(self) -> float:
-        return trio.current_time() + self._timings.metadata_deadline_s
 
 
 def _batches(expiries: Iterable[Expiry]) -> Iterator[list[Expiry]]:

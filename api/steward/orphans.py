@@ -32,6 +32,7 @@ from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.chunks import FindOrphans
 
@@ -52,7 +53,7 @@ class OrphanSweep:
     """Sweeps all disks."""
 
     def __init__(self, meta: Metadata, nodes: Nodes, timings: Timings) -> None:
-        self._meta = meta
+        self._meta = MetaCalls(meta, timings)
         self._nodes = nodes
         self._timings = timings
         self._due = math.inf
@@ -93,19 +94,19 @@ class OrphanSweep:
         after, more = b"", True
         while more:
             async with throttled():
-                ids, more = await node.list(after, PAGE, deadline=self._deadline())
+                ids, more = await node.list(after, PAGE, deadline=self._meta.deadline())
                 if ids:
                     after = ids[-1]
                     deleted += await self._delete_orphans(node, ids)
         return deleted
 
     async def _delete_orphans(self, node: ChunkClient, ids: tuple[bytes, ...]) -> int:
-        found = await self._meta.read(FindOrphans(node.disk_id, ids), deadline=self._deadline())
+        found = await self._meta.read(FindOrphans(node.disk_id, ids))
         kept = await self._short(found.needed) if found.needed else set()
         chunk_ids = [chunk_id for chunk_id in found.chunk_ids if chunk_id not in kept]
         if not chunk_ids:
             return 0
-        return sum(await node.delete(chunk_ids, found.horizon, deadline=self._deadline()))
+        return sum(await node.delete(chunk_ids, found.horizon, deadline=self._meta.deadline()))
 
     async def _short(self, needed: Mapping[bytes, tuple[int, tuple[bytes, ...]]]) -> set[bytes]:
         """The chunks in `needed` that have too few replicas on the disks that their rows name."""
@@ -114,9 +115,6 @@ class OrphanSweep:
             for node in self._nodes.responding()
         }
         there = Counter(
-            chunk_id for ids in (await find_replicas(wanted, self._deadline())).values() for chunk_id in ids
+            chunk_id for ids in (await find_replicas(wanted, self._meta.deadline())).values() for chunk_id in ids
         )
         return {chunk_id for chunk_id, (copies, _) in needed.items() if there[chunk_id] < copies}
-
-    def _deadline(self) -> float:
-        return trio.current_time() + self._timings.metadata_deadline_s

@@ -21,6 +21,7 @@ from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.log import get_logger
 from cluster.sealing import Sealer
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.replication import AdvanceLink
 from metaraft.protocol.replication import Link
@@ -49,7 +50,7 @@ class Replication:
     """The replication job of one steward."""
 
     def __init__(self, config: Config, meta: Metadata, reads: Reads, sealer: Sealer) -> None:
-        self._cluster_of = partial(Cluster, config.cluster_id, meta, reads, config.timings)
+        self._cluster_of = partial(Cluster, config.cluster_id, MetaCalls(meta, config.timings), reads, config.timings)
         self._sealer = sealer
 
     def job(self, epoch: int) -> Job:
@@ -89,8 +90,8 @@ class _Links:
     async def _poll(self, nursery: trio.Nursery) -> None:
         """Start the senders of new links, and stop those whose link or target has changed."""
         cluster = self._cluster
-        links = {link.link_id: link for link, _ in (await read_links(cluster.meta, cluster.deadline())).links}
-        targets = {one.name: one for one in await read_targets(cluster.meta, cluster.deadline())} if links else {}
+        links = {link.link_id: link for link, _ in (await read_links(cluster.meta)).links}
+        targets = {one.name: one for one in await read_targets(cluster.meta)} if links else {}
         wanted = {
             one.link_id: targets[one.target] for one in links.values() if not one.removed and one.target in targets
         }
@@ -135,7 +136,7 @@ class _Links:
             try:
                 for link in due:
                     async with throttled(SLEEP_PER_STEP):
-                        await self._cluster.commit(AdvanceLink(link.link_id, self._cluster.epoch))
+                        await self._cluster.meta.commit(AdvanceLink(link.link_id, self._cluster.epoch))
             except TrilithError as error:
                 _log.warning("replication_interrupted", code=error.code, reason=error.message)
                 await trio.sleep(IDLE_POLL_S)

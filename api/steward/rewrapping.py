@@ -15,6 +15,7 @@ from api.workers.worker import Job
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.named_keys import Rewrap, RewrapKeys
 from metaraft.protocol.encryption import Encryption
@@ -41,9 +42,8 @@ class Rewrapping:
     """The jobs of one steward."""
 
     def __init__(self, meta: Metadata, keys: KeyService, timings: Timings) -> None:
-        self._meta = meta
+        self._meta = MetaCalls(meta, timings)
         self._keys = keys
-        self._timings = timings
         self._failed: tuple[dict[str, int], float] = ({}, 0.0)  # what a scan could not do, and when to try again
 
     def jobs(self, epoch: int) -> list[Job]:
@@ -53,7 +53,7 @@ class Rewrapping:
     async def step(self, epoch: int) -> float:
         """Scan once, if an enabled key has older versions in use."""
         async with throttled():
-            listed = await read_keys(self._meta, self._deadline())
+            listed = await read_keys(self._meta)
         due = [one.key for one in listed if one.key is not None and one.key.enabled and one.outdated]
         newest = {key.key_id: key.versions[0].number for key in due}
         if not due or (newest == self._failed[0] and trio.current_time() < self._failed[1]):
@@ -67,7 +67,7 @@ class Rewrapping:
     async def renew(self) -> float:
         """Renew each token of Vault once."""
         renewed = set()
-        for one in await read_keys(self._meta, self._deadline()):
+        for one in await read_keys(self._meta):
             if one.key is None or one.key.vault is None:
                 continue
             try:
@@ -84,9 +84,9 @@ class Rewrapping:
         count = 0
         while cursor is not None and newest:
             async with throttled():
-                found = await self._meta.read(FindOutdatedKeys(newest, cursor), deadline=self._deadline())
+                found = await self._meta.read(FindOutdatedKeys(newest, cursor))
                 if rewraps := await self._rewrap_all(found.rows, newest):
-                    await self._meta.commit(RewrapKeys(rewraps, epoch), deadline=self._deadline())
+                    await self._meta.commit(RewrapKeys(rewraps, epoch))
             cursor, count = found.cursor, count + len(rewraps)
         return count
 
@@ -100,7 +100,7 @@ class Rewrapping:
                 if old is None or old.key_id not in newest:
                     continue
                 try:
-                    new = await self._keys.rewrap(encryption, Call(_STEWARD, self._deadline(), ""))
+                    new = await self._keys.rewrap(encryption, Call(_STEWARD, self._meta.deadline(), ""))
                 except TrilithError as error:
                     errors[old.name] = error
                     if not isinstance(error, Corrupt):  # otherwise this object alone may be at fault
@@ -114,6 +114,3 @@ class Rewrapping:
         for name, error in errors.items():
             _log.warning("keys_not_rewrapped", key=name, code=error.code, reason=error.message)
         return tuple(rewraps)
-
-    def _deadline(self) -> float:
-        return trio.current_time() + self._timings.metadata_deadline_s

@@ -5,12 +5,14 @@ from functools import partial
 import trio
 
 from api.feed.follower import Follower, OpenHandler
-from api.feed.watch import SUBSCRIPTIONS, FeedWatch, read_feeds_as_of
+from api.feed.watch import SUBSCRIPTIONS, FeedWatch
 from api.workers.worker import Job
 from cluster.errors import TrilithError
 from cluster.limits import Timings
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.feed import SubscriptionId
+from metaraft.protocol.queries.feeds import ListFeeds
 
 POLL_S = 1.0
 """How often the steward looks for a first feed. A query that waits would cost the leader a read for each write."""
@@ -23,7 +25,7 @@ class Subscriptions:
     """The followers of one steward."""
 
     def __init__(self, meta: TimedMetadata, timings: Timings, open_handler: OpenHandler) -> None:
-        self._meta = meta
+        self._meta = MetaCalls(meta, timings)
         self._timings = timings
         self._open_handler = open_handler
         self._watch = FeedWatch(meta, timings.metadata_deadline_s)
@@ -44,11 +46,11 @@ class Subscriptions:
         async with trio.open_nursery() as nursery:
             while True:
                 try:
-                    deadline = trio.current_time() + self._timings.metadata_deadline_s
-                    feeds, revision = await read_feeds_as_of(self._meta, deadline, configs=True)
+                    pages = await self._meta.all_pages(ListFeeds(configs=True))
                 except TrilithError:
                     await trio.sleep(self._timings.reconnect_s)
                     continue
+                feeds = [feed for page in pages for feed in page.feeds]
                 wanted = {
                     one.subscription.id: (state.feed, one.subscription)
                     for state in feeds
@@ -64,11 +66,11 @@ class Subscriptions:
                     if name in stopped:  # the attempts of two generations must not overlap
                         await stopped[name].wait()
                     running[name] = (
-                        Follower(self._meta, self._watch, self._timings, epoch, *wanted[name]),
+                        Follower(self._meta.client, self._watch, self._timings, epoch, *wanted[name]),
                         trio.CancelScope(),
                     )
                     stopped[name] = trio.Event()
                     nursery.start_soon(follow, name, *running[name])
                 await trio.sleep(PAUSE_S if feeds else POLL_S)
                 if feeds:
-                    await self._watch.wait(SUBSCRIPTIONS, revision)
+                    await self._watch.wait(SUBSCRIPTIONS, pages[0].revision)

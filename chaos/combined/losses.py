@@ -20,6 +20,7 @@ from chaos.combined.site import Site, poll
 from chunkd.protocol.chunk_format import DATA_OFFSET
 from chunkd.store.layout import Layout, parse_chunk, read_format
 from cluster.errors import TrilithError
+from metaraft.protocol.calls import MetaCalls
 
 CORRUPT_MAX = 3
 """Replicas that are corrupted at once."""
@@ -73,7 +74,7 @@ async def _expendable_replicas(site: Site, name: str, rng: Random) -> list[Path]
     files = rng.sample(files, min(len(files), 4 * CORRUPT_MAX))
     paths = {chunk_id: path for path in files if (chunk_id := parse_chunk(path.name)) is not None}
     deadline = trio.current_time() + _DEADLINE_S
-    chunks = await read_named(site.meta, tuple(paths), deadline)
+    chunks = await read_named(MetaCalls(site.meta, until=deadline), tuple(paths))
     ids = [file.chunk_id for chunk in chunks for file in chunk.files]
     others = await find_replicas({node: ids for node in site.nodes.up() if node.disk_id != disk_id}, deadline)
     unrepaired = {path.name for path in site.unrepaired()}  # on any disk

@@ -4,7 +4,7 @@ import math
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 import trio
 from msgspec.structs import replace
@@ -20,13 +20,13 @@ from metaraft.protocol.queries.named_keys import NamedKeysFound
 type Around = Callable[[], AbstractAsyncContextManager[None]]
 
 
-class MetaCalls:
+class MetaCalls[M: Metadata = Metadata]:
     """A client whose calls each have `timings.metadata_deadline_s`, or share the deadline `until`. Every method raises
     the errors of the client."""
 
-    def __init__(self, client: Metadata, timings: Timings | None = None, *, until: float = math.inf) -> None:
+    def __init__(self, client: M, timings: Timings | None = None, *, until: float = math.inf) -> None:
         assert timings is not None or until < math.inf
-        self.client = client
+        self.client: Final = client
         self._timeout_s = math.inf if timings is None else timings.metadata_deadline_s
         self._until = until
 

@@ -30,6 +30,7 @@ from chunkd.protocol.client import ChunkClient, Verdict
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import Timings
 from cluster.tasks import open_tasks
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Scheme
 from metaraft.protocol.queries.buckets import GetBucket
@@ -210,7 +211,7 @@ class Reading:
                 if len(listed) < REMEMBERED_MAX:
                     listed.update((scheme, chunk_id) for chunk_id in ids)
                 for batch in batched(sorted(ids), _QUERIED_MAX, strict=False):
-                    yield await read_rows(self._meta, scheme, batch, self._deadline())
+                    yield await read_rows(MetaCalls(self._meta, until=self._deadline()), scheme, batch)
             cursor = page.cursor
 
     def _deadline(self) -> float:

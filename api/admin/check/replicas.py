@@ -30,6 +30,7 @@ from api.steward.repair.repair import Repair
 from api.steward.repair.replicas import find_replicas
 from api.workers.throttle import throttled
 from cluster.limits import Timings
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import DropSurplus, SurplusReplica
 from metaraft.protocol.model import Scheme, SpaceInfo
@@ -193,7 +194,7 @@ class ReplicaCheck:
                     await self._meta.commit(DropSurplus(scheme, batch), deadline=self._deadline())
 
     async def _rows(self, scheme: Scheme, chunk_ids: tuple[bytes, ...]) -> list[ListedChunk]:
-        return await read_rows(self._meta, scheme, chunk_ids, self._deadline())
+        return await read_rows(MetaCalls(self._meta, until=self._deadline()), scheme, chunk_ids)
 
     async def _compare(
         self, chunks: Sequence[ListedChunk], corrupt: Mapping[bytes, set[bytes]] | None = None

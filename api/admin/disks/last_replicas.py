@@ -15,6 +15,7 @@ from api.admin.disks.movement import deadline
 from api.data.chunk_rows import read_rows
 from api.workers.throttle import throttled
 from cluster.config import Config
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.disks import RemoveDisk
 from metaraft.protocol.model import Scheme, SpaceInfo
@@ -78,6 +79,9 @@ async def _holds_any(meta: Metadata, config: Config, disk_id: bytes, chunks: dic
     """Whether the metadata names the disk for one of the chunks."""
     for scheme, chunk_ids in chunks.items():
         for batch in batched(chunk_ids, _QUERIED_MAX, strict=False):
-            if any(disk_id in chunk.holders for chunk in await read_rows(meta, scheme, batch, deadline(config))):
+            if any(
+                disk_id in chunk.holders
+                for chunk in await read_rows(MetaCalls(meta, until=deadline(config)), scheme, batch)
+            ):
                 return True
     return False

@@ -14,6 +14,7 @@ from api.steward.repair.replica_plan import DiskSet
 from api.workers.throttle import throttled
 from cluster.config import Config
 from cluster.text import human_bytes, human_seconds
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.classes import CLASS_NAMES, new_shortage, taking_disks
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Coded, Disk, Replicated, SpaceInfo, scheme_for
@@ -127,7 +128,7 @@ def loses_zone(info: SpaceInfo, disk: Disk) -> str | None:
 async def copies_needed(meta: Metadata, config: Config) -> tuple[int, str]:
     """The largest number of copies that a bucket has, and the name of that bucket. Coded buckets have copies of their
     small objects."""
-    buckets = await buckets_by_scheme(meta, deadline(config))
+    buckets = await buckets_by_scheme(MetaCalls(meta, until=deadline(config)))
     return max(((scheme_for(scheme, 0).disks, names[-1]) for scheme, names in buckets.items()), default=(0, ""))
 
 
@@ -139,7 +140,7 @@ async def loses_coding(meta: Metadata, config: Config, disks: Collection[Disk], 
     def room(scheme: Coded, some: Collection[Disk]) -> int:
         return Zones.of(some).fragments_max(scheme, [disk.disk_id for disk in taking_disks(some, 0)])
 
-    for scheme, names in (await schemes_in_use(meta, deadline(config))).items():
+    for scheme, names in (await schemes_in_use(MetaCalls(meta, until=deadline(config)))).items():
         if (
             isinstance(scheme, Coded)
             and (reason := not_carried(scheme, after))

@@ -15,7 +15,6 @@ from pathlib import Path
 
 import click
 import msgspec
-import trio
 
 from api.cli.grammar import Verbs
 from api.cli.options import config_of, dir_option
@@ -35,6 +34,7 @@ from cluster.local.key_files import wait_until_loaded
 from cluster.local.sections import locked_for_change
 from cluster.ports import parse_listen
 from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys, Sealer, key_id
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata, MetaClient, Metadata
 from metaraft.protocol.iam.commands import ReplaceSealedSecrets
 from metaraft.protocol.queries.chunks import GetSpace
@@ -163,17 +163,14 @@ async def encrypt_again(meta: Metadata, keys: ClusterKeys, config: Config) -> in
     """Encrypt all secret keys of users with the current cluster key, and return how many had to be encrypted again.
     Raises Refused, Unavailable, OutcomeUnknown."""
     sealer, after, more, count = Sealer(*keys.all), "", True, 0
-
-    def deadline() -> float:
-        return trio.current_time() + config.timings.metadata_deadline_s
-
+    calls = MetaCalls(meta, config.timings)
     while more:
-        page = await meta.read(ListUsers(after, _BATCH), deadline=deadline())
+        page = await calls.read(ListUsers(after, _BATCH))
         more, after = page.more, page.users[-1][0].name if page.users else ""
         changed: dict[str, tuple[bytes, bytes]] = {}
         for access_key in (name for _, names in page.users for name in names):
             try:
-                found = await meta.read(GetAccessKey(access_key), deadline=deadline())
+                found = await calls.read(GetAccessKey(access_key))
                 sealed = found.key.sealed_secret
                 if not sealer.is_current(sealed):
                     changed[access_key] = (sealed, sealer.seal(sealer.unseal(sealed, access_key), access_key))
@@ -183,13 +180,13 @@ async def encrypt_again(meta: Metadata, keys: ClusterKeys, config: Config) -> in
             except Corrupt as error:
                 say(error.message)
         for batch in batched(changed.items(), _BATCH, strict=False):
-            await meta.commit(ReplaceSealedSecrets(dict(batch)), deadline=deadline())
+            await calls.commit(ReplaceSealedSecrets(dict(batch)))
         count += len(changed)
-    return count + await reseal_targets(meta, sealer, deadline, say) + await reseal_named_keys(meta, sealer, deadline)
+    return count + await reseal_targets(calls, sealer, say) + await reseal_named_keys(calls, sealer)
 
 
 async def _require_level(meta: AccessMetadata, config: Config) -> None:
-    await meta.read(ListUsers(limit=1), deadline=trio.current_time() + config.timings.metadata_deadline_s)
+    await MetaCalls(meta, config.timings).read(ListUsers(limit=1))
     if not meta.access_revision:  # level 1 has no access revision
         message = "the cluster key can be replaced from feature level 2 on; `trilith level --raise` raises it"
         raise Refused("LevelTooLow", message)
@@ -201,7 +198,7 @@ async def _elsewhere(meta: Metadata, config: Config) -> list[str]:
     here = {node.name for node in local_nodes_only(config).nodes}
     if others := [node.name for nodes in (config.api, config.steward) for node in nodes if node.name not in here]:
         return others
-    space = (await meta.read(GetSpace(), deadline=trio.current_time() + config.timings.metadata_deadline_s)).space
+    space = (await MetaCalls(meta, config.timings).read(GetSpace())).space
     places = {disk.address.removeprefix("tcp:") for disk in disks_in_use(space) if disk.address.startswith("tcp:")}
     return sorted(host for host in {parse_listen(each)[0] for each in places} if not is_this_host(host))
 

@@ -12,6 +12,7 @@ from api.events.targets import is_open_to
 from api.operations.commits import commit, read
 from cluster.errors import Refused, TrilithError
 from cluster.sealing import Sealer
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.feeds import SetSubscriptions
 from metaraft.protocol.model import Bucket
@@ -78,7 +79,9 @@ class Notifications:
 
     async def _usable(self, bucket: Bucket, rules: Sequence[Rule], before: list[Rule], call: Call) -> dict[str, Target]:
         """The targets of the rules. The error for a target that the caller may not use is that for a missing one."""
-        known = {one.name: one for one in await read_targets(self._meta, call.deadline) if one.kind != "s3"}
+        known = {
+            one.name: one for one in await read_targets(MetaCalls(self._meta, until=call.deadline)) if one.kind != "s3"
+        }
         for rule in rules:
             target = known.get(rule.target)
             is_granted = call.is_operator or any(old.target == rule.target for old in before)

@@ -17,6 +17,7 @@ from api.events.targets import destination_of
 from api.feed.follower import Handler
 from cluster.config import Config
 from cluster.sealing import Sealer
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.feed import Change, Feed, Gap, Subscription
 from metaraft.protocol.queries.targets import GetTarget
@@ -44,7 +45,7 @@ class Deliveries:
 
     def __init__(self, config: Config, meta: Metadata, sealer: Sealer) -> None:
         self._config = config
-        self._meta = meta
+        self._meta = MetaCalls(meta, config.timings)
         self._sealer = sealer
         self._shared: dict[Target, _Shared] = {}
 
@@ -60,8 +61,7 @@ class Deliveries:
 
         Raises Refused (MissingExtra, NoClusterKey), and the errors of the metadata client.
         """
-        deadline = trio.current_time() + self._config.timings.metadata_deadline_s
-        (target,) = (await self._meta.read(GetTarget(subscription.name), deadline=deadline)).targets
+        (target,) = (await self._meta.read(GetTarget(subscription.name))).targets
         source = Source(feed.bucket, feed.owner, self._config.s3.region or feed.region or "us-east-1")
         async with self._sender(target) as sender:
             yield _Notifier(self._config.cluster_id, source, subscription, sender)

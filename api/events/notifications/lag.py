@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from api.events.notifications.schema import Delivery
 from api.feed.watch import read_feeds
 from api.http.timestamps import iso_time
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.feed import Feed
 from metaraft.protocol.queries.feeds import FeedState, SubscriptionState
@@ -14,7 +15,7 @@ type Subscribed = tuple[Feed, SubscriptionState]
 
 async def subscriptions_by_target(meta: Metadata, deadline: float) -> dict[str, list[Subscribed]]:
     """The subscriptions of all buckets by target, including deleted buckets. Raises Unavailable."""
-    return by_target(await read_feeds(meta, deadline))
+    return by_target(await read_feeds(MetaCalls(meta, until=deadline)))
 
 
 def by_target(feeds: Iterable[FeedState]) -> dict[str, list[Subscribed]]:

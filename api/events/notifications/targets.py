@@ -19,6 +19,7 @@ from api.http.timestamps import iso_time, parse_iso_ms
 from api.operations.commits import commit, read
 from cluster.errors import Refused, TrilithError
 from cluster.sealing import Sealer
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.feeds import RemoveSubscription, ReplayChanges, SkipChanges
 from metaraft.protocol.commands.targets import RemoveTarget, SetTarget
@@ -73,7 +74,7 @@ class Targets:
         used = await subscriptions_by_target(self._meta, call.deadline)
         return [
             replace(await self._entry(target, call), buckets=deliveries(used.get(target.name, ())))
-            for target in await read_targets(self._meta, call.deadline)
+            for target in await read_targets(MetaCalls(self._meta, until=call.deadline))
         ]
 
     async def test(self, name: str, call: Call) -> Tested:

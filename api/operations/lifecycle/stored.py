@@ -7,6 +7,7 @@ from api.operations.lifecycle.rules import Rules
 from api.operations.lifecycle.scan import Read
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.limits import MIB
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.lifecycle import RULES_BYTES_MAX
 from metaraft.protocol.queries.lifecycle import GetLifecycle, LifecycleFound, LifecycleTotals, ListScans, ScansFound
 
@@ -52,15 +53,8 @@ class RulesCache:
         return self._rules.get(lifecycle)
 
 
-async def due_scans(read: Read, day_ms: int) -> ScansFound:
-    """All pages of `ListScans` in one. A leader that does not know the query yet has no rules."""
-    try:
-        found = await read(ListScans(day_ms))
-    except Refused as error:
-        if error.code != "BadQuery":
-            raise
-        return ScansFound((), 0, LifecycleTotals(), 0, None)
-    while found.cursor is not None:
-        page = await read(ListScans(day_ms, found.cursor))
-        found = msgspec.structs.replace(page, due=found.due + page.due, buckets=found.buckets + page.buckets)
-    return found
+async def due_scans(meta: MetaCalls, day_ms: int) -> ScansFound:
+    """All pages of `ListScans` in one. Raises Unavailable."""
+    pages = await meta.all_pages(ListScans(day_ms)) or [ScansFound((), 0, LifecycleTotals(), 0, None)]
+    due = tuple(one for page in pages for one in page.due)
+    return msgspec.structs.replace(pages[-1], due=due, buckets=sum(page.buckets for page in pages))

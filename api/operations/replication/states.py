@@ -4,8 +4,7 @@ import time
 
 import msgspec
 
-from cluster.errors import Refused
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.model import Bucket, Version
 from metaraft.protocol.queries.replication import LinksFound, ListLinks
 from metaraft.protocol.replication import Link
@@ -54,14 +53,9 @@ def _state(link: Link, since_ms: int | None) -> LinkState:
     )
 
 
-async def read_links(meta: Metadata, deadline: float) -> LinksFound:
+async def read_links(meta: MetaCalls) -> LinksFound:
     """All links. Raises Unavailable."""
-    try:
-        return await meta.read(ListLinks(), deadline=deadline)
-    except Refused as error:
-        if error.code != "BadQuery":  # a leader of an older release has no links
-            raise
-        return LinksFound(())
+    return await meta.read_or(ListLinks(), LinksFound(()))
 
 
 def replication_status(bucket: Bucket, version: Version) -> str | None:

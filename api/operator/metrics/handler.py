@@ -29,6 +29,7 @@ from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 from cluster.identity import read_token
 from cluster.log import get_logger
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.buckets import GetUsage, UsageFound
 from metaraft.protocol.quotas import Quota
@@ -104,7 +105,7 @@ class Metrics:
 
         async def ask_quotas() -> None:
             with contextlib.suppress(TrilithError):  # no leader
-                quotas.extend(await all_quotas(self._meta, message.deadline))
+                quotas.extend(await all_quotas(MetaCalls(self._meta, until=message.deadline)))
 
         async def ask_siblings() -> None:
             processes.update(await self._siblings.all())

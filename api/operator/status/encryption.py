@@ -11,6 +11,7 @@ from api.operator.schema import EncryptionFacts
 from cluster.errors import TrilithError
 from cluster.text import plural
 from cluster.volumes import volume_of
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 
 _NAMED_MAX = 5
@@ -27,7 +28,7 @@ class EncryptionStatus:
     async def read(self, drives: Collection[str], deadline: float) -> EncryptionFacts | None:
         """The facts, or None if the metadata does not respond. `drives` hold members and chunk daemons."""
         try:
-            listed = await read_keys(self._meta, deadline)
+            listed = await read_keys(MetaCalls(self._meta, until=deadline))
         except TrilithError:
             return None
         keys = [one.key for one in listed if one.key is not None]

@@ -48,6 +48,7 @@ from cluster.node_keys.host_keys import reloaded
 from cluster.ports import host_of
 from cluster.rpc.server import Channel
 from cluster.text import plural
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Disk, RepairProgress, SpaceInfo
@@ -128,7 +129,9 @@ class Status:
         """A note for each of the fullest quotas, from the share NEARLY_FULL on."""
         deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s
         try:
-            full = [quota for quota in await all_quotas(self._meta, deadline) if quota.share >= NEARLY_FULL]
+            full = [
+                quota for quota in await all_quotas(MetaCalls(self._meta, until=deadline)) if quota.share >= NEARLY_FULL
+            ]
         except TrilithError:
             return []
         full.sort(key=lambda quota: -quota.share)
@@ -198,7 +201,7 @@ class Status:
     async def _add_feeds(self, facts: StatusFacts) -> None:
         deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s
         with contextlib.suppress(TrilithError):
-            feeds = await read_feeds(self._meta, deadline)
+            feeds = await read_feeds(MetaCalls(self._meta, until=deadline))
             facts.feeds = feed_facts(feeds, self._config.limits.feed_bytes_max)
             facts.notifications = notification_facts(feeds)
             facts.notes += (*notification_notes(facts.notifications), *feed_notes(facts.feeds))
@@ -206,7 +209,7 @@ class Status:
     async def _add_edges(self, facts: StatusFacts) -> None:
         deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s
         with contextlib.suppress(TrilithError):
-            facts.edges = edge_facts(await read_edges(self._meta, deadline))
+            facts.edges = edge_facts(await read_edges(MetaCalls(self._meta, until=deadline)))
             facts.notes += edge_notes(facts.edges)
 
     async def _add_replication(self, facts: StatusFacts) -> None:

@@ -7,6 +7,7 @@ from api.operations.jobs.running import running_jobs
 from api.operator.schema import JobFacts
 from cluster.errors import TrilithError
 from cluster.text import plural
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 
 STALLED_S = 60
@@ -18,7 +19,7 @@ _NAMED_MAX = 5
 async def read_jobs(meta: Metadata, deadline: float) -> list[JobFacts] | None:
     """The facts of each running job, or None if the metadata does not respond."""
     try:
-        jobs = await running_jobs(meta, deadline)
+        jobs = await running_jobs(MetaCalls(meta, until=deadline))
     except TrilithError:
         return None
     now_ms = int(time.time() * 1000)

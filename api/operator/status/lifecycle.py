@@ -3,8 +3,8 @@
 from api.operations.lifecycle.stored import due_scans
 from api.operator.schema import LifecycleFacts
 from cluster.errors import TrilithError
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.queries.lifecycle import ScansFound
 
 STALLED_S = 900
@@ -13,13 +13,9 @@ STALLED_S = 900
 
 async def read_lifecycle(meta: Metadata, day_s: float, deadline: float) -> LifecycleFacts | None:
     """The facts, or None if the metadata does not respond."""
-
-    async def read[A](query: Query[A]) -> A:
-        return await meta.read(query, deadline=deadline)
-
     day_ms = round(day_s * 1000)
     try:
-        return lifecycle_facts(await due_scans(read, day_ms), day_ms)
+        return lifecycle_facts(await due_scans(MetaCalls(meta, until=deadline), day_ms), day_ms)
     except TrilithError:
         return None
 

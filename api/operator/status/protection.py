@@ -19,6 +19,7 @@ from api.data.coding.bucket_schemes import schemes_in_use
 from api.data.layout import Site, grouped
 from api.operator.schema import ProtectionFacts
 from cluster.errors import TrilithError
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Coded, Replicated, Scheme, scheme_for
 from metaraft.protocol.zones import ZONES_LEVEL, Zones
@@ -163,6 +164,6 @@ class BucketSchemes:
         """The names; those of the last reading if the metadata does not respond."""
         if trio.current_time() >= self._fresh_until:
             with suppress(TrilithError):
-                self._names = await schemes_in_use(self._meta, deadline)
+                self._names = await schemes_in_use(MetaCalls(self._meta, until=deadline))
                 self._fresh_until = trio.current_time() + FRESH_S_PER_BUCKET * sum(map(len, self._names.values()))
         return self._names

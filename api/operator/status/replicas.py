@@ -23,6 +23,7 @@ from api.data.space import disks_in_use, is_absent
 from api.operator.schema import UnderReplicatedFacts
 from chunkd.protocol.messages import NodeStatus
 from cluster.errors import TrilithError
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import SpaceInfo, UnderReplicated
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
@@ -62,7 +63,7 @@ async def read_replication(
     sample: tuple[ListedChunk, ...] = ()
     is_complete = False
     with suppress(TrilithError):  # the result then rests on the steward's count
-        reported = await read_named(meta, tuple(islice(damaged, SAMPLE_MAX)), deadline)
+        reported = await read_named(MetaCalls(meta, until=deadline), tuple(islice(damaged, SAMPLE_MAX)))
         if away or has_reports or layout.may_crowd:
             page = await meta.read(ListChunks(limit=SAMPLE_MAX), deadline=deadline)
             sample, is_complete = page.chunks, page.cursor is None

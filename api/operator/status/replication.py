@@ -3,6 +3,7 @@
 from api.operations.replication.states import LinkState, link_states, read_links
 from cluster.errors import TrilithError
 from cluster.text import plural
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 
 LINKS_NAMED = 5
@@ -11,7 +12,7 @@ LINKS_NAMED = 5
 async def read_link_states(meta: Metadata, deadline: float) -> list[LinkState] | None:
     """The links, or None if the metadata does not respond."""
     try:
-        return link_states(await read_links(meta, deadline))
+        return link_states(await read_links(MetaCalls(meta, until=deadline)))
     except TrilithError:
         return None
 

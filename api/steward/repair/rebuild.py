@@ -16,6 +16,7 @@ from cluster.errors import Corrupt, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
 from cluster.placement import place
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
 from metaraft.protocol.queries.chunks import GetSpace, ListedChunk
@@ -103,7 +104,8 @@ async def rebuild(meta: Metadata, chunk: ListedChunk, disks: Sequence[ChunkClien
         return None
     chunk_id, hashes = name_chunk(data)
     assert chunk_id == chunk.chunk_id, "each block was verified"
-    space = (await meta.read(GetSpace(), deadline=trio.current_time() + timings.metadata_deadline_s)).space
+    calls = MetaCalls(meta, timings)
+    space = (await calls.read(GetSpace())).space
     by_id = {disk.disk_id: disk for disk in disks}
     active = [disk for disk in space.disks if disk.state == "active" and disk.disk_id in by_id]
     members = Zones.of(space.disks).pool(chunk.scheme.pool)
@@ -119,8 +121,7 @@ async def rebuild(meta: Metadata, chunk: ListedChunk, disks: Sequence[ChunkClien
             )
             continue
         stored = StoredChunk(chunk_id, chunk.size, (Ack(disk.disk_id, space.revision),))
-        deadline = trio.current_time() + timings.metadata_deadline_s
-        await meta.commit(AddHolders(chunk.scheme, (stored,)), deadline=deadline)
+        await calls.commit(AddHolders(chunk.scheme, (stored,)))
         _log.info("chunk_rebuilt", chunk=chunk_id.hex(), node=disk.name)
         return disk.disk_id
     return None

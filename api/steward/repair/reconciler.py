@@ -45,10 +45,11 @@ from api.workers.worker import Job
 from cluster.errors import Refused
 from cluster.limits import Timings
 from cluster.log import get_logger
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
-from metaraft.protocol.model import RepairProgress, Scheme, SpaceInfo
+from metaraft.protocol.model import RepairProgress, SpaceInfo
 from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListedChunk
 
 POLL_S = 2.0
@@ -112,7 +113,7 @@ class Reconciler:
         bytes_per_s: float = math.inf,
         on_surplus: Callable[[], object] = lambda: None,
     ) -> None:
-        self._meta = meta
+        self._meta = MetaCalls(meta, timings)
         self._nodes = nodes
         self._timings = timings
         self._replicas = Replicas(meta, nodes, timings, Repair(meta, timings, bytes_per_s, self._note_made))
@@ -167,7 +168,7 @@ class Reconciler:
         is_mended = tried.was_short and space.under_replicated is None  # as `trilith check` has found
         tried.was_short = space.under_replicated is not None
         if is_done:
-            due = self._meta.state_time_ms >= last.changed_ms + interval_s * 1000
+            due = self._meta.client.state_time_ms >= last.changed_ms + interval_s * 1000
         else:
             due = is_mended or identity != tried.disks or trio.current_time() >= tried.at + tried.pause_s
         if due or triggered or self._check_soon:
@@ -204,10 +205,7 @@ class Reconciler:
     async def _restore_named(self, ids: Sequence[bytes]) -> Work:
         """Restore chunks under whichever schemes they have. An id may be that of a fragment."""
         disks = self._disks(await self._nodes.space.read(since=trio.current_time()))
-        return await self._replicas.restore(await read_named(self._meta, ids, self._deadline()), disks)
-
-    async def _rows(self, scheme: Scheme, chunk_ids: Sequence[bytes]) -> list[ListedChunk]:
-        return await read_rows(self._meta, scheme, chunk_ids, self._deadline())
+        return await self._replicas.restore(await read_named(self._meta, ids), disks)
 
     # ---- all chunks
 
@@ -268,22 +266,20 @@ class Reconciler:
                 return  # the scan of the pass finds them, and stores its progress
             for scheme, chunk_ids in batches(found.names[spare], WORKED_MAX):
                 await self._check_disks(disks)
-                await self._replicas.restore(await self._rows(scheme, chunk_ids), disks)
+                await self._replicas.restore(await read_rows(self._meta, scheme, chunk_ids), disks)
             if not is_remembered:
                 await self._restore_closest(disks, spare)
         await self._save(step="moving", checked=0)
 
     async def _restore_closest(self, disks: DiskSet, spare: int) -> None:
         """Search all chunks for short ones with at most so many spare files, and restore them. Raises DisksChanged."""
-        cursor: bytes | None = b""
-        while cursor is not None:
-            page = await self._read_page(disks, cursor)
+        async for page in self._meta.pages(ListChunks(limit=_QUERIED_MAX), throttled):
+            await self._check_disks(disks)
             left = [(one.chunk, one.expected(disks.absent)) for one in await self._replicas.locate(page.chunks)]
             closest = [chunk for chunk, found in left if found.lacking and found.spare <= spare]
             for batch in batched(closest, WORKED_MAX, strict=False):
                 await self._check_disks(disks)
                 await self._replicas.restore(batch, disks)
-            cursor = page.cursor
 
     async def _work_on(
         self, disks: DiskSet, work: Callable[[Sequence[ListedChunk]], Awaitable[Work]], page: ChunksFound
@@ -302,7 +298,7 @@ class Reconciler:
         """Check all chunks, and report the number of under-replicated ones. Raises DisksChanged."""
         self._epoch = epoch
         space = await self._nodes.space.read(since=trio.current_time())
-        disks, now_ms = self._disks(space), self._meta.state_time_ms
+        disks, now_ms = self._disks(space), self._meta.client.state_time_ms
         last = self._progress
         if last.step == "done":
             last = RepairProgress(b"", "counting", now_ms, now_ms, draining=last.draining, crowded=last.crowded)
@@ -356,7 +352,7 @@ class Reconciler:
         others = found.chunks - found.short
         found = replace(found, chunks=others, lost=0, by_spare=Counter(), names={}, missing=(0, 0))
         for scheme, chunk_ids in batches(names, _QUERIED_MAX):
-            located = await self._replicas.locate(await self._rows(scheme, chunk_ids))
+            located = await self._replicas.locate(await read_rows(self._meta, scheme, chunk_ids))
             for one, plan in self._replicas.plan(located, disks):
                 found.add(one, plan, disks.absent)
         return found
@@ -364,24 +360,14 @@ class Reconciler:
     async def _each_page(self, disks: DiskSet, work: Callable[[ChunksFound], Awaitable[Work]]) -> int:
         """Work on all chunks from the cursor on. Returns how many replicas were dropped. Raises DisksChanged."""
         dropped = 0
-        cursor: bytes | None = self._progress.cursor
-        while cursor is not None:
-            page = await self._read_page(disks, cursor)
-            done = await work(page)
-            dropped += done.dropped
-            cursor = page.cursor
+        async for page in self._meta.pages(ListChunks(self._progress.cursor, _QUERIED_MAX), throttled):
+            await self._check_disks(disks)
+            dropped += (await work(page)).dropped
             checked = self._progress.checked + len(page.chunks)
-            self._progress = msgspec.structs.replace(self._progress, cursor=cursor or b"", checked=checked)
-            if cursor is not None:
+            self._progress = msgspec.structs.replace(self._progress, cursor=page.cursor or b"", checked=checked)
+            if page.cursor is not None:
                 await self._save_sometimes()
         return dropped
-
-    async def _read_page(self, disks: DiskSet, cursor: bytes) -> ChunksFound:
-        """The chunks from a cursor on. Raises DisksChanged."""
-        async with throttled():
-            page = await self._meta.read(ListChunks(cursor, _QUERIED_MAX), deadline=self._deadline())
-        await self._check_disks(disks)
-        return page
 
     async def _check_disks(self, disks: DiskSet) -> None:
         """Raises DisksChanged if the disks in use differ from `disks`."""
@@ -409,7 +395,7 @@ class Reconciler:
 
     async def _save(self, **changes: Any) -> None:
         """Change the progress, and store it for the next steward and the operator."""
-        self._progress = msgspec.structs.replace(self._progress, changed_ms=self._meta.state_time_ms, **changes)
+        self._progress = msgspec.structs.replace(self._progress, changed_ms=self._meta.client.state_time_ms, **changes)
         self._reported_at = trio.current_time()
         await self._report(ReportRepair(self._progress, self._epoch))
 
@@ -420,7 +406,7 @@ class Reconciler:
 
     async def _report(self, command: Command[Any]) -> None:
         try:
-            await self._meta.commit(command, deadline=self._deadline())
+            await self._meta.commit(command)
             self._can_drop = True
         except Refused as error:
             if error.code != "LevelTooLow":
@@ -430,7 +416,4 @@ class Reconciler:
             self._can_drop = False  # at level 1 the metadata has no progress, and drops no surplus replicas
 
     def _disks(self, space: SpaceInfo) -> DiskSet:
-        return DiskSet.of(space.disks, self._meta.state_time_ms, self._timings.absent_after_s)
-
-    def _deadline(self) -> float:
-        return trio.current_time() + self._timings.metadata_deadline_s
+        return DiskSet.of(space.disks, self._meta.client.state_time_ms, self._timings.absent_after_s)

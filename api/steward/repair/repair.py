@@ -32,6 +32,7 @@ from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import MIB, Timings
 from cluster.log import get_logger
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
 from metaraft.protocol.queries.chunks import GetSpace, ListedChunk
@@ -129,7 +130,7 @@ class Repair:
     def __init__(
         self, meta: Metadata, timings: Timings, bytes_per_s: float = math.inf, on_made: OnMade | None = None
     ) -> None:
-        self._meta = meta
+        self._meta = MetaCalls(meta, timings)
         self._on_made = on_made
         self._bytes_per_s = bytes_per_s
         self._pace = Pace()
@@ -142,7 +143,7 @@ class Repair:
         `LocatedFile`. Returns how many were added."""
         if not any(there for _, there in unknown):
             return 0
-        space = (await self._meta.read(GetSpace(), deadline=self._deadline())).space
+        space = (await self._meta.read(GetSpace())).space
         registered = {disk.disk_id for disk in disks_in_use(space)}
         added: Made = {}
         for disk in [disk for disk in disks if disk.disk_id in registered]:
@@ -150,7 +151,9 @@ class Repair:
             if not mine:
                 continue
             try:
-                renewed = await disk.renew([file.chunk_id for file in mine], space.revision, deadline=self._deadline())
+                renewed = await disk.renew(
+                    [file.chunk_id for file in mine], space.revision, deadline=self._meta.deadline()
+                )
             except TrilithError as error:
                 _log.warning("renew_failed", node=disk.name, code=error.code, reason=error.message)
                 continue
@@ -167,7 +170,7 @@ class Repair:
         if not short:
             return 0
         by_id = {disk.disk_id: disk for disk in disks}
-        space = (await self._meta.read(GetSpace(), deadline=self._deadline())).space
+        space = (await self._meta.read(GetSpace())).space
         used = DiskSet.of(space.disks, 0, math.inf)
         plans = [(one, plan_chunk(one, used, by_id.keys())) for one in short]
         return await self.carry_out([(one, plan) for one, plan in plans if plan.lacking], by_id)
@@ -190,7 +193,7 @@ class Repair:
         """Store a chunk again that is lost unless the valid blocks of its corrupt files count, and record the new files
         in `lost`. Returns their number."""
         if not lost.chunk.fragments:
-            disk_id = await rebuild(self._meta, lost.chunk, disks, self._timings)
+            disk_id = await rebuild(self._meta.client, lost.chunk, disks, self._timings)
             return _record({} if disk_id is None else {lost.chunk.place: {disk_id}}, [lost])
         by_id = {disk.disk_id: disk for disk in disks}
         targets = {
@@ -205,7 +208,7 @@ class Repair:
         made: Made = {}
         failures = _Failures()
         for batch in batched(jobs, CHUNKS_PER_REVISION, strict=False):
-            space = (await self._meta.read(GetSpace(), deadline=self._deadline())).space
+            space = (await self._meta.read(GetSpace())).space
             chunks = (job.chunk if isinstance(job, CopyJob) else job.stripe.chunk for job in batch)
             files = {file.place: file for chunk in chunks for file in chunk.files}
             new = await self._make(batch, disks, space.revision, failures)
@@ -315,10 +318,7 @@ class Repair:
                 if where[0] == scheme
             )
             for batch in batched(stored, QUERIED_MAX, strict=False):
-                await self._meta.commit(AddHolders(scheme, batch), deadline=self._deadline())
-
-    def _deadline(self) -> float:
-        return trio.current_time() + self._timings.metadata_deadline_s
+                await self._meta.commit(AddHolders(scheme, batch))
 
 
 def _record(made: Made, located: Iterable[Located]) -> int:

@@ -22,6 +22,7 @@ from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import DropSurplus, SurplusReplica
 from metaraft.protocol.model import Scheme
@@ -54,9 +55,8 @@ class Replicas:
     """The replicas of one space."""
 
     def __init__(self, meta: Metadata, nodes: Nodes, timings: Timings, repair: Repair) -> None:
-        self._meta = meta
+        self._meta = MetaCalls(meta, timings)
         self._nodes = nodes
-        self._timings = timings
         self._repair = repair
 
     async def locate(self, chunks: Sequence[ListedChunk]) -> list[Located]:
@@ -71,7 +71,7 @@ class Replicas:
                 for disk_id in file.holders:
                     named[disk_id].append(file.chunk_id)
             wanted = {node: named[node.disk_id] for node in self._nodes.responding()}
-            found = await find_replicas(wanted, self._deadline())
+            found = await find_replicas(wanted, self._meta.deadline())
         located = [Located.of(chunk, found) for chunk in chunks]
         await self._add_unknown([file for one in located for file in one.files if file.is_short])
         return located
@@ -80,7 +80,7 @@ class Replicas:
         """Look for the files on disks that their rows do not name, and add the disks that have them to the rows."""
         nodes = self._nodes.responding()
         wanted = {node: [one.file.chunk_id for one in short if node.disk_id not in one.there] for node in nodes}
-        found = await find_replicas(wanted, self._deadline())
+        found = await find_replicas(wanted, self._meta.deadline())
         await self._repair.report([(one, one.unknown(found)) for one in short], nodes)
 
     def plan(self, located: Iterable[Located], disks: DiskSet) -> list[tuple[Located, ChunkPlan]]:
@@ -152,7 +152,7 @@ class Replicas:
                             nursery.start_soon(check, file, of_file)
         for scheme, replicas in surplus.items():
             for batch in batched(replicas, _DROPPED_MAX, strict=False):
-                await self._meta.commit(DropSurplus(scheme, batch, epoch), deadline=self._deadline())
+                await self._meta.commit(DropSurplus(scheme, batch, epoch))
         return sum(map(len, surplus.values()))
 
     async def _make(self, wanted: Sequence[tuple[Located, ChunkPlan]]) -> Work:
@@ -161,9 +161,6 @@ class Replicas:
         if made:
             _log.info("replicas_made", replicas=made)
         return Work(made=made)
-
-    def _deadline(self) -> float:
-        return trio.current_time() + self._timings.metadata_deadline_s
 
 
 async def find_replicas(wanted: Mapping[ChunkClient, Sequence[bytes]], deadline: float) -> dict[bytes, set[bytes]]:

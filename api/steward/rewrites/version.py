@@ -15,7 +15,6 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import batched
 
-import trio
 from msgspec.structs import replace
 
 from api.data.pending_chunks import PendingChunks
@@ -24,9 +23,8 @@ from api.kms.object_keys import NewKey
 from api.steward.rewrites.content import Content
 from api.steward.rewrites.room import Room
 from cluster.errors import Corrupt, Unavailable
-from cluster.limits import LIST_LIMIT_MAX, Timings
-from metaraft.protocol.client import Metadata
-from metaraft.protocol.command_and_query import Command, Query
+from cluster.limits import LIST_LIMIT_MAX
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.rewrites import ATTEMPT_BYTES, Rewrite, StagePart, staged_references_max
 from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Inline, Part, Parts, Version
 from metaraft.protocol.queries.objects import GetParts
@@ -40,21 +38,14 @@ type _Visit = Callable[[int, Part], Awaitable[None]]
 class Rewriter:
     """What the rewrites of the steward of `epoch` share. Its methods raise the errors of the metadata client."""
 
-    meta: Metadata
+    meta: MetaCalls
     content: Content
     room: Room
-    timings: Timings
     epoch: int
-
-    async def read[A](self, query: Query[A]) -> A:
-        return await self.meta.read(query, deadline=trio.current_time() + self.timings.metadata_deadline_s)
-
-    async def commit[R](self, command: Command[R]) -> R:
-        return await self.meta.commit(command, deadline=trio.current_time() + self.timings.metadata_deadline_s)
 
     async def rewrite(self, bucket: str, listed: ListedQueued) -> None:
         """Rewrite a version. Raises also the errors of `Content` and `Room`, and Refused (NotQueued)."""
-        found = await self.read(GetQueued(bucket, listed.key, listed.revision))
+        found = await self.meta.read(GetQueued(bucket, listed.key, listed.revision))
         await _Attempt(self, found.bucket, found.version, listed).run()
 
 
@@ -98,7 +89,7 @@ class _Attempt:
         """Visit parts that have rows of their own, in order."""
         while numbers:
             query = GetParts(upload_id, tuple(numbers[:LIST_LIMIT_MAX]), with_holders=False)
-            parts = (await self._rewriter.read(query)).parts
+            parts = (await self._rewriter.meta.read(query)).parts
             for one in parts:
                 await visit(one.head.number, Part(one.head.size, one.head.md5, one.chunks, one.head.scheme))
             numbers = numbers[len(parts) :]
@@ -152,7 +143,7 @@ class _Attempt:
         stored = {} if pending is None else {chunk.chunk_id: chunk for chunk in pending.for_commit()}
         for batch in [*batched(references, staged_references_max(command.scheme), strict=False)] or [()]:
             chunks = tuple(stored[ref.chunk_id] for ref in batch) if stored else ()
-            await self._rewriter.commit(replace(command, references=batch, chunks=chunks))
+            await self._rewriter.meta.commit(replace(command, references=batch, chunks=chunks))
             command = replace(command, start=command.start + len(batch))
 
     # ---- swapping
@@ -167,4 +158,4 @@ class _Attempt:
     async def _swap(self, sizes: Sequence[tuple[int, int]], inline: Inline | None) -> None:
         encryption = None if self._key is None else self._key.of_object(sizes, {})
         names = (self._bucket.name, self._listed.key, self._listed.revision, self._name)
-        await self._rewriter.commit(Rewrite(*names, encryption, inline, self._rewriter.epoch))
+        await self._rewriter.meta.commit(Rewrite(*names, encryption, inline, self._rewriter.epoch))

@@ -23,6 +23,7 @@ from cluster.config import Config
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError
 from cluster.limits import MIB
 from cluster.log import get_logger
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.rewrites import NoteRewriteError
 from metaraft.protocol.queries.rewrites import ListedQueued, ListQueued, ListRewrites
@@ -57,7 +58,7 @@ _log = get_logger("steward")
 
 def rewriting_job(meta: Metadata, nodes: Nodes, content: Content, config: Config, epoch: int) -> Job:
     """The job for the steward of that epoch."""
-    rewriter = Rewriter(meta, content, Room(nodes, config), config.timings, epoch)
+    rewriter = Rewriter(MetaCalls(meta, config.timings), content, Room(nodes, config), epoch)
     return Job("rewriting", _Rewriting(rewriter).step, OBSTACLE_S_MAX)
 
 
@@ -92,15 +93,14 @@ class _Pass:
 class _Rewriting:
     def __init__(self, rewriter: Rewriter) -> None:
         self._rewriter = rewriter
+        self._meta = rewriter.meta
         self._passes: dict[str, _Pass] = {}
         self._done = 0
 
     async def step(self) -> float:
         """Give each bucket one turn. Raises the errors of the metadata client."""
-        try:
-            buckets = (await self._rewriter.read(ListRewrites())).buckets
-        except Refused:  # by a member of a release without rewrites
-            return OBSTACLE_S_MAX
+        found = await self._meta.read_or(ListRewrites(), None)
+        buckets = {} if found is None else found.buckets
         if self._done and not buckets:
             _log.info("versions_rewritten", versions=self._done)
             self._done = 0
@@ -123,7 +123,7 @@ class _Rewriting:
             if progress.left == progress.failed and not this.with_failed:
                 return False
         async with throttled():
-            page = await self._rewriter.read(ListQueued(bucket, this.cursor))
+            page = await self._meta.read(ListQueued(bucket, this.cursor))
         due = [one for one in page.versions if this.with_failed or not one.queued.error]
         this.obstacle = None
         await self._attempt_all(bucket, due, this)
@@ -133,7 +133,7 @@ class _Rewriting:
         if this.obstacle is None:
             this.after_obstacle.pause_s = 0.0
             if progress.obstacle and due:  # only a success would clear it otherwise
-                await self._rewriter.commit(NoteRewriteError(bucket, "", 0, "", "", self._rewriter.epoch))
+                await self._meta.commit(NoteRewriteError(bucket, "", 0, "", "", self._rewriter.epoch))
             return bool(this.cursor)
         await self._note_obstacle(bucket, progress, this.obstacle)
         this.after_obstacle.postpone()
@@ -180,4 +180,4 @@ class _Rewriting:
 
     async def _note(self, bucket: str, key: str, revision: int, error: TrilithError) -> None:
         epoch = self._rewriter.epoch
-        await self._rewriter.commit(NoteRewriteError(bucket, key, revision, error.code, error.message, epoch))
+        await self._meta.commit(NoteRewriteError(bucket, key, revision, error.code, error.message, epoch))

@@ -4,6 +4,7 @@ import trio
 
 from api.data.chunk_rows import read_named
 from cluster.errors import Refused
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.chunks import FindChunks
 from metaraft.query import chunks
 from tests.api.steward.local_stripes import coded
@@ -18,7 +19,10 @@ async def test_ids_name_their_chunks_over_several_pages_and_with_a_leader_of_an_
         ids = [first.fragments[5].chunk_id, bytes(32), b"x", first.chunk_id, second.chunk_id, small]
 
         async def found():
-            return [chunk.chunk_id for chunk in await read_named(c.o.meta, ids, trio.current_time() + PATIENCE_S)]
+            return [
+                chunk.chunk_id
+                for chunk in await read_named(MetaCalls(c.o.meta, until=trio.current_time() + PATIENCE_S), ids)
+            ]
 
         async def refuse(query):
             if isinstance(query, FindChunks):

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from api.cli.hosts.invitation import certificate_for
 from api.host_sync.follower import HostSync
 from api.host_sync.items import CERTIFICATE, CERTIFICATE_USE, CLUSTER_KEY, ROOT_KEY, SETTING, read_item
-from api.host_sync.registration import deadline, own_gate, read_sync_state, register_keys, withdraw_host
+from api.host_sync.registration import own_gate, read_sync_state, register_keys, withdraw_host
 from api.host_sync.sharing import APPLIED_FILE, own_recipient, share
 from api.operator.status.host_sync import trust_notes
 from chunkd.server import ChunkServer
@@ -114,7 +114,9 @@ async def three_hosts(root, level=3, *, has_disk=True):
                 await nursery.start(host.meta.run)
             disk = Disk(bytes.fromhex(daemon.disk_id), daemon.name, "zone", 100, "active")
             if has_disk:
-                await hosts[0].meta.commit(RegisterDisk(disk), deadline=deadline(config))
+                await hosts[0].meta.commit(
+                    RegisterDisk(disk), deadline=trio.current_time() + config.timings.metadata_deadline_s
+                )
             hosts[0].store, hosts[0].nursery = served.store, nursery
             yield hosts
             nursery.cancel_scope.cancel()
@@ -140,7 +142,7 @@ async def test_the_registry_starts_at_level_3_and_waits_for_a_host_that_is_down(
         assert "below feature level 3" in (await first.notes())[0]
         operator = MetaClient(first.config, load_identity(first.config, "m1"))
         await first.nursery.start(operator.run)
-        await operator.commit(RaiseLevel(3), deadline=deadline(first.config))
+        await operator.commit(RaiseLevel(3), deadline=trio.current_time() + first.config.timings.metadata_deadline_s)
 
         await settle(first, second)
         [note] = await first.notes()
@@ -164,7 +166,8 @@ async def test_s32_a_change_reaches_a_returning_host_but_no_withdrawn_one_and_no
         assert await withdraw_host(second.config, second.meta, ["api-3"], [])
         with pytest.raises(Refused, match="have just been changed"):  # still sealed for the third host
             await second.meta.commit(
-                SetSharedFiles(replace(before, revision=before.revision + 1)), deadline=deadline(first.config)
+                SetSharedFiles(replace(before, revision=before.revision + 1)),
+                deadline=trio.current_time() + first.config.timings.metadata_deadline_s,
             )
 
         files = await second.replace_root()
@@ -191,11 +194,14 @@ async def test_s32_a_change_reaches_a_returning_host_but_no_withdrawn_one_and_no
             with pytest.raises(Refused) as refused:
                 await second.meta.commit(
                     SetRegistry(replace(registry, revision=registry.revision + 1, **change)),
-                    deadline=deadline(first.config),
+                    deadline=trio.current_time() + first.config.timings.metadata_deadline_s,
                 )
             assert refused.value.code == "InvalidArgument"
         with pytest.raises(Refused, match="have just been changed"):
-            await second.meta.commit(SetRegistry(Registry(revision=registry.revision)), deadline=deadline(first.config))
+            await second.meta.commit(
+                SetRegistry(Registry(revision=registry.revision)),
+                deadline=trio.current_time() + first.config.timings.metadata_deadline_s,
+            )
 
         restored = MemoryRows()
         with first.store.reader() as rows:

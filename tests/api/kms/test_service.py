@@ -15,6 +15,7 @@ from cluster.config import S3Config
 from cluster.errors import Corrupt, Refused
 from cluster.identity import NodeIdentity, write_cluster_keys
 from cluster.sealing import ClusterKeys, Sealer
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.named_keys import ChangeNamedKey, RemoveNamedKey
 from metaraft.protocol.encryption import Encryption
@@ -144,7 +145,10 @@ async def test_keys_are_resealed_under_another_cluster_key_and_a_wrong_one_is_re
         await keyed.add("pay")
         assert await put(keyed.root, "k", under("pay")) == ""
         sealer = Sealer(newer, CLUSTER_KEY)
-        assert [await reseal_named_keys(apps.meta, sealer, lambda: call().deadline) for _ in range(2)] == [1, 0]
+        assert [await reseal_named_keys(MetaCalls(apps.meta, until=call().deadline), sealer) for _ in range(2)] == [
+            1,
+            0,
+        ]
         assert await get(keyed.root, "k") == await put(keyed.root, "new", under("pay")) == "InternalError"
         status = await keyed.done("GET", "/status")
         assert status["state"] == "degraded"

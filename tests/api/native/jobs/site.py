@@ -8,6 +8,7 @@ import trio
 from api.operations.jobs.running import running_jobs
 from api.steward.job_turns import JobTurns
 from cluster.identity import Credentials, write_credentials
+from metaraft.protocol.calls import MetaCalls
 from tests.api.whole_cluster import ACCESS, KEY, SECRET, running_cluster
 from tests.polling import PATIENCE_S
 
@@ -50,7 +51,7 @@ class Site:
     async def turn(self, turns=None):
         """One batch of each job, by default by a new steward. Returns whether any can go on."""
         apps, turns = self.cluster.apps, turns or self.new_steward()
-        jobs = await running_jobs(apps.meta, trio.current_time() + PATIENCE_S)
+        jobs = await running_jobs(MetaCalls(apps.meta, until=trio.current_time() + PATIENCE_S))
         assert not any(job.error for job in jobs), jobs
         return any([await turns.turn(job, 0) for job in jobs])
 
