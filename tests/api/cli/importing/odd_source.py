@@ -75,6 +75,7 @@ def odd_source(
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
+        disable_nagle_algorithm = True  # else each body waits for the delayed acknowledgement of its head
 
         def do_GET(self) -> None:
             assert "SECRET" not in str(self.headers)
@@ -144,7 +145,7 @@ def odd_source(
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.daemon_threads = True
-        thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05})
+        thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
         try:
             yield Access(f"http://127.0.0.1:{server.server_port}", "AK", "SECRET")

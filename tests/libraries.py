@@ -1,0 +1,20 @@
+"""A pytest plugin that spares the libraries some work that each cluster or client of the tests would repeat."""
+
+import gc
+from functools import cache
+
+import botocore.session
+from werkzeug.routing import Rule
+
+_compile_builder = Rule._compile_builder
+
+
+def _compile_builder_at_first_use(_rule: Rule, append_unknown: bool = True):
+    """Werkzeug compiles two functions for each route, which only `url_for` calls."""
+    return lambda rule, *values, **named: _compile_builder(rule, append_unknown)(rule, *values, **named)
+
+
+def pytest_configure() -> None:
+    gc.set_threshold(20_000, 20, 50)  # as in the servers
+    Rule._compile_builder = _compile_builder_at_first_use
+    botocore.session.create_loader = cache(botocore.session.create_loader)  # a loader parses each service's model once
