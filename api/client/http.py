@@ -30,13 +30,14 @@ import msgspec
 
 from api.client.endpoint import Access, how_to_start
 from api.native.schema import ErrorBody
+from cluster.backoff import Backoff
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.outside_tls import outside_context
 
 PIECE_BYTES = 1024 * 1024
 ATTEMPTS = 4
 _TIMEOUT_S = 90.0  # the longest silence on a connection; the server's own timeouts are shorter
-_BACKOFF_S_MAX = 10.0
+_BACKOFF = Backoff(0.25, 10.0)
 _ERROR_BYTES_MAX = 64 * 1024
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 
@@ -114,7 +115,7 @@ class Response:
 class Client:
     """Calls one endpoint. Not thread-safe, except `interrupt`."""
 
-    retry_after_s_max = _BACKOFF_S_MAX
+    retry_after_s_max = _BACKOFF.longest_s
 
     def __init__(
         self,
@@ -226,7 +227,7 @@ class Client:
 
     def pause(self, attempt: int, retry_after_s: float | None = None) -> None:
         """Back off before the next attempt."""
-        backoff_s = min(_BACKOFF_S_MAX, 0.25 * 2**attempt)
+        backoff_s = _BACKOFF.after(attempt + 1)
         self._pause(backoff_s if retry_after_s is None else min(self.retry_after_s_max, retry_after_s))
 
     @property

@@ -13,7 +13,7 @@ import trio
 from msgspec.structs import replace
 
 from api.feed.watch import FeedWatch
-from api.feed.window import Window, backoff_s
+from api.feed.window import BACKOFF, Window
 from cluster.errors import TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
@@ -123,7 +123,7 @@ class Follower:
             except Exception as error:  # noqa: BLE001 - a fault in one target's library must not end the steward
                 failures, self._is_broken = failures + 1, True
                 self._note_failure(error)
-            await trio.sleep(backoff_s(failures))
+            await trio.sleep(BACKOFF.after(failures))
 
     async def _follow(self, handler: Handler) -> None:
         window = self._window = Window(self._window.cursor, handler.parallel)

@@ -14,6 +14,7 @@ import math
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
 
+from cluster.backoff import Backoff
 from metaraft.protocol.feed import Change
 
 CHANGES_MAX = 10_000
@@ -24,18 +25,13 @@ READY_MAX = 500
 
 DOWN_AFTER = 8
 
-BACKOFF_MIN_S, BACKOFF_MAX_S = 0.1, 5.0
+BACKOFF = Backoff(0.1, 5.0)
 
 PROBE_S_MAX = 1.0
 """The longest pause between attempts at a target that is down."""
 
 RETRIES_PER_S_MAX = 50
-"""With many failing keys, their backoff grows beyond `BACKOFF_MAX_S` to keep about this rate."""
-
-
-def backoff_s(failures: int, longest_s: float = BACKOFF_MAX_S) -> float:
-    """The pause after a number of failures in a row."""
-    return min(BACKOFF_MIN_S * 2.0 ** min(failures - 1, 20), longest_s)
+"""With many failing keys, their backoff grows beyond `BACKOFF.longest_s` to keep about this rate."""
 
 
 class Window:
@@ -130,13 +126,13 @@ class Window:
         self._end_attempt(change)
         if key not in self._failures or self._streak >= DOWN_AFTER:
             self._streak += 1
-            self._probe_at = now + backoff_s(self._streak - DOWN_AFTER + 1, PROBE_S_MAX)
+            self._probe_at = now + Backoff(BACKOFF.first_s, PROBE_S_MAX).after(self._streak - DOWN_AFTER + 1)
         if change.revision <= self._skipped:
             self._go_on(key)
             return
         failures = self._failures[key] = self._failures.get(key, 0) + 1
-        longest_s = max(BACKOFF_MAX_S, len(self._failures) / RETRIES_PER_S_MAX)
-        heapq.heappush(self._retries, (now + backoff_s(failures, longest_s), key))
+        longest_s = max(BACKOFF.longest_s, len(self._failures) / RETRIES_PER_S_MAX)
+        heapq.heappush(self._retries, (now + Backoff(BACKOFF.first_s, longest_s).after(failures), key))
 
     def skip(self, cursor: int) -> None:
         """Give up the changes up to a cursor."""

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from api.replication.source import Cluster
 from api.replication.target import Remote
 from api.replication.transfer import Transfer
+from cluster.backoff import Backoff
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.log import get_logger
 from metaraft.protocol.commands.replication import NoteDelivery, NoteLinkError, RecheckKey
@@ -49,23 +50,23 @@ class LinkSender:
         self._routes: tuple[Route, ...] = ()
         self._checked_turn = 0  # the routes and the target were read after a version with this turn
         self._busy: set[str] = set()
-        self._retry_at, self._retry_s = 0.0, 0.0
+        self._retry_at, self._failed_passes = 0.0, 0
 
     async def run(self, wait_for_work: Callable[[], Awaitable[None]]) -> None:
         """Pass over the backlog whenever `wait_for_work` returns, until cancelled."""
-        backoff_s = 0.0
+        failures = 0
         async with trio.open_nursery() as nursery:
             while True:
                 await wait_for_work()
                 try:
                     if self._is_usable or await self._probe():
                         await self._pass(nursery)
-                        backoff_s = 0.0
+                        failures = 0
                         continue
                 except TrilithError as error:
                     self._log_failure(error)
-                backoff_s = min(PROBE_S_MAX, 2 * backoff_s or self._cluster.timings.reconnect_s)
-                await trio.sleep(backoff_s)
+                failures += 1
+                await trio.sleep(Backoff(self._cluster.timings.reconnect_s, PROBE_S_MAX).after(failures))
 
     async def _probe(self) -> bool:
         """Whether the target can be used. Records each change of the reason why not."""
@@ -99,9 +100,9 @@ class LinkSender:
                     await nursery.start(self._send_key, remote, waiting.key)
             start = page[-1].key + "\x01"
         if retries or not has_errors:
-            first_s = self._cluster.timings.reconnect_s
-            self._retry_s = min(RETRY_S_MAX, 2 * self._retry_s or first_s) if has_errors else 0.0
-            self._retry_at = trio.current_time() + self._retry_s
+            self._failed_passes = self._failed_passes + 1 if has_errors else 0
+            backoff = Backoff(self._cluster.timings.reconnect_s, RETRY_S_MAX)
+            self._retry_at = trio.current_time() + backoff.after(self._failed_passes)
 
     async def _read_settings(self, remote: Remote, turn: int) -> None:
         """Read the routes and check the target, for the versions up to a `turn` that the backlog has shown.

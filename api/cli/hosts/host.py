@@ -34,6 +34,7 @@ from api.cli.output import command, print_error, say, unwrap_interrupt
 from api.client.endpoint import directory_of
 from api.data.nodes import Nodes
 from api.host_sync.registration import read_registry
+from cluster.backoff import Backoff
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused, TrilithError
 from cluster.local.hosts import is_named, is_this_host
@@ -198,7 +199,7 @@ def _become_part(folder: Path, hosts: str, own: str, secret_file: Path, first_st
 def _join(folder: Path, first: str, own: str, secret_file: Path, disks: tuple[str, ...]) -> None:
     """Join as soon as the first host opens an invitation. A refusal is retried too, because the first host may not know
     this host's name yet."""
-    pause_s, said = RETRY_S, ""
+    attempt, said = 1, ""
     while True:
         token = shared_token(read_secret(secret_file), first)[0]
         waits = "" if is_admitted(folder) else trio.run(_why_not_invited, token)
@@ -206,11 +207,11 @@ def _join(folder: Path, first: str, own: str, secret_file: Path, disks: tuple[st
             with _printing_errors():
                 join_cluster(token, folder, own, None, disks)
                 return
-            pause_s = min(2 * pause_s, RETRY_S_MAX)
+            attempt += 1
         elif waits != said:
             say(f"waiting until {first} lets this host join ({waits})")
             said = waits
-        time.sleep(pause_s)
+        time.sleep(Backoff(RETRY_S, RETRY_S_MAX).after(attempt))
 
 
 @contextmanager

@@ -20,6 +20,7 @@ from api.cli.importing.transfer import Stores, Transfer
 from api.client.http import status_of
 from api.client.s3 import path_of
 from api.s3.protocol.errors import LOCKED
+from cluster.backoff import Backoff
 from cluster.errors import Corrupt, Refused, TrilithError
 
 ATTEMPTS = 6
@@ -40,7 +41,7 @@ FATAL = frozenset(
 
 _ATTEMPTS_IF_ALONE = 3
 """Attempts for a key that gets errors from a source that serves other requests."""
-_PAUSE_S_MAX = 30.0
+_BACKOFF = Backoff(1.0, 30.0)
 _CHANGED = frozenset({"PreconditionFailed", "NoSuchKey", "NoSuchVersion", "MethodNotAllowed", "Http404", "Http412"})
 """Errors for a version that differs from its listing, at the source or here."""
 
@@ -123,7 +124,8 @@ class KeyCopier:
             return True
         if attempt == ATTEMPTS or (status_of(error) == "507" and not is_from_source(error)):
             raise error
-        time.sleep(min(_PAUSE_S_MAX, 2.0**attempt if error.retry_after_s is None else error.retry_after_s))
+        asked_s = error.retry_after_s
+        time.sleep(_BACKOFF.after(attempt + 1) if asked_s is None else min(asked_s, _BACKOFF.longest_s))
         return False
 
     def _source_works(self, stores: Stores) -> bool:

@@ -42,6 +42,7 @@ from api.steward.repair.replicas import Replicas, Work
 from api.steward.repair.short_reports import restore_short
 from api.workers.throttle import throttled
 from api.workers.worker import Job
+from cluster.backoff import Backoff
 from cluster.errors import Refused
 from cluster.limits import Timings
 from cluster.log import get_logger
@@ -93,12 +94,12 @@ class DisksChanged(Exception):
 
 @dataclass(slots=True)
 class _Attempt:
-    """The last attempt to repair all chunks: the identity of its disks, its time, and the pause before the next.
-    `was_short` is true if the metadata had a number of under-replicated chunks when it was last read."""
+    """The last attempt to repair all chunks: the identity of its disks, its time, and how many in a row have not
+    helped. `was_short` is true if the metadata had a number of under-replicated chunks when it was last read."""
 
     disks: bytes = b""
     at: float = 0.0
-    pause_s: float = PAUSE_S
+    in_vain: int = 0
     was_short: bool = False
 
 
@@ -170,14 +171,14 @@ class Reconciler:
         if is_done:
             due = self._meta.client.state_time_ms >= last.changed_ms + interval_s * 1000
         else:
-            due = is_mended or identity != tried.disks or trio.current_time() >= tried.at + tried.pause_s
+            pause_s = Backoff(PAUSE_S, max(longest_s, PAUSE_S)).after(tried.in_vain + 1)
+            due = is_mended or identity != tried.disks or trio.current_time() >= tried.at + pause_s
         if due or triggered or self._check_soon:
             self._check_soon = False
-            is_new = triggered or identity != tried.disks
-            tried.pause_s = PAUSE_S if is_new else min(2 * tried.pause_s, max(longest_s, PAUSE_S))
+            tried.in_vain = 0 if triggered or identity != tried.disks else tried.in_vain + 1
             tried.disks, tried.at = identity, trio.current_time()
             if await self.repair_all(epoch):
-                tried.pause_s = PAUSE_S
+                tried.in_vain = 0
             tried.at = trio.current_time()
         return POLL_S
 

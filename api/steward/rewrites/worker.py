@@ -19,6 +19,7 @@ from api.steward.rewrites.room import Room
 from api.steward.rewrites.version import Rewriter
 from api.workers.throttle import throttled
 from api.workers.worker import Job
+from cluster.backoff import Backoff
 from cluster.config import Config
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError
 from cluster.limits import MIB
@@ -63,20 +64,20 @@ def rewriting_job(meta: Metadata, nodes: Nodes, content: Content, config: Config
 
 
 @dataclass(slots=True)
-class _Backoff:
+class _Retry:
     """When something is due again. The pause doubles each time."""
 
     pause_s_max: float
     due: float = 0.0
-    pause_s: float = 0.0
+    failures: int = 0
 
     @property
     def is_due(self) -> bool:
         return trio.current_time() >= self.due
 
     def postpone(self) -> None:
-        self.pause_s = min(max(2 * self.pause_s, POLL_S), self.pause_s_max)
-        self.due = trio.current_time() + self.pause_s
+        self.failures += 1
+        self.due = trio.current_time() + Backoff(POLL_S, self.pause_s_max).after(self.failures)
 
 
 class _Pass:
@@ -86,8 +87,8 @@ class _Pass:
         self.cursor = b""
         self.with_failed = False
         self.obstacle: TrilithError | None = None
-        self.after_obstacle = _Backoff(OBSTACLE_S_MAX)
-        self.failed = _Backoff(FAILED_S_MAX)
+        self.after_obstacle = _Retry(OBSTACLE_S_MAX)
+        self.failed = _Retry(FAILED_S_MAX)
 
 
 class _Rewriting:
@@ -131,7 +132,7 @@ class _Rewriting:
         if this.with_failed and not this.cursor:
             this.failed.postpone()
         if this.obstacle is None:
-            this.after_obstacle.pause_s = 0.0
+            this.after_obstacle.failures = 0
             if progress.obstacle and due:  # only a success would clear it otherwise
                 await self._meta.commit(NoteRewriteError(bucket, "", 0, "", "", self._rewriter.epoch))
             return bool(this.cursor)
