@@ -1,7 +1,7 @@
-"""The steward's job for snapshots and histories: scheduled snapshots, and freeing what nothing covers.
+"""The steward's worker for snapshots and histories: scheduled snapshots, and freeing what nothing covers.
 
-The state machine decides what is due and keeps the cursor, so the job has no state, and another steward neither repeats
-nor misses a snapshot. Buckets take turns, one command each.
+The state machine decides what is due and keeps the cursor, so the worker has no state, and another steward neither
+repeats nor misses a snapshot. Buckets take turns, one command each.
 """
 
 from functools import partial
@@ -10,7 +10,7 @@ import trio
 
 from api.steward.lifecycle import SLEEP_PER_COMMAND
 from api.workers.throttle import throttled
-from api.workers.worker import Job
+from api.workers.worker import Worker
 from cluster.errors import Refused
 from cluster.limits import Timings
 from metaraft.protocol.calls import MetaCalls
@@ -23,14 +23,13 @@ POLL_S = 2.0
 
 
 class SnapshotTending:
-    """The job of one steward."""
+    """The worker of one steward."""
 
     def __init__(self, meta: Metadata, timings: Timings) -> None:
         self._meta = MetaCalls(meta, timings)
 
-    def job(self, epoch: int) -> Job:
-        """The job for the steward of that epoch."""
-        return Job("past", partial(self.step, epoch), POLL_S)
+    def worker(self, epoch: int) -> Worker:
+        return Worker("past", partial(self.step, epoch), POLL_S)
 
     async def step(self, epoch: int) -> float:
         """Work for about `POLL_S`, or until nothing is due. Raises the errors of the metadata client."""

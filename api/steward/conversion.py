@@ -11,7 +11,7 @@ from functools import partial
 
 from api.data.nodes import Nodes
 from api.workers.throttle import throttled
-from api.workers.worker import Job
+from api.workers.worker import Worker
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
@@ -35,9 +35,8 @@ class BucketConversion:
         self._nodes = nodes
         self._on_converted = on_converted
 
-    def job(self, epoch: int) -> Job:
-        """The job for the steward of that epoch."""
-        return Job("conversion", partial(self._step, epoch), POLL_S)
+    def worker(self, epoch: int) -> Worker:
+        return Worker("conversion", partial(self._step, epoch), POLL_S)
 
     async def _step(self, epoch: int) -> float:
         if (await self._nodes.space.read()).converting:

@@ -12,7 +12,7 @@ from functools import partial
 import trio
 
 from api.data.nodes import Nodes, NodeState
-from api.workers.worker import Job
+from api.workers.worker import Worker
 from chunkd.protocol.failure_detector import DOWN_S
 from cluster.errors import Refused
 from cluster.limits import Timings
@@ -33,9 +33,8 @@ class DownDisks:
         self._timings = timings
         self._unknown: dict[bytes, float] = {}  # when each disk was first seen without a daemon
 
-    def job(self, epoch: int) -> Job:
-        """The job for the steward of that epoch."""
-        return Job("down_disks", partial(self._step, epoch), self._timings.reconnect_s)
+    def worker(self, epoch: int) -> Worker:
+        return Worker("down_disks", partial(self._step, epoch), self._timings.reconnect_s)
 
     async def _step(self, epoch: int) -> float:
         try:

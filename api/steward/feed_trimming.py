@@ -1,4 +1,4 @@
-"""The steward's job that keeps change feeds within their retention and their common cap.
+"""The steward's worker that keeps change feeds within their retention and their common cap.
 
 Changes that a subscription still needs have the first claim on the cap, and history gets the rest. Either is shared out
 equally, and what a small feed does not use goes to the larger ones. So only the largest feeds are trimmed.
@@ -10,7 +10,7 @@ from functools import partial
 import trio
 
 from api.feed.watch import read_feeds
-from api.workers.worker import Job
+from api.workers.worker import Worker
 from cluster.limits import Limits, Timings
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
@@ -39,7 +39,7 @@ def _shares(sizes: Sequence[int], total: int) -> list[int]:
 
 
 class FeedTrimming:
-    """The trimming job of one steward."""
+    """The trimming worker of one steward."""
 
     def __init__(self, meta: TimedMetadata, limits: Limits, timings: Timings) -> None:
         self._meta = MetaCalls(meta, timings)
@@ -47,9 +47,8 @@ class FeedTrimming:
         self._retention_ms = int(timings.feed_retention_s * 1000)
         self._poll_s = min(POLL_S, timings.feed_retention_s)
 
-    def job(self, epoch: int) -> Job:
-        """The job for the steward of that epoch."""
-        return Job("feed trimming", partial(self._step, epoch), POLL_S)
+    def worker(self, epoch: int) -> Worker:
+        return Worker("feed trimming", partial(self._step, epoch), POLL_S)
 
     async def _step(self, epoch: int) -> float:
         began = trio.current_time()

@@ -40,7 +40,7 @@ from api.data.nodes import Nodes
 from api.operations.lifecycle.stored import RulesCache
 from api.steward.horizon import Horizon, period_s
 from api.workers.throttle import throttled
-from api.workers.worker import Job
+from api.workers.worker import Worker
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.limits import Timings
@@ -90,10 +90,10 @@ class GarbageCollector:
         self._failed: set[bytes] = set()  # disks whose deletion failed in this round
         self._began = -math.inf  # when the last complete round began
 
-    def job(self, epoch: int) -> Job:
-        """The job for the steward of that epoch. Its first round begins at once."""
+    def worker(self, epoch: int) -> Worker:
+        """The worker for the steward of that epoch. Its first round begins at once."""
         self._began = -math.inf
-        return Job("garbage_collection", partial(self._step, epoch), period_s(self._timings, nearly_full=True))
+        return Worker("garbage_collection", partial(self._step, epoch), period_s(self._timings, nearly_full=True))
 
     async def _step(self, epoch: int) -> float:
         """Run a round if one is due.

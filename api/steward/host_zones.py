@@ -17,7 +17,7 @@ from api.data.coding.bucket_schemes import schemes_in_use
 from api.data.layout import grouped
 from api.data.nodes import Nodes
 from api.data.space import disks_in_use, host_of_disk
-from api.workers.worker import Job
+from api.workers.worker import Worker
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
@@ -33,9 +33,8 @@ BLOCKED_S = 10.0
 _log = get_logger("steward")
 
 
-def merging_job(meta: Metadata, nodes: Nodes, timings: Timings) -> Job:
-    """The job that merges zones."""
-    return Job("host_zones", partial(_step, MetaCalls(meta, timings), nodes, timings), BLOCKED_S)
+def merging_worker(meta: Metadata, nodes: Nodes, timings: Timings) -> Worker:
+    return Worker("host_zones", partial(_step, MetaCalls(meta, timings), nodes, timings), BLOCKED_S)
 
 
 async def _step(meta: MetaCalls, nodes: Nodes, timings: Timings) -> float:

@@ -5,7 +5,7 @@ from functools import partial
 import trio
 
 from api.operations.jobs.running import running_jobs
-from api.workers.worker import Job
+from api.workers.worker import Worker
 from cluster.config import Config
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
@@ -15,9 +15,8 @@ POLL_S = 1.0
 """How often the steward looks for new jobs, and tries those that wait (chosen: a person waits for the job)."""
 
 
-def bucket_jobs(config: Config, meta: AccessMetadata, sealer: Sealer, epoch: int) -> Job:
-    """The job for the steward of that epoch."""
-    return Job("bucket_jobs", partial(_step, config, meta, sealer, epoch), POLL_S)
+def jobs_worker(config: Config, meta: AccessMetadata, sealer: Sealer, epoch: int) -> Worker:
+    return Worker("bucket_jobs", partial(_step, config, meta, sealer, epoch), POLL_S)
 
 
 async def _step(config: Config, meta: AccessMetadata, sealer: Sealer, epoch: int) -> float:

@@ -19,7 +19,7 @@ import trio
 from api.operations.lifecycle.scan import next_step
 from api.operations.lifecycle.stored import RulesCache, due_scans
 from api.workers.throttle import throttled
-from api.workers.worker import Job
+from api.workers.worker import Worker
 from cluster.errors import Corrupt, Refused
 from cluster.limits import KIB, Timings
 from cluster.log import get_logger
@@ -35,7 +35,8 @@ EXPIRIES = 100
 """Expiries in one command. Other writes wait while it is applied: 3.5 ms (measured)."""
 
 SLEEP_PER_COMMAND = 0.4
-"""Less than for other jobs, because most of a command's time is the wait for the log, which costs clients nothing."""
+"""Less than for other workers, because most of a command's time is the wait for the log, which costs clients
+nothing."""
 
 _COMMAND_BYTES = 512 * KIB
 """A command with long keys and many tags has fewer expiries."""
@@ -53,7 +54,7 @@ class _Scan:
 
 
 class Expiration:
-    """The lifecycle job of one steward."""
+    """The lifecycle worker of one steward."""
 
     def __init__(self, meta: Metadata, timings: Timings) -> None:
         self._meta = MetaCalls(meta, timings)
@@ -61,9 +62,8 @@ class Expiration:
         self._poll_s = min(POLL_S, timings.lifecycle_day_s / 2)
         self._unreadable: set[int] = set()
 
-    def job(self, epoch: int) -> Job:
-        """The job for the steward of that epoch."""
-        return Job("lifecycle", partial(self._step, epoch), POLL_S)
+    def worker(self, epoch: int) -> Worker:
+        return Worker("lifecycle", partial(self._step, epoch), POLL_S)
 
     async def _step(self, epoch: int) -> float:
         until = trio.current_time() + self._poll_s

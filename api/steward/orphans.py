@@ -27,7 +27,7 @@ from api.data.nodes import Nodes
 from api.steward.horizon import full_s
 from api.steward.repair.replicas import find_replicas
 from api.workers.throttle import throttled
-from api.workers.worker import Job
+from api.workers.worker import Worker
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
 from cluster.limits import Timings
@@ -62,10 +62,10 @@ class OrphanSweep:
         """Schedule a sweep of all disks for the time when the present orphans are old enough to be deleted."""
         self._due = min(self._due, trio.current_time() + self._timings.horizon_s)
 
-    def job(self) -> Job:
-        """The job for a steward that has just acquired the lease."""
+    def worker(self) -> Worker:
+        """The worker for a steward that has just acquired the lease."""
         self.sweep_soon()
-        return Job("orphans", self._step, full_s(self._timings), delay_s=full_s(self._timings))
+        return Worker("orphans", self._step, full_s(self._timings), delay_s=full_s(self._timings))
 
     async def _step(self) -> float:
         """Sweep the nearly full disks, or all disks if that is due. A disk that fails is left for the next sweep."""

@@ -1,4 +1,4 @@
-"""One steward process: its connections, and the jobs that it runs while it holds the lease."""
+"""One steward process: its connections, and the workers that it runs while it holds the lease."""
 
 import os
 import signal
@@ -24,8 +24,8 @@ from api.steward.down_disks import DownDisks
 from api.steward.feed_trimming import FeedTrimming
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon, full_s, period_s
-from api.steward.host_zones import merging_job
-from api.steward.jobs import bucket_jobs
+from api.steward.host_zones import merging_worker
+from api.steward.jobs import jobs_worker
 from api.steward.lease import StewardLease
 from api.steward.lifecycle import Expiration
 from api.steward.new_members import start_new_members
@@ -34,9 +34,9 @@ from api.steward.repair.reconciler import Reconciler
 from api.steward.replication import Replication
 from api.steward.rewrapping import Rewrapping
 from api.steward.rewrites.content import StoredContent
-from api.steward.rewrites.worker import rewriting_job
+from api.steward.rewrites.worker import rewriting_worker
 from api.steward.subscriptions import Subscriptions
-from api.workers.worker import Job, run_jobs
+from api.workers.worker import Worker, run_workers
 from cluster.config import Config, StewardConfig
 from cluster.exit_codes import RoleExit
 from cluster.identity import NodeIdentity
@@ -88,8 +88,8 @@ async def run_steward(
     reader, writer = Reader(nodes, meta, buffers, config), Writer(nodes, meta, buffers, config)
     replication = Replication(config, meta, Reads(meta, reader, object_keys), keys.sealer)
     content = StoredContent(reader, writer, buffers, object_keys, config.timings)
-    rewriting = partial(rewriting_job, meta, nodes, content, config)
-    for_clients = partial(bucket_jobs, config, meta, keys.sealer)
+    rewriting = partial(rewriting_worker, meta, nodes, content, config)
+    for_clients = partial(jobs_worker, config, meta, keys.sealer)
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
         await nursery.start(HostSync(config, meta, me).run)
@@ -100,7 +100,7 @@ async def run_steward(
         nursery.start_soon(reader.notes.run)
         nursery.start_soon(start_new_members, config, meta)
         task_status.started()
-        await maintain(config, node.name, meta, nodes, keys, [replication.job, rewriting, for_clients])
+        await maintain(config, node.name, meta, nodes, keys, [replication.worker, rewriting, for_clients])
 
 
 async def maintain(
@@ -109,10 +109,10 @@ async def maintain(
     meta: TimedMetadata,
     nodes: Nodes,
     keys: KeyService | None = None,
-    more: Sequence[Callable[[int], Job]] = (),
+    more: Sequence[Callable[[int], Worker]] = (),
 ) -> None:
-    """Run the jobs of the steward `name` whenever it holds the lease, until cancelled. `more` makes further jobs for
-    an epoch. The simulator has neither these nor `keys`."""
+    """Run the workers of the steward `name` whenever it holds the lease, until cancelled. `more` makes further workers
+    for an epoch. The simulator has neither these nor `keys`."""
     timings = config.timings
     nodes.polls.is_sparing = True
     horizon = Horizon(int(timings.horizon_s * 1000), int(full_s(timings) * 1000))
@@ -127,28 +127,28 @@ async def maintain(
     down_disks = DownDisks(meta, nodes, timings)
 
     async def work(epoch: int) -> None:
-        jobs = [
-            down_disks.job(epoch),
-            merging_job(meta, nodes, timings),
-            orphans.job(),
-            *reconciler.jobs(epoch),
-            conversion.job(epoch),
-            expiration.job(epoch),
-            subscriptions.job(epoch),
-            feed_trimming.job(epoch),
-            SnapshotTending(meta, timings).job(epoch),
-            garbage.job(epoch),
-            *(job(epoch) for job in more),
-            *([] if keys is None else Rewrapping(meta, keys, timings).jobs(epoch)),
+        workers = [
+            down_disks.worker(epoch),
+            merging_worker(meta, nodes, timings),
+            orphans.worker(),
+            *reconciler.workers(epoch),
+            conversion.worker(epoch),
+            expiration.worker(epoch),
+            subscriptions.worker(epoch),
+            feed_trimming.worker(epoch),
+            SnapshotTending(meta, timings).worker(epoch),
+            garbage.worker(epoch),
+            *(worker(epoch) for worker in more),
+            *([] if keys is None else Rewrapping(meta, keys, timings).workers(epoch)),
         ]
         with nodes.polls.skipping_none():
-            await run_jobs(jobs, timings)
+            await run_workers(workers, timings)
 
     # Sampling also runs without the lease, so that a new steward need not wait for `horizon_s` to pass.
-    sampling = Job("horizon", partial(_sample, horizon, meta, nodes, timings), period_s(timings, nearly_full=True))
+    sampling = Worker("horizon", partial(_sample, horizon, meta, nodes, timings), period_s(timings, nearly_full=True))
     async with trio.open_nursery() as nursery:
         await nursery.start(deliveries.run)
-        nursery.start_soon(run_jobs, [sampling], timings)
+        nursery.start_soon(run_workers, [sampling], timings)
         await StewardLease(name, meta, timings).hold(work)
 
 

@@ -15,7 +15,7 @@ from api.operations.object_reads import Reads
 from api.operations.replication.states import read_links
 from api.replication.source import Cluster
 from api.workers.throttle import throttled
-from api.workers.worker import Job
+from api.workers.worker import Worker
 from cluster import import_lazily
 from cluster.config import Config
 from cluster.errors import TrilithError
@@ -47,15 +47,14 @@ _log = get_logger("steward")
 
 
 class Replication:
-    """The replication job of one steward."""
+    """The replication worker of one steward."""
 
     def __init__(self, config: Config, meta: Metadata, reads: Reads, sealer: Sealer) -> None:
         self._cluster_of = partial(Cluster, config.cluster_id, MetaCalls(meta, config.timings), reads, config.timings)
         self._sealer = sealer
 
-    def job(self, epoch: int) -> Job:
-        """The job for the steward of that epoch."""
-        return Job("replication", _Links(self._cluster_of(epoch), self._sealer).run, IDLE_POLL_S)
+    def worker(self, epoch: int) -> Worker:
+        return Worker("replication", _Links(self._cluster_of(epoch), self._sealer).run, IDLE_POLL_S)
 
 
 class _Links:

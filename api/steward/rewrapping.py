@@ -1,4 +1,4 @@
-"""The steward's jobs for named keys: rewrap object keys after a rotation, and keep Vault's tokens alive.
+"""The steward's workers for named keys: rewrap object keys after a rotation, and keep Vault's tokens alive.
 
 The use counts say whether anything is left to rewrap, so a scan needs no stored cursor: another steward scans again,
 and finds only what is left.
@@ -11,7 +11,7 @@ from api.access.principal import Principal
 from api.kms.registry import read_keys
 from api.kms.service import KeyService
 from api.workers.throttle import throttled
-from api.workers.worker import Job
+from api.workers.worker import Worker
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
@@ -39,16 +39,15 @@ _log = get_logger("steward")
 
 
 class Rewrapping:
-    """The jobs of one steward."""
+    """The workers of one steward."""
 
     def __init__(self, meta: Metadata, keys: KeyService, timings: Timings) -> None:
         self._meta = MetaCalls(meta, timings)
         self._keys = keys
         self._failed: tuple[dict[str, int], float] = ({}, 0.0)  # what a scan could not do, and when to try again
 
-    def jobs(self, epoch: int) -> list[Job]:
-        """The jobs under the lease of this epoch."""
-        return [Job("rewrapping", lambda: self.step(epoch), RETRY_S), Job("vault_tokens", self.renew, RENEW_S)]
+    def workers(self, epoch: int) -> list[Worker]:
+        return [Worker("rewrapping", lambda: self.step(epoch), RETRY_S), Worker("vault_tokens", self.renew, RENEW_S)]
 
     async def step(self, epoch: int) -> float:
         """Scan once, if an enabled key has older versions in use."""

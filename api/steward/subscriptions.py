@@ -1,4 +1,4 @@
-"""The steward's job that runs one follower for each subscription of a change feed."""
+"""The steward's worker that runs one follower for each subscription of a change feed."""
 
 from functools import partial
 
@@ -6,7 +6,7 @@ import trio
 
 from api.feed.follower import Follower, OpenHandler
 from api.feed.watch import SUBSCRIPTIONS, FeedWatch
-from api.workers.worker import Job
+from api.workers.worker import Worker
 from cluster.errors import TrilithError
 from cluster.limits import Timings
 from metaraft.protocol.calls import MetaCalls
@@ -30,9 +30,9 @@ class Subscriptions:
         self._open_handler = open_handler
         self._watch = FeedWatch(meta, timings.metadata_deadline_s)
 
-    def job(self, epoch: int) -> Job:
-        """The job for the steward of that epoch. Its one step lasts as long as the lease."""
-        return Job("subscriptions", partial(self._follow_all, epoch), POLL_S)
+    def worker(self, epoch: int) -> Worker:
+        """The worker for the steward of that epoch. Its one step lasts as long as the lease."""
+        return Worker("subscriptions", partial(self._follow_all, epoch), POLL_S)
 
     async def _follow_all(self, epoch: int) -> float:
         running: dict[SubscriptionId, tuple[Follower, trio.CancelScope]] = {}

@@ -11,7 +11,7 @@ from api.steward.feed_trimming import FeedTrimming
 from api.steward.lease import StewardLease
 from api.steward.lifecycle import Expiration
 from api.steward.subscriptions import Subscriptions
-from api.workers.worker import run_jobs
+from api.workers.worker import run_workers
 from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.world import TIMINGS, Process
 from chaos.sim.cluster.transcript import Transcript
@@ -95,7 +95,7 @@ async def _maintain(
     subscriptions = Subscriptions(meta, _TIMINGS, partial(open_delivery, targets, process))
     parts = (Expiration(meta, _TIMINGS), subscriptions, FeedTrimming(meta, limits, _TIMINGS))
     lease = StewardLease(process.name, meta, _TIMINGS)
-    await lease.hold(lambda epoch: run_jobs([part.job(epoch) for part in parts], _TIMINGS))
+    await lease.hold(lambda epoch: run_workers([part.worker(epoch) for part in parts], _TIMINGS))
 
 
 async def _inject(

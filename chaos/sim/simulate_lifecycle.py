@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from api.operations.lifecycle import scan
 from api.steward.lease import StewardLease
 from api.steward.lifecycle import Expiration
-from api.workers.worker import run_jobs
+from api.workers.worker import run_workers
 from chaos.sim.chunks.clock import VirtualClock
 from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.world import TIMINGS, Process
@@ -98,7 +98,9 @@ async def _play(world: ClockedWorld, nursery: trio.Nursery) -> None:
 async def _maintain(world: ClockedWorld, state: ClockedState, process: Process) -> None:
     meta = _StewardClient(world, process, state)
     expiration = Expiration(meta, _TIMINGS)
-    await StewardLease(process.name, meta, _TIMINGS).hold(lambda epoch: run_jobs([expiration.job(epoch)], _TIMINGS))
+    await StewardLease(process.name, meta, _TIMINGS).hold(
+        lambda epoch: run_workers([expiration.worker(epoch)], _TIMINGS)
+    )
 
 
 class _StewardClient(MetadataClient):

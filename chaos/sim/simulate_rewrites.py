@@ -23,8 +23,8 @@ from api.steward.lease import StewardLease
 from api.steward.orphans import OrphanSweep
 from api.steward.repair.reconciler import Reconciler
 from api.steward.rewrites import version
-from api.steward.rewrites.worker import rewriting_job
-from api.workers.worker import Job, run_jobs
+from api.steward.rewrites.worker import rewriting_worker
+from api.workers.worker import Worker, run_workers
 from chaos.sim.bucket_snapshots.invariants import SnapshotState
 from chaos.sim.bucket_snapshots.workload import SnapshotWorkload
 from chaos.sim.chunks.client import SimulatedClient
@@ -145,18 +145,18 @@ class _Cluster:
             orphans = OrphanSweep(meta, nodes, TIMINGS)
             repair = Reconciler(meta, nodes, TIMINGS, self._world.config.limits.repair_bytes_per_s, orphans.sweep_soon)
 
-            def jobs(epoch: int) -> list[Job]:
+            def workers(epoch: int) -> list[Worker]:
                 return [
-                    Job("horizon", sample, 1.0),
-                    BucketConversion(meta, nodes, TIMINGS, repair.check_soon).job(epoch),
-                    rewriting_job(meta, nodes, content, self._world.config, epoch),
-                    GarbageCollector(meta, nodes, horizon, TIMINGS).job(epoch),
-                    SnapshotTending(meta, TIMINGS).job(epoch),
-                    orphans.job(),
-                    *repair.jobs(epoch),
+                    Worker("horizon", sample, 1.0),
+                    BucketConversion(meta, nodes, TIMINGS, repair.check_soon).worker(epoch),
+                    rewriting_worker(meta, nodes, content, self._world.config, epoch),
+                    GarbageCollector(meta, nodes, horizon, TIMINGS).worker(epoch),
+                    SnapshotTending(meta, TIMINGS).worker(epoch),
+                    orphans.worker(),
+                    *repair.workers(epoch),
                 ]
 
-            await StewardLease(process.name, meta, TIMINGS).hold(lambda epoch: run_jobs(jobs(epoch), TIMINGS))
+            await StewardLease(process.name, meta, TIMINGS).hold(lambda epoch: run_workers(workers(epoch), TIMINGS))
 
     async def inject(self) -> None:
         """Inject faults until cancelled."""

@@ -41,7 +41,7 @@ from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.replicas import Replicas, Work
 from api.steward.repair.short_reports import restore_short
 from api.workers.throttle import throttled
-from api.workers.worker import Job
+from api.workers.worker import Worker
 from cluster.backoff import Backoff
 from cluster.errors import Refused
 from cluster.limits import Timings
@@ -104,7 +104,8 @@ class _Attempt:
 
 
 class Reconciler:
-    """The repair jobs, and the progress that they share. `on_surplus` is called when replicas have become orphans."""
+    """The repair workers, and the progress that they share. `on_surplus` is called when replicas have become
+    orphans."""
 
     def __init__(
         self,
@@ -132,17 +133,16 @@ class Reconciler:
         """Schedule a check of all chunks, because some have a new number of replicas or are lost."""
         self._check_soon = True
 
-    def jobs(self, epoch: int) -> list[Job]:
-        """The jobs for the steward of that epoch."""
+    def workers(self, epoch: int) -> list[Worker]:
         self._triggers = CountTriggers()
         # Forget the progress of an interrupted pass. Storing it would use the old epoch, and the metadata's refusal
         # would end the new lease.
         self._progress = RepairProgress(b"", "done", 0, 0)
         return [
-            Job("watch_disks", self._watch_nodes, POLL_S),
-            Job("repair_all", partial(self._repair_if_due, epoch, _Attempt()), POLL_S),
-            Job("repair_short", self._restore_short, POLL_S),
-            Job("repair_reported", self._restore_reported, POLL_S),
+            Worker("watch_disks", self._watch_nodes, POLL_S),
+            Worker("repair_all", partial(self._repair_if_due, epoch, _Attempt()), POLL_S),
+            Worker("repair_short", self._restore_short, POLL_S),
+            Worker("repair_reported", self._restore_reported, POLL_S),
         ]
 
     async def _watch_nodes(self) -> float:

@@ -18,7 +18,7 @@ from api.steward.rewrites.content import Content
 from api.steward.rewrites.room import Room
 from api.steward.rewrites.version import Rewriter
 from api.workers.throttle import throttled
-from api.workers.worker import Job
+from api.workers.worker import Worker
 from cluster.backoff import Backoff
 from cluster.config import Config
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError
@@ -57,10 +57,9 @@ _OF_ONE_VERSION = frozenset({"NoCopyReached", "NoRoom", "NotDurable", "BadBody",
 _log = get_logger("steward")
 
 
-def rewriting_job(meta: Metadata, nodes: Nodes, content: Content, config: Config, epoch: int) -> Job:
-    """The job for the steward of that epoch."""
+def rewriting_worker(meta: Metadata, nodes: Nodes, content: Content, config: Config, epoch: int) -> Worker:
     rewriter = Rewriter(MetaCalls(meta, config.timings), content, Room(nodes, config), epoch)
-    return Job("rewriting", _Rewriting(rewriter).step, OBSTACLE_S_MAX)
+    return Worker("rewriting", _Rewriting(rewriter).step, OBSTACLE_S_MAX)
 
 
 @dataclass(slots=True)

@@ -9,7 +9,7 @@ from api.feed import follower
 from api.feed.watch import FeedWatch
 from api.steward.feed_trimming import FeedTrimming, _shares
 from api.steward.subscriptions import Subscriptions
-from api.workers.worker import run_jobs
+from api.workers.worker import run_workers
 from cluster.errors import Unavailable
 from cluster.limits import Limits, Timings
 from metaraft.protocol.commands.feeds import ReplayChanges, SetSubscriptions, SkipChanges, SwitchFeed
@@ -25,7 +25,7 @@ HOOK = SubscriptionId(1, "hook")
 
 
 class Consumer:
-    """A handler that notes keys and gaps, with the steward's jobs around it."""
+    """A handler that notes keys and gaps, with the steward's workers around it."""
 
     parallel = 4
 
@@ -54,10 +54,10 @@ class Consumer:
     @asynccontextmanager
     async def steward(self, *, follows=True, cap=1 << 30):
         timings = Timings(feed_retention_s=3600, metadata_deadline_s=PATIENCE_S)
-        jobs = [FeedTrimming(self.meta, Limits(feed_bytes_max=cap), timings).job(0)]
-        jobs += [Subscriptions(self.meta, timings, self.open).job(0)] if follows else []
+        workers = [FeedTrimming(self.meta, Limits(feed_bytes_max=cap), timings).worker(0)]
+        workers += [Subscriptions(self.meta, timings, self.open).worker(0)] if follows else []
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(run_jobs, jobs, timings)
+            nursery.start_soon(run_workers, workers, timings)
             yield
             nursery.cancel_scope.cancel()
 

@@ -12,7 +12,7 @@ from api.steward import conversion
 from api.steward.conversion import BucketConversion
 from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
-from api.workers.worker import run_jobs
+from api.workers.worker import run_workers
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.commands.chunks import Convert
 from metaraft.protocol.model import Replicated
@@ -138,7 +138,7 @@ async def test_a_failed_step_is_repeated_and_a_replaced_steward_stops(tmp_path: 
 
 async def test_the_steward_works_only_when_there_is_something_to_convert(tmp_path: Path) -> None:
     async with converting(tmp_path) as (o, s, converter), trio.open_nursery() as nursery:
-        nursery.start_soon(run_jobs, [converter.conversion.job(s.epoch)], o.disks.config.timings)
+        nursery.start_soon(run_workers, [converter.conversion.worker(s.epoch)], o.disks.config.timings)
         await o.put("k", random_bytes(DATA_BYTES))
         await trio.testing.wait_all_tasks_blocked()
         assert not any(isinstance(command, Convert) for command in o.meta.commits)

@@ -1,4 +1,4 @@
-"""The steward's lifecycle job over the real state machine, in time that the test advances. The simulator
+"""The steward's lifecycle worker over the real state machine, in time that the test advances. The simulator
 (`chaos.sim.lifecycle`) races it against writers."""
 
 from contextlib import nullcontext
@@ -134,16 +134,16 @@ async def test_new_rules_take_effect_while_other_buckets_are_being_scanned(autoj
             await trio.sleep(1)
 
     site.meta.before = slowly
-    job = Expiration(site.meta, Timings()).job(0)
-    await job.step()
+    worker = Expiration(site.meta, Timings()).worker(0)
+    await worker.step()
     site.rules(days(1), bucket="new")
     with trio.fail_after(60):
-        while site.left("new"):  # noqa: ASYNC110 - the loop of a job
-            await trio.sleep(max(0, await job.step()))
+        while site.left("new"):  # noqa: ASYNC110 - the loop of a worker
+            await trio.sleep(max(0, await worker.step()))
     assert len(site.meta.state.ask(ListScans(DAY_MS)).due) > 40
     with trio.fail_after(3600):
         while site.meta.state.ask(ListScans(DAY_MS)).due:
-            await job.step()
+            await worker.step()
 
 
 async def test_unreadable_rules_stop_only_their_bucket_and_show_as_a_stuck_backlog():

@@ -12,7 +12,7 @@ from api.steward import orphans
 from api.steward.orphans import OrphanSweep
 from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
-from api.workers.worker import run_jobs
+from api.workers.worker import run_workers
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.identity import NodeIdentity
@@ -200,7 +200,7 @@ async def test_a_failing_daemon_is_left_for_the_next_sweep(tmp_path: Path, monke
         async with trio.open_nursery() as nursery:
             with monkeypatch.context() as patched:
                 patched.setattr(client, "list", fail)
-                nursery.start_soon(run_jobs, [OrphanSweep(o.meta, o.disks.nodes, short).job()], short)
+                nursery.start_soon(run_workers, [OrphanSweep(o.meta, o.disks.nodes, short).worker()], short)
                 with trio.fail_after(60):
                     await failed.wait()
                     await until(lambda: sorted(replicas(o).values()) == [1])
@@ -215,7 +215,7 @@ async def test_a_nearly_full_disk_is_swept_without_waiting_for_the_others(tmp_pa
         o.disks.files[1].full = True
         soon = msgspec.structs.replace(o.disks.config.timings, horizon_full_s=0.1)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(run_jobs, [OrphanSweep(o.meta, o.disks.nodes, soon).job()], soon)
+            nursery.start_soon(run_workers, [OrphanSweep(o.meta, o.disks.nodes, soon).worker()], soon)
             await until(lambda: sorted(replicas(o).values()) == [2])
             nursery.cancel_scope.cancel()
         assert not list(o.disks.config.path(o.disks.config.chunkd[1].directory).glob("space-1/??/*"))

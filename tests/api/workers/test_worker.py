@@ -1,4 +1,4 @@
-"""The loop of background jobs, in virtual time: intervals, backoff, logging, and the end of the lease."""
+"""The loop of background workers, in virtual time: intervals, backoff, logging, and the end of the lease."""
 
 import math
 
@@ -9,7 +9,7 @@ from trio.testing import MockClock
 
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon
-from api.workers.worker import Job, run_jobs
+from api.workers.worker import Worker, run_workers
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Timings
 
@@ -35,32 +35,32 @@ class Script:
 
 async def test_a_step_decides_when_the_next_one_runs(autojump_clock: MockClock) -> None:
     step = Script(5, 0, -1, 30, REPLACED)
-    await run_jobs([Job("a", step, 1, delay_s=2)], TIMINGS)
+    await run_workers([Worker("a", step, 1, delay_s=2)], TIMINGS)
     assert step.times == [2, 7, 7, 7, 37]
 
 
 async def test_the_backoff_doubles_up_to_its_limit_and_restarts_after_a_success(autojump_clock: MockClock) -> None:
     step = Script(DOWN, DOWN, BUSY, DOWN, DOWN, 100, DOWN, REPLACED)
-    await run_jobs([Job("a", step, 5)], TIMINGS)
+    await run_workers([Worker("a", step, 5)], TIMINGS)
     assert step.times == [0, 1, 3, 7, 12, 17, 117, 118]
 
 
 async def test_a_repeated_error_is_logged_once(autojump_clock: MockClock) -> None:
     with capture_logs() as logs:
-        await run_jobs([Job("a", Script(DOWN, DOWN, BUSY, BUSY, 1, BUSY, REPLACED), 5)], TIMINGS)
+        await run_workers([Worker("a", Script(DOWN, DOWN, BUSY, BUSY, 1, BUSY, REPLACED), 5)], TIMINGS)
     assert [log["code"] for log in logs] == ["NoQuorum", "Overloaded", "Overloaded", "StaleSteward"]
     assert {(log["event"], log["job"]) for log in logs} == {("job_failed", "a")}
 
 
-async def test_all_jobs_end_when_one_finds_the_lease_lost(autojump_clock: MockClock) -> None:
+async def test_all_workers_end_when_one_finds_the_lease_lost(autojump_clock: MockClock) -> None:
     other = Script(4, 4, math.inf)
-    await run_jobs([Job("a", Script(5, REPLACED), 1), Job("b", other, 1)], TIMINGS)
+    await run_workers([Worker("a", Script(5, REPLACED), 1), Worker("b", other, 1)], TIMINGS)
     assert (other.times, trio.current_time()) == ([0, 4], 5)
 
 
 async def test_a_bug_in_a_step_is_not_retried(autojump_clock: MockClock) -> None:
     with pytest.RaisesGroup(KeyError):
-        await run_jobs([Job("a", Script(KeyError()), 1)], TIMINGS)
+        await run_workers([Worker("a", Script(KeyError()), 1)], TIMINGS)
 
 
 async def test_garbage_is_collected_each_minute_and_sooner_when_a_disk_is_nearly_full(
@@ -70,8 +70,8 @@ async def test_garbage_is_collected_each_minute_and_sooner_when_a_disk_is_nearly
     collector = GarbageCollector(None, None, horizon, TIMINGS)
     collector.round = rounds = Script(0, DOWN, 0, 0, 0, REPLACED, REPLACED)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(run_jobs, [collector.job(1)], TIMINGS)
+        nursery.start_soon(run_workers, [collector.worker(1)], TIMINGS)
         await trio.sleep(125)
         horizon.note(0, 0, nearly_full=True)
-    await run_jobs([collector.job(2)], TIMINGS)
+    await run_workers([collector.worker(2)], TIMINGS)
     assert rounds.times == [0, 60, 61, 121, 136, 151, 151]

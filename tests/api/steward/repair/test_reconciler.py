@@ -14,7 +14,7 @@ from api.steward.repair import reconciler
 from api.steward.repair import repair as repair_module
 from api.steward.repair.reconciler import Reconciler
 from api.steward.repair.repair import CopyJob
-from api.workers.worker import run_jobs
+from api.workers.worker import run_workers
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Timings
@@ -187,8 +187,8 @@ async def test_a_corrupt_source_is_passed_over_and_repaired_next(
         data = await stored(o, "k")
         (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
         numbers = {client.disk_id: number for number, client in enumerate(o.disks.clients[:2])}
-        job = CopyJob(ListedChunk(Replicated(3), chunk_id, DATA_BYTES, ()), frozenset(numbers), (), 1)
-        first, second, third = *(numbers[disk_id] for disk_id in job.ordered_sources()), 2
+        worker = CopyJob(ListedChunk(Replicated(3), chunk_id, DATA_BYTES, ()), frozenset(numbers), (), 1)
+        first, second, third = *(numbers[disk_id] for disk_id in worker.ordered_sources()), 2
         kept = o.disks.chunk_file(first, chunk_id).read_bytes()
         o.disks.flip(first, chunk_id, 100)
         o.disks.chunk_file(third, chunk_id).unlink()
@@ -221,7 +221,7 @@ async def test_the_steward_repairs_all_chunks_after_a_disk_was_replaced(
         o.meta.after = notice
         async with trio.open_nursery() as nursery:
             repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
-            nursery.start_soon(run_jobs, repair.jobs(s.epoch), o.disks.config.timings)
+            nursery.start_soon(run_workers, repair.workers(s.epoch), o.disks.config.timings)
             await o.meta.commit(ReplaceDisk(old, Disk(new, "n1", "z", 1), ()), deadline=trio.current_time() + 5)
             with trio.fail_after(60):
                 await repaired.wait()
@@ -319,7 +319,9 @@ async def test_what_a_successful_pass_has_left_is_done_without_a_pause(
             o.disks.chunk_file(0, chunk_id).unlink()
         o.meta.after = notice
         nursery.start_soon(
-            run_jobs, Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).jobs(s.epoch), o.disks.config.timings
+            run_workers,
+            Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).workers(s.epoch),
+            o.disks.config.timings,
         )
         await until(lambda: {*replicas(o).values()} == {3})
         assert not held
@@ -359,7 +361,7 @@ async def test_a_loss_that_a_read_finds_is_counted_at_once(tmp_path: Path, monke
                 lost.set()
 
         o.meta.after = notice
-        nursery.start_soon(run_jobs, repair.jobs(s.epoch), o.disks.config.timings)
+        nursery.start_soon(run_workers, repair.workers(s.epoch), o.disks.config.timings)
         with trio.fail_after(60):
             await lost.wait()
         nursery.cancel_scope.cancel()
@@ -385,7 +387,7 @@ async def test_a_pass_of_an_earlier_lease_does_not_end_the_next_lease(
             await repair.repair_all(s.epoch)
         o.meta.before = None
         o.meta.state.now_ms += STEWARD_LEASE_MS
-        repair.jobs(await acquire_lease(o, "s"))
+        repair.workers(await acquire_lease(o, "s"))
         await o.disks.clients[0].report(chunk_id, deadline=trio.current_time() + 30)
         await until(lambda: any(node.status and node.status.missing for node in o.disks.nodes.status()))
         assert await repair.repair_reported() == 1

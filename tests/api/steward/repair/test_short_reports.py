@@ -11,7 +11,7 @@ import trio
 from api.data import late_acks
 from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
-from api.workers.worker import run_jobs
+from api.workers.worker import run_workers
 from chunkd.store import short_chunks
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from metaraft.protocol.commands.steward import CountUnderReplicated
@@ -37,7 +37,9 @@ async def repairing(
     async with steward(root, **shape) as (o, s), trio.open_nursery() as nursery:
         o.meta.after = note
         nursery.start_soon(
-            run_jobs, Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).jobs(s.epoch), o.disks.config.timings
+            run_workers,
+            Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).workers(s.epoch),
+            o.disks.config.timings,
         )
         await until(lambda: counts)
         counts.clear()

@@ -11,7 +11,7 @@ from api.steward.down_disks import DownDisks
 from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
 from api.steward.repair.replicas import Replicas
-from api.workers.worker import run_jobs
+from api.workers.worker import run_workers
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.placement import place
@@ -151,6 +151,6 @@ async def test_chunks_are_counted_again_while_a_disk_is_draining(
             )
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(run_jobs, repair(o).jobs(s.epoch), o.disks.config.timings)
+            nursery.start_soon(run_workers, repair(o).workers(s.epoch), o.disks.config.timings)
             await until(lambda: counts() >= 3)
             nursery.cancel_scope.cancel()

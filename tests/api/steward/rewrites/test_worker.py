@@ -56,7 +56,7 @@ class Bucket:
 
     async def rewrite(self):
         """Work as a new steward until nothing more can be done at once."""
-        step = worker.rewriting_job(
+        step = worker.rewriting_worker(
             self.o.meta, self.o.disks.nodes, self.content, self.config, self.collector.epoch
         ).step
         while not await step():
