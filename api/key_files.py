@@ -4,11 +4,15 @@ The root key's access key stays the same, because it identifies root's account, 
 """
 
 import time
+from contextlib import suppress
+from functools import partial
 
 import trio
 
 from api.access.keyring import Keyring
 from api.native.cursors import Cursors
+from api.workers.states import WorkerStates
+from api.workers.worker import Worker, run_workers
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.identity import Credentials, read_cluster_keys, read_credentials
@@ -32,33 +36,23 @@ class KeyUpdates:
         self._sealer = sealer
         self._cursors = cursors
         self._cluster_keys: tuple[bytes, ...] = ()
+        self._noted: Versions = ()
 
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, states: WorkerStates, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Watch the key files until cancelled.
 
         Reports that it has started after the first attempt to read them. If a file is missing or invalid, the present
         keys stay in use.
         """
         await self._note(())
-        noted: Versions = ()
-        logged, is_started = "", False
-        while True:
-            try:
-                found, root, accepted, cluster_keys = await trio.to_thread.run_sync(_read, self._config)
-                self._use(root, accepted, cluster_keys)
-                if found != noted:
-                    await self._note(found)
-                noted, logged = found, ""
-            except Refused as error:
-                if error.message != logged:
-                    _log.warning("keys_not_replaced", code=error.code, reason=error.message)
-                logged = error.message
-            if not is_started:
-                task_status.started()
-                is_started = True
-            await trio.sleep(CHECK_S)
+        with suppress(Refused):  # the worker retries at once
+            await self._step()
+        task_status.started()
+        worker = Worker("key_files", self._step, CHECK_S, log=partial(_log.warning, "keys_not_replaced"))
+        await run_workers([worker], self._config.timings, states)
 
-    def _use(self, root: Credentials, accepted: tuple[str, ...], cluster_keys: tuple[bytes, ...]) -> None:
+    async def _step(self) -> float:
+        found, root, accepted, cluster_keys = await trio.to_thread.run_sync(_read, self._config)
         if self._keyring.replace_root(root, accepted):
             _log.info("root_key_replaced", accepted=len({root.secret_key, *accepted}))
         self._cursors.replace(*cluster_keys, root.secret_key.encode())
@@ -66,6 +60,10 @@ class KeyUpdates:
             self._sealer.replace(*cluster_keys)
             self._cluster_keys = cluster_keys
             _log.info("cluster_keys_read", keys=len(cluster_keys))
+        if found != self._noted:
+            await self._note(found)
+            self._noted = found
+        return CHECK_S
 
     async def _note(self, used: Versions) -> None:
         try:

@@ -106,8 +106,9 @@ async def run_api(
 
     apps.links.port = ports.object.getsockname()[1]
     async with trio.open_nursery() as services:
-        for first in (apps.meta, HostSync(config, apps.meta, me), apps.key_updates):
-            await services.start(first.run)
+        await services.start(apps.meta.run)
+        for first in (HostSync(config, apps.meta, me), apps.key_updates):
+            await services.start(first.run, apps.nodes.workers)
         for service in (apps.nodes, apps.writer, apps.reader, apps.s3.long_responses):
             await services.start(service.run)
         for task in (apps.reader.notes, apps.audit, apps.key_uses, apps.traffic, apps.events, apps.siblings):

@@ -2,11 +2,12 @@
 
 API processes and stewards have no address that another host could call, and only the configuration of their own host
 names them. But each of them polls every daemon. So a daemon reports which of these processes it expects and which it
-hears, and the status of the cluster combines the reports of all daemons.
+hears, and the status of the cluster combines the reports of all daemons. A daemon also passes on what each process
+reports of its workers.
 """
 
 from chunkd.protocol.failure_detector import DOWN_S
-from chunkd.protocol.messages import PollerReport
+from chunkd.protocol.messages import PollerReport, WorkerReport
 from cluster.config import Config
 from cluster.rpc.server import Peer
 
@@ -17,15 +18,22 @@ class Pollers:
     def __init__(self, config: Config) -> None:
         self._config = config
         self._polled_at: dict[Peer, float] = {}
+        self._workers: dict[Peer, tuple[float, bytes]] = {}
         self._first_poll_at: float | None = None
 
     def note_connection(self, peer: Peer, is_open: bool) -> None:
         """Forget a process as soon as its connection closes."""
         if not is_open:
             self._polled_at.pop(peer, None)
+            self._workers.pop(peer, None)
 
-    def note_poll(self, peer: Peer, now: float) -> PollerReport:
+    def worker_reports(self, now: float) -> list[WorkerReport]:
+        return [WorkerReport(peer.name, now - at, workers) for peer, (at, workers) in self._workers.items()]
+
+    def note_poll(self, peer: Peer, now: float, workers: bytes = b"") -> PollerReport:
         """Record a poll, and return the report for its response."""
+        if workers:
+            self._workers[peer] = now, workers
         if self._first_poll_at is None:
             self._first_poll_at = now
         self._polled_at = {other: at for other, at in self._polled_at.items() if now - at < DOWN_S} | {peer: now}

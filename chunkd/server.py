@@ -76,6 +76,7 @@ class ChunkServer:
             Method.VERIFY: self._verify,
             Method.NOTE_READ: self._note_read,
             Method.STATUS: self._status,
+            Method.WORKER_REPORTS: self._worker_reports,
             Method.PRESENT: self._present,
             Method.FILES: self._files,
             Method.SET_CAPACITY: self._set_capacity,
@@ -208,8 +209,8 @@ class ChunkServer:
         return b""
 
     async def _status(self, request: Request) -> bytes:
-        decode(request, messages.StatusRequest)
-        pollers = self._pollers.note_poll(request.peer, trio.current_time())
+        body = decode(request, messages.StatusRequest)
+        pollers = self._pollers.note_poll(request.peer, trio.current_time(), body.workers)
         state, reason, total, free = await self._threads.read(self._store.state)
         bad, capacity, scrub = self._store.quarantined(), self._store.capacity, self._verifier.scrub
         return _encode(
@@ -240,6 +241,10 @@ class ChunkServer:
                 verifier=self._verifier.status(),
             )
         )
+
+    async def _worker_reports(self, request: Request) -> bytes:
+        decode(request, messages.StatusRequest)
+        return _encode(self._pollers.worker_reports(trio.current_time()))
 
     async def _copy_from(self, request: Request) -> bytes:
         body = decode(request, messages.CopyRequest)

@@ -40,13 +40,13 @@ metaraft.storage < metaraft.members
 chunkd.protocol < chunkd.store < chunkd
 api.http < api.encryption < api.access, api.data
 api.http, api.outbound < api.server
-api.data.coding < api.data
+api.data.coding, api.workers < api.data
 api.operations < api.operations.transactions < api.native, api.s3.protocol
 api.data < api.host_sync < api.operator, api.steward
 api.openapi < api.native
 api.access.policies < api.access
 api.http < api.operations.lifecycle
-api.http < api.feed < api.events, api.operations
+api.http, api.workers < api.feed < api.events, api.operations
 api.native < api.origin < api.operator
 api.edge, api.origin, api.server < api.edge.upstream < api.edge.cache
 api.edge.cache < api.edge.public < api.edge.server
@@ -62,7 +62,7 @@ api.native, api.server < api.operator < api.operator.status < api.operator.metri
 api.s3.protocol < api.s3.auth, api.s3.formats < api.s3.permissions < api.s3.buckets, api.s3.objects < api.s3
 api.s3.formats < api.s3.settings < api.s3.buckets
 api.operations, api.s3.auth < api.iam.protocol < api.iam.entities < api.iam.sts < api.iam
-api.data, api.workers < api.steward.repair < api.steward
+api.data < api.steward.repair < api.steward
 api.operations, api.steward.repair < api.steward.rewrites < api.steward
 api.native, api.s3.auth, api.s3.formats < api.client
 api.client, api.events, api.s3.formats < api.replication < api.steward, api

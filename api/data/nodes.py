@@ -38,6 +38,7 @@ from api.data.space import (
     was_removed,
 )
 from api.data.write_targets import WriteTargets, too_few
+from api.workers.states import WorkerStates
 from chunkd.protocol.client import ChunkClient, NodeStatus
 from chunkd.protocol.failure_detector import DOWN_S, FailureDetector, Liveness
 from chunkd.protocol.latency import LatencyEstimate
@@ -111,7 +112,7 @@ class Nodes:
         self._nodes = {client.disk_id: client for client in clients}
         self._meta = MetaCalls(meta, config.timings)
         self._config = config
-        self._me = me
+        self.me = me
         self._connect = connect
         self._configured = {node.name: node for node in config.chunkd}
         self._removed: dict[str, ChunkdConfig] = {}
@@ -122,6 +123,7 @@ class Nodes:
         self._discovered = trio.Event()
         self._timings = config.timings
         self.space = SpaceView(meta, config)
+        self.workers = WorkerStates()  # of this process; each poll carries them
         self.polls = PollSchedule(config.timings.reconnect_s, self._skip_poll)
         self._latencies = defaultdict[bytes, LatencyEstimate](
             partial(LatencyEstimate, config.limits.chunk_connections_max)
@@ -334,7 +336,7 @@ class Nodes:
         added: dict[str, ChunkClient] = {}
         for node in added_daemons(info, self._configured, self._removed):
             with suppress(Refused):  # it has no valid address
-                added[node.name] = self._connect(node, self._config, self._me)
+                added[node.name] = self._connect(node, self._config, self.me)
         for client in tuple(self._nodes.values()):
             same = added.pop(client.name, None)
             if client.name not in self._configured and (same is None or same.address != client.address):
@@ -477,9 +479,9 @@ class Nodes:
 
         The call has a deadline, because a process that was stopped (SIGSTOP) keeps its connection.
         """
-        connection = node.connections
+        connection, deadline = node.connections, trio.current_time() + self._timings.connect_s
         try:
-            status = await node.status(deadline=trio.current_time() + self._timings.connect_s)
+            status = await node.status(deadline=deadline, workers=self.workers.encode() if self.workers.states else b"")
         except TrilithError as error:
             self.back_off(node)
             return error

@@ -14,9 +14,11 @@ from msgspec.structs import replace
 
 from api.feed.watch import FeedWatch
 from api.feed.window import BACKOFF, Window
+from api.workers.worker import note_error
 from cluster.errors import TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
+from cluster.tasks import open_tasks
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.feeds import ReportProgress
@@ -103,11 +105,11 @@ class Follower:
         """Follow until cancelled."""
         while True:
             try:
-                async with trio.open_nursery() as nursery:
+                async with open_tasks() as nursery:
                     nursery.start_soon(self._keep_handling, open_handler)
                     await self._keep_reporting()
-            except* TrilithError as errors:
-                self._log_once("progress_not_stored", errors)
+            except TrilithError as error:
+                self._note_metadata_error("progress_not_stored", error)
             await trio.sleep(self._timings.reconnect_s)
 
     async def _keep_handling(self, open_handler: OpenHandler) -> None:
@@ -147,8 +149,7 @@ class Follower:
                 query = ReadChanges(bucket_id, max(position, window.cursor), subscription=subscription)
                 found = await self._meta.read(query)
             except TrilithError as error:
-                if error.code != "SubscriptionChanged":  # the steward is about to replace this follower
-                    self._log_once("feed_not_read", error)
+                self._note_metadata_error("feed_not_read", error)
                 await trio.sleep(self._timings.reconnect_s)
                 continue
             position = found.cursor
@@ -194,6 +195,11 @@ class Follower:
         self._error = _describe(error)[1][:MESSAGE_CHARACTERS_MAX], self._meta.client.state_time_ms
         self._log_once("delivery_failed", error)
         self._note_progress()
+
+    def _note_metadata_error(self, event: str, error: TrilithError) -> None:
+        if error.code != "SubscriptionChanged":  # the steward is about to replace this follower
+            self._log_once(event, error)
+            note_error(error, f"bucket {self._feed.bucket}")
 
     def _log_once(self, event: str, error: Exception) -> None:
         code, reason = _describe(error)

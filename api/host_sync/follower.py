@@ -1,6 +1,8 @@
 """A host's part in the registry and the shared files. Each API process and each steward runs it; every step is safe
 while another process takes the same one."""
 
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -11,6 +13,8 @@ from api.host_sync.items import AUTHORITY, read_item
 from api.host_sync.registration import SyncState, change_registry, own_gate, own_sponsor, read_sync_state
 from api.host_sync.sharing import apply_shared, opened, own_recipient, share
 from api.host_sync.survey import SERVERS, survey
+from api.workers.states import WorkerStates
+from api.workers.worker import Worker, run_workers
 from cluster.config import FILE_NAME, Config
 from cluster.errors import TrilithError
 from cluster.identity import NodeIdentity, file_version, has_authority
@@ -54,26 +58,18 @@ class HostSync:
         self._synced: SyncState | None = None
         self._settled: tuple[object, float] = (None, 0.0)  # what left nothing to do, and until when that counts
 
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, states: WorkerStates, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Follow until cancelled. With several hosts, it reports that it has started after a first, short round."""
         if len(own_gate(self._config).current().recipients) > 1:
-            with trio.move_on_after(FIRST_ROUND_S):
-                await self._logged_round("")
+            with trio.move_on_after(FIRST_ROUND_S), suppress(TrilithError, OSError):  # the worker retries at once
+                await self._step()
         task_status.started()
-        logged = ""
-        while True:
-            logged = await self._logged_round(logged)
-            await trio.sleep(ROUND_S)
+        worker = Worker("host_sync", self._step, ROUND_S, log=partial(_log.info, "shared_files_not_followed"))
+        await run_workers([worker], self._config.timings, states)
 
-    async def _logged_round(self, logged: str) -> str:
-        try:
-            await self.round(skips_settled=True)
-        except (TrilithError, OSError) as error:
-            code = error.code if isinstance(error, TrilithError) else type(error).__name__
-            if code != logged:
-                _log.info("shared_files_not_followed", code=code, reason=str(error))
-            return code
-        return ""
+    async def _step(self) -> float:
+        await self.round(skips_settled=True)
+        return ROUND_S
 
     async def round(self, *, skips_settled: bool = False) -> None:
         """Take each step once; with `skips_settled`, only if one may be needed. Raises TrilithError, OSError."""

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from api.replication.source import Cluster
 from api.replication.target import Remote
 from api.replication.transfer import Transfer
+from api.workers.worker import note_error
 from cluster.backoff import Backoff
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.log import get_logger
@@ -187,3 +188,4 @@ class LinkSender:
     def _log_failure(self, error: TrilithError) -> None:
         if error.code not in ("NoSuchVersion", "NoSuchBucket", "NoSuchTarget", "LinkChanged"):  # deleted or changed
             _log.warning("replication_interrupted", bucket=self._link.bucket, code=error.code, reason=error.message)
+            note_error(error, f"bucket {self._link.bucket}")

@@ -40,7 +40,7 @@ from api.data.nodes import Nodes
 from api.operations.lifecycle.stored import RulesCache
 from api.steward.horizon import Horizon, period_s
 from api.workers.throttle import throttled
-from api.workers.worker import Worker
+from api.workers.worker import Worker, note_error, note_postponed
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.limits import Timings
@@ -110,6 +110,8 @@ class GarbageCollector:
             finally:
                 if tally.uploads or tally.references or tally.deleted:
                     _log.info("gc_round_done", epoch=epoch, **msgspec.structs.asdict(tally))
+        elif self._failed:
+            note_postponed()
         return min(self._began + round_s - trio.current_time(), period_s(self._timings, nearly_full=True))
 
     async def round(self, epoch: int, tally: Tally) -> None:
@@ -214,6 +216,7 @@ class GarbageCollector:
             if self._logged.get(node.name) != error.code:
                 _log.warning("chunks_not_deleted", node=node.name, code=error.code, reason=error.message)
             self._logged[node.name] = error.code
+            note_error(error, node.name)
             return None
         self._logged.pop(node.name, None)
         return [chunk for chunk, gone in zip(chunks, answers, strict=True) if gone]

@@ -19,7 +19,7 @@ import trio
 from api.operations.lifecycle.scan import next_step
 from api.operations.lifecycle.stored import RulesCache, due_scans
 from api.workers.throttle import throttled
-from api.workers.worker import Worker
+from api.workers.worker import Worker, note_error
 from cluster.errors import Corrupt, Refused
 from cluster.limits import KIB, Timings
 from cluster.log import get_logger
@@ -90,15 +90,17 @@ class Expiration:
     async def _turn(self, scan: _Scan, passed_ms: int, epoch: int) -> bool:
         """Take one step. Returns whether the scan goes on. A fault of one bucket must not stop the others."""
         try:
-            return scan.bucket.lifecycle not in self._unreadable and await self._advance(scan, passed_ms, epoch)
+            return await self._advance(scan, passed_ms, epoch)
         except Refused as error:
             if error.code not in ("RulesChanged", "NoSuchBucket"):
                 raise
         except Corrupt as error:
             if error.code != "UnreadableSetting":
                 raise
-            self._unreadable.add(scan.bucket.lifecycle)
-            _log.error("lifecycle_rules_unreadable", bucket=scan.bucket.name)
+            note_error(error, f"bucket {scan.bucket.name}")
+            if scan.bucket.lifecycle not in self._unreadable:
+                self._unreadable.add(scan.bucket.lifecycle)
+                _log.error("lifecycle_rules_unreadable", bucket=scan.bucket.name)
         return False
 
     async def _advance(self, scan: _Scan, passed_ms: int, epoch: int) -> bool:

@@ -27,7 +27,7 @@ from api.data.nodes import Nodes
 from api.steward.horizon import full_s
 from api.steward.repair.replicas import find_replicas
 from api.workers.throttle import throttled
-from api.workers.worker import Worker
+from api.workers.worker import Worker, note_error
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
 from cluster.limits import Timings
@@ -57,6 +57,7 @@ class OrphanSweep:
         self._nodes = nodes
         self._timings = timings
         self._due = math.inf
+        self._failed: set[bytes] = set()
 
     def sweep_soon(self) -> None:
         """Schedule a sweep of all disks for the time when the present orphans are old enough to be deleted."""
@@ -68,8 +69,9 @@ class OrphanSweep:
         return Worker("orphans", self._step, full_s(self._timings), delay_s=full_s(self._timings))
 
     async def _step(self) -> float:
-        """Sweep the nearly full disks, or all disks if that is due. A disk that fails is left for the next sweep."""
-        disks = {node.disk_id for node in self._nodes.status() if node.nearly_full}
+        """Sweep the nearly full disks and those whose sweep has failed, or all disks if that is due."""
+        disks = {node.disk_id for node in self._nodes.status() if node.nearly_full} | self._failed
+        self._failed = set()
         is_due = trio.current_time() >= self._due
         if is_due:
             self._due = trio.current_time() + HORIZONS * self._timings.horizon_s
@@ -81,6 +83,8 @@ class OrphanSweep:
                     _log.info("orphans_deleted", node=node.name, replicas=deleted)
             except TrilithError as error:
                 _log.warning("orphan_sweep_failed", node=node.name, code=error.code, reason=error.message)
+                note_error(error, node.name)
+                self._failed.add(node.disk_id)
         return full_s(self._timings)
 
     async def sweep(self, node: ChunkClient) -> int:

@@ -31,7 +31,7 @@ from api.steward.lifecycle import Expiration
 from api.steward.new_members import start_new_members
 from api.steward.orphans import OrphanSweep
 from api.steward.repair.reconciler import Reconciler
-from api.steward.replication import Replication
+from api.steward.replication import replication_worker
 from api.steward.rewrapping import Rewrapping
 from api.steward.rewrites.content import StoredContent
 from api.steward.rewrites.worker import rewriting_worker
@@ -86,13 +86,13 @@ async def run_steward(
     keys = KeyService(meta, FileSealer(config.path(config.identity.cluster_key)))
     buffers, object_keys = BufferPool(config.limits, wait_s=config.timings.memory_wait_s), ObjectKeys(meta, keys)
     reader, writer = Reader(nodes, meta, buffers, config), Writer(nodes, meta, buffers, config)
-    replication = Replication(config, meta, Reads(meta, reader, object_keys), keys.sealer)
+    replication = partial(replication_worker, config, meta, Reads(meta, reader, object_keys), keys.sealer)
     content = StoredContent(reader, writer, buffers, object_keys, config.timings)
     rewriting = partial(rewriting_worker, meta, nodes, content, config)
     for_clients = partial(jobs_worker, config, meta, keys.sealer)
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
-        await nursery.start(HostSync(config, meta, me).run)
+        await nursery.start(HostSync(config, meta, me).run, nodes.workers)
         await nursery.start(keys.run)
         await nursery.start(nodes.run)
         await nursery.start(reader.run)
@@ -100,7 +100,7 @@ async def run_steward(
         nursery.start_soon(reader.notes.run)
         nursery.start_soon(start_new_members, config, meta)
         task_status.started()
-        await maintain(config, node.name, meta, nodes, keys, [replication.worker, rewriting, for_clients])
+        await maintain(config, node.name, meta, nodes, keys, [replication, rewriting, for_clients])
 
 
 async def maintain(
@@ -141,14 +141,17 @@ async def maintain(
             *(worker(epoch) for worker in more),
             *([] if keys is None else Rewrapping(meta, keys, timings).workers(epoch)),
         ]
-        with nodes.polls.skipping_none():
-            await run_workers(workers, timings)
+        nodes.polls.is_sparing, nodes.workers.epoch = False, epoch
+        try:
+            await run_workers(workers, timings, nodes.workers)
+        finally:
+            nodes.polls.is_sparing, nodes.workers.epoch = True, 0
 
     # Sampling also runs without the lease, so that a new steward need not wait for `horizon_s` to pass.
     sampling = Worker("horizon", partial(_sample, horizon, meta, nodes, timings), period_s(timings, nearly_full=True))
     async with trio.open_nursery() as nursery:
         await nursery.start(deliveries.run)
-        nursery.start_soon(run_workers, [sampling], timings)
+        nursery.start_soon(run_workers, [sampling], timings, nodes.workers)
         await StewardLease(name, meta, timings).hold(work)
 
 

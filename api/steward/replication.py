@@ -15,12 +15,13 @@ from api.operations.object_reads import Reads
 from api.operations.replication.states import read_links
 from api.replication.source import Cluster
 from api.workers.throttle import throttled
-from api.workers.worker import Worker
+from api.workers.worker import Worker, note_error, note_round
 from cluster import import_lazily
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.log import get_logger
 from cluster.sealing import Sealer
+from cluster.tasks import open_tasks
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.replication import AdvanceLink
@@ -46,15 +47,9 @@ SLEEP_PER_STEP = 1.0
 _log = get_logger("steward")
 
 
-class Replication:
-    """The replication worker of one steward."""
-
-    def __init__(self, config: Config, meta: Metadata, reads: Reads, sealer: Sealer) -> None:
-        self._cluster_of = partial(Cluster, config.cluster_id, MetaCalls(meta, config.timings), reads, config.timings)
-        self._sealer = sealer
-
-    def worker(self, epoch: int) -> Worker:
-        return Worker("replication", _Links(self._cluster_of(epoch), self._sealer).run, IDLE_POLL_S)
+def replication_worker(config: Config, meta: Metadata, reads: Reads, sealer: Sealer, epoch: int) -> Worker:
+    cluster = Cluster(config.cluster_id, MetaCalls(meta, config.timings), reads, config.timings, epoch)
+    return Worker("replication", _Links(cluster, sealer).run, IDLE_POLL_S)
 
 
 class _Links:
@@ -70,21 +65,16 @@ class _Links:
 
     async def run(self) -> float:
         """Work until the metadata fails. All transfers stop then, because another steward may take over."""
-        failures: list[TrilithError] = []
         try:
-            async with trio.open_nursery() as nursery:
+            async with open_tasks() as nursery:
                 nursery.start_soon(self._advance)
-                try:
-                    while True:
-                        await self._poll(nursery)
-                        await trio.sleep(POLL_S if self._links else IDLE_POLL_S)
-                except TrilithError as error:
-                    failures.append(error)
-                    nursery.cancel_scope.cancel()
+                while True:
+                    await self._poll(nursery)
+                    note_round()
+                    await trio.sleep(POLL_S if self._links else IDLE_POLL_S)
         finally:
             self._tasks.clear()
             self._close_remotes(())
-        raise failures[0]  # outside the nursery, which would wrap it in a group
 
     async def _poll(self, nursery: trio.Nursery) -> None:
         """Start the senders of new links, and stop those whose link or target has changed."""
@@ -138,6 +128,7 @@ class _Links:
                         await self._cluster.meta.commit(AdvanceLink(link.link_id, self._cluster.epoch))
             except TrilithError as error:
                 _log.warning("replication_interrupted", code=error.code, reason=error.message)
+                note_error(error, f"bucket {link.bucket}")
                 await trio.sleep(IDLE_POLL_S)
             if not due:
                 await self._polled.wait()

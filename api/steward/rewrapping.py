@@ -11,7 +11,7 @@ from api.access.principal import Principal
 from api.kms.registry import read_keys
 from api.kms.service import KeyService
 from api.workers.throttle import throttled
-from api.workers.worker import Worker
+from api.workers.worker import Worker, note_error, note_postponed
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
@@ -55,9 +55,11 @@ class Rewrapping:
             listed = await read_keys(self._meta)
         due = [one.key for one in listed if one.key is not None and one.key.enabled and one.outdated]
         newest = {key.key_id: key.versions[0].number for key in due}
-        if not due or (newest == self._failed[0] and trio.current_time() < self._failed[1]):
+        if not due:
             return POLL_S
-        if count := await self._scan(dict(newest), epoch):
+        if newest == self._failed[0] and trio.current_time() < self._failed[1]:
+            note_postponed()
+        elif count := await self._scan(dict(newest), epoch):
             _log.info("keys_rewrapped", keys=[key.name for key in due[:10]], objects=count)
         else:
             self._failed = newest, trio.current_time() + RETRY_S
@@ -75,6 +77,7 @@ class Rewrapping:
                     await vault.renew()
             except TrilithError as error:
                 _log.warning("vault_token_not_renewed", key=one.name, code=error.code, reason=error.message)
+                note_error(error, f"key {one.name}")
         return RENEW_S
 
     async def _scan(self, newest: dict[str, int], epoch: int) -> int:
@@ -112,4 +115,5 @@ class Rewrapping:
                 nursery.start_soon(work)
         for name, error in errors.items():
             _log.warning("keys_not_rewrapped", key=name, code=error.code, reason=error.message)
+            note_error(error, f"key {name}")
         return tuple(rewraps)

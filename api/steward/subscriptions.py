@@ -6,9 +6,10 @@ import trio
 
 from api.feed.follower import Follower, OpenHandler
 from api.feed.watch import SUBSCRIPTIONS, FeedWatch
-from api.workers.worker import Worker
+from api.workers.worker import Worker, note_error, note_round
 from cluster.errors import TrilithError
 from cluster.limits import Timings
+from cluster.tasks import open_tasks
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.feed import SubscriptionId
@@ -19,6 +20,9 @@ POLL_S = 1.0
 
 PAUSE_S = 0.05
 """The least time between two listings of the subscriptions (chosen)."""
+
+WATCH_S = 10.0
+"""The longest time between two listings, which show that the worker is not stuck (chosen)."""
 
 
 class Subscriptions:
@@ -31,7 +35,6 @@ class Subscriptions:
         self._watch = FeedWatch(meta, timings.metadata_deadline_s)
 
     def worker(self, epoch: int) -> Worker:
-        """The worker for the steward of that epoch. Its one step lasts as long as the lease."""
         return Worker("subscriptions", partial(self._follow_all, epoch), POLL_S)
 
     async def _follow_all(self, epoch: int) -> float:
@@ -43,11 +46,14 @@ class Subscriptions:
                 await follower.run(self._open_handler)
             stopped.pop(name).set()
 
-        async with trio.open_nursery() as nursery:
+        async with open_tasks() as nursery:
             while True:
                 try:
                     pages = await self._meta.all_pages(ListFeeds(configs=True))
-                except TrilithError:
+                except TrilithError as error:
+                    if not running:
+                        raise
+                    note_error(error, "all feeds")  # the followers keep the progress that they have not stored yet
                     await trio.sleep(self._timings.reconnect_s)
                     continue
                 feeds = [feed for page in pages for feed in page.feeds]
@@ -71,6 +77,8 @@ class Subscriptions:
                     )
                     stopped[name] = trio.Event()
                     nursery.start_soon(follow, name, *running[name])
+                note_round()
                 await trio.sleep(PAUSE_S if feeds else POLL_S)
                 if feeds:
-                    await self._watch.wait(SUBSCRIPTIONS, pages[0].revision)
+                    with trio.move_on_after(WATCH_S):
+                        await self._watch.wait(SUBSCRIPTIONS, pages[0].revision)

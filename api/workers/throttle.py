@@ -9,6 +9,8 @@ from contextlib import asynccontextmanager
 
 import trio
 
+from api.workers.worker import note_progress
+
 SLEEP_PER_STEP = 3.0
 """Sleep after a step, in multiples of its duration (chosen). The steward works at most a quarter of the time."""
 
@@ -18,7 +20,9 @@ async def throttled(sleep_per_step: float = SLEEP_PER_STEP) -> AsyncIterator[Non
     """Run one step of work, then sleep. A step that raises is not followed by a sleep."""
     began = trio.current_time()
     yield
-    await trio.sleep(sleep_per_step * (trio.current_time() - began))
+    pause_s = sleep_per_step * (trio.current_time() - began)
+    note_progress(pause_s)
+    await trio.sleep(pause_s)
 
 
 class Pace:
@@ -31,4 +35,5 @@ class Pace:
         """Wait until a transfer of so many bytes may start."""
         start_at = max(trio.current_time(), self._start_at)
         self._start_at = start_at + size / max(1, bytes_per_s)
+        note_progress(start_at - trio.current_time())
         await trio.sleep_until(start_at)

@@ -1,53 +1,122 @@
-"""The background jobs of the steward, and the one loop that runs them.
+"""The one loop that repeats background work, and records how each step ends.
 
-A step may fail or be cancelled at any point, so it must be safe to repeat. A job that has to continue under another
+A step may fail or be cancelled at any point, so it must be safe to repeat. A worker that has to continue under another
 steward stores its cursor and its progress in the metadata, through commands that carry the epoch of the lease.
+
+The `note_` functions concern the step that the calling task belongs to, and do nothing outside a worker.
 """
 
+import math
 from collections.abc import Awaitable, Callable, Iterable
+from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import partial
 
 import trio
 
+from api.workers.states import FAILING_S, WorkerState, WorkerStates
+from cluster.backoff import Backoff
 from cluster.errors import TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
+
+QUIET_S = 20.0
+"""An endless step has recovered after this time without an error (chosen: its tasks retry more often)."""
 
 _log = get_logger("steward")
 
 
 @dataclass(frozen=True, slots=True)
-class Job:
-    """Work that the steward repeats. `step` does what is due, and returns the seconds until the next step.
+class Worker:
+    """Work that a process repeats. `step` does what is due, and returns the seconds until the next step.
 
-    A step that raises TrilithError is retried after `timings.reconnect_s`. That backoff doubles with each further
-    failure, up to `backoff_s_max`. The first step runs after `delay_s`.
+    A step that raises TrilithError or OSError is retried after `timings.reconnect_s`. That backoff doubles up to
+    `backoff_s_max`. The first step runs after `delay_s`. `log` replaces the steward's event `job_failed`.
     """
 
     name: str
     step: Callable[[], Awaitable[float]]
     backoff_s_max: float
     delay_s: float = 0.0
+    log: Callable[..., object] | None = None
 
 
-async def run_jobs(jobs: Iterable[Job], timings: Timings) -> None:
-    """Run jobs concurrently until cancelled. Returns when a step finds that another steward holds the lease."""
-    async with trio.open_nursery() as nursery:
-        for job in jobs:
-            nursery.start_soon(_repeat, job, timings, nursery.cancel_scope)
+@dataclass(slots=True)
+class _Step:
+    state: WorkerState
+    proven_at: float  # the step has then outlasted the previous one, if that one failed
+    may_succeed: bool = True
+    error_at: float = -math.inf
 
 
-async def _repeat(job: Job, timings: Timings, all_jobs: trio.CancelScope) -> None:
-    """Run one job. An error code is logged once, until a step succeeds or fails with another code."""
-    wait_s, logged = job.delay_s, ""
+_step = ContextVar[_Step | None]("step", default=None)
+
+
+async def run_workers(workers: Iterable[Worker], timings: Timings, states: WorkerStates | None = None) -> None:
+    """Run workers concurrently until cancelled, and list them in `states` meanwhile. Returns when a step finds that
+    another steward holds the lease."""
+    states = states or WorkerStates()
+    running = [(worker, states.add(worker.name)) for worker in workers]
+    try:
+        async with trio.open_nursery() as nursery:
+            for worker, state in running:
+                nursery.start_soon(_repeat, worker, state, timings, nursery.cancel_scope)
+    finally:
+        for _, state in running:
+            states.states.remove(state)
+
+
+def note_error(error: TrilithError, subject: str) -> None:
+    """The step has failed for one disk, bucket or key, and continues with the others."""
+    if step := _step.get():
+        step.state.note_error(f"{error.code}: {subject}: {error.message}")
+        step.may_succeed, step.error_at = False, trio.current_time()
+
+
+def note_postponed() -> None:
+    """The step does not retry yet what has failed, so its end is no success."""
+    if step := _step.get():
+        step.may_succeed = False
+
+
+def note_progress(pause_s: float = 0.0) -> None:
+    """The step is not stuck, and continues after a pause. A step may take hours, so progress can count as a success."""
+    if step := _step.get():
+        step.state.due_at = max(step.state.due_at or 0.0, trio.current_time() + pause_s)
+        if step.may_succeed and trio.current_time() >= step.proven_at:
+            step.state.note_success()
+
+
+def note_round() -> None:
+    """An endless step, which keeps tasks running, has completed a round."""
+    if step := _step.get():
+        step.state.due_at = trio.current_time()
+        if trio.current_time() >= step.error_at + QUIET_S:
+            step.state.note_success()
+
+
+async def _repeat(worker: Worker, state: WorkerState, timings: Timings, all_workers: trio.CancelScope) -> None:
+    """Run one worker. An error code is logged once, until a step returns or fails with another code."""
+    log = worker.log or partial(_log.warning, "job_failed", job=worker.name)
+    wait_s, logged, failed_after_s = worker.delay_s, "", 0.0
     while True:
+        state.due_at = began = trio.current_time() + max(0.0, wait_s)
         await trio.sleep(max(0.0, wait_s))
+        _step.set(step := _Step(state, began + 2 * failed_after_s + FAILING_S))
         try:
-            wait_s, logged = await job.step(), ""
-        except TrilithError as error:
-            if error.code != logged:
-                _log.warning("job_failed", job=job.name, code=error.code, reason=error.message)
-            if error.code == "StaleSteward":
-                all_jobs.cancel()
-            wait_s = min(2 * wait_s if logged else timings.reconnect_s, job.backoff_s_max)
-            logged = error.code
+            wait_s, logged = await worker.step(), ""
+            if step.may_succeed:
+                state.note_success()
+        except (TrilithError, OSError) as error:
+            code = error.code if isinstance(error, TrilithError) else type(error).__name__
+            reason = error.message if isinstance(error, TrilithError) else str(error)
+            state.note_error(f"{code}: {reason}")
+            if code != logged:
+                log(code=code, reason=reason)
+            if code == "StaleSteward":
+                all_workers.cancel()
+            wait_s, logged = Backoff(timings.reconnect_s, worker.backoff_s_max).after(state.failures), code
+        if state.error_at is not None and state.error_at >= began:
+            failed_after_s = state.error_at - began
+        elif not state.failures:
+            failed_after_s = 0.0

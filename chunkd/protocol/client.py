@@ -16,7 +16,7 @@ from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import PIECE_BYTES, cover, invalid, whole_blocks
 from chunkd.protocol.files_ahead import FilesAhead
 from chunkd.protocol.hash_lists import HashLists
-from chunkd.protocol.messages import ChunkStat, Method, NodeStatus, ReplicaFile, Verdict
+from chunkd.protocol.messages import ChunkStat, Method, NodeStatus, ReplicaFile, Verdict, WorkerReport
 from chunkd.protocol.pieces import GivenBytes, PassedFile, Pieces, SentBytes, Source, idempotent, piece_buffer
 from cluster.config import ChunkdConfig, Config, UnixAddress, address
 from cluster.disk import READS_CACHE
@@ -431,10 +431,14 @@ class ChunkClient:
         page = await self._call(Method.NEXT_SHORT, body, messages.ChunkPage, deadline, "", 1)
         return page.ids, page.more
 
-    async def status(self, *, deadline: float, trace_id: str = "") -> NodeStatus:
+    async def status(self, *, deadline: float, trace_id: str = "", workers: bytes = b"") -> NodeStatus:
         """State of the daemon and its disk. This regular call also closes the connections that no transfer needs."""
         self._pool.close_unused()
-        return await self._call(Method.STATUS, messages.StatusRequest(), NodeStatus, deadline, trace_id, 1)
+        return await self._call(Method.STATUS, messages.StatusRequest(workers), NodeStatus, deadline, trace_id, 1)
+
+    async def worker_reports(self, *, deadline: float) -> Sequence[WorkerReport]:
+        """The reports of the processes that poll the daemon. An earlier release refuses (NoSuchMethod)."""
+        return await self._call(Method.WORKER_REPORTS, messages.StatusRequest(), list[WorkerReport], deadline, "", 1)
 
     # ---- frames
 

@@ -72,6 +72,7 @@ class Method(IntEnum):
     VERIFY = 18
     NOTE_READ = 19
     HOST_KEYS = 20
+    WORKER_REPORTS = 21
 
 
 class PutRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -274,7 +275,17 @@ class NextShortRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StatusRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Read the status; no fields."""
+    """Read the status. `workers` is the caller's report of its background work, which the daemon only passes on."""
+
+    workers: bytes = b""
+
+
+class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
+    """The `workers` of the last poll by a process, `age_s` ago."""
+
+    process: str
+    age_s: float
+    workers: bytes
 
 
 class CorruptReplica(msgspec.Struct, frozen=True, array_like=True):

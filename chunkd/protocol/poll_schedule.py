@@ -5,8 +5,7 @@ polls `POLLS_MAX` daemons per interval, in turn, and skips the others. It never 
 doubt. The steward polls all daemons, and records those that are down in the metadata, which is such a reason.
 """
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 
 import trio
 
@@ -33,6 +32,10 @@ class PollSchedule[N]:
                 if not (self.is_sparing and self._skip(node)) or position < POLLS_MAX:
                     turn.set()
 
+    def round_s(self, daemons: int) -> float:
+        """The time in which each of so many daemons has its turn."""
+        return self._interval_s * (1 + daemons // POLLS_MAX)
+
     async def wait_turn(self, node: N, began: float) -> None:
         """Wait until the next poll of a daemon is due. Its last poll has ended, and began at `began`."""
         if node in self._awaited:
@@ -55,12 +58,3 @@ class PollSchedule[N]:
                 await polled.wait()
         if waiting.cancelled_caught:
             self._awaited.clear()
-
-    @contextmanager
-    def skipping_none(self) -> Iterator[None]:
-        """Poll all daemons in each interval, for the time of the context."""
-        before, self.is_sparing = self.is_sparing, False
-        try:
-            yield
-        finally:
-            self.is_sparing = before

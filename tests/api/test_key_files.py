@@ -17,6 +17,7 @@ from api.cli.users import cluster_key
 from api.cli.users.cluster_key import _require_level, encrypt_again
 from api.key_files import KeyUpdates
 from api.native.cursors import Cursors
+from api.workers.states import WorkerStates
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, dump
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.identity import (
@@ -93,7 +94,7 @@ class Node:
 @asynccontextmanager
 async def following(node: Node) -> AsyncIterator[None]:
     async with trio.open_nursery() as nursery:
-        await nursery.start(node.updates.run)
+        await nursery.start(node.updates.run, WorkerStates())
         yield
         nursery.cancel_scope.cancel()
 

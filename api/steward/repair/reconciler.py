@@ -41,7 +41,7 @@ from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.replicas import Replicas, Work
 from api.steward.repair.short_reports import restore_short
 from api.workers.throttle import throttled
-from api.workers.worker import Worker
+from api.workers.worker import Worker, note_postponed
 from cluster.backoff import Backoff
 from cluster.errors import Refused
 from cluster.limits import Timings
@@ -101,6 +101,7 @@ class _Attempt:
     at: float = 0.0
     in_vain: int = 0
     was_short: bool = False
+    has_failed: bool = False
 
 
 class Reconciler:
@@ -176,10 +177,12 @@ class Reconciler:
         if due or triggered or self._check_soon:
             self._check_soon = False
             tried.in_vain = 0 if triggered or identity != tried.disks else tried.in_vain + 1
-            tried.disks, tried.at = identity, trio.current_time()
+            tried.disks, tried.at, tried.has_failed = identity, trio.current_time(), True
             if await self.repair_all(epoch):
                 tried.in_vain = 0
-            tried.at = trio.current_time()
+            tried.at, tried.has_failed = trio.current_time(), False
+        elif tried.has_failed and not is_done:
+            note_postponed()
         return POLL_S
 
     # ---- chunks that daemons report

@@ -10,6 +10,7 @@ import trio
 
 from api.data.nodes import Nodes
 from api.steward.repair.replicas import Work
+from api.workers.worker import note_error
 from cluster.errors import TrilithError
 from cluster.limits import Timings
 
@@ -31,7 +32,8 @@ async def restore_short(nodes: Nodes, timings: Timings, restore: Restore, on_lef
     for node in [node for node in nodes.responding() if node.disk_id in reporting]:
         try:
             chunk_ids, more = await node.next_short(deadline=trio.current_time() + timings.metadata_deadline_s)
-        except TrilithError:
+        except TrilithError as error:
+            note_error(error, node.name)
             continue
         if not chunk_ids:
             continue

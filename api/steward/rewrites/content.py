@@ -17,6 +17,7 @@ from api.encryption.choice import chosen
 from api.encryption.cipher import ObjectKey
 from api.http.digests import ExpectedDigests
 from api.kms.object_keys import NewKey, ObjectKeys
+from api.workers.worker import note_progress
 from chunkd.protocol.chunk_format import name_chunk
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import Timings
@@ -127,7 +128,7 @@ class StoredContent:
     async def probe(self, bucket: Bucket, scheme: Scheme, chunk: ChunkRef) -> None:
         """See `Content`."""
         async with self._open(bucket, scheme, (ChunkRef(chunk.chunk_id, 0, 1, chunk.chunk_bytes),)):
-            pass
+            note_progress()
 
     def _open(
         self, bucket: Bucket, scheme: Scheme, chunks: tuple[ChunkRef, ...]

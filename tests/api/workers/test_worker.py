@@ -2,6 +2,7 @@
 
 import math
 
+import msgspec
 import pytest
 import trio
 from structlog.testing import capture_logs
@@ -9,7 +10,9 @@ from trio.testing import MockClock
 
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon
-from api.workers.worker import Worker, run_workers
+from api.workers.states import STUCK_S, WorkerStates
+from api.workers.throttle import Pace, throttled
+from api.workers.worker import Worker, note_error, note_postponed, note_progress, note_round, run_workers
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Timings
 
@@ -75,3 +78,82 @@ async def test_garbage_is_collected_each_minute_and_sooner_when_a_disk_is_nearly
         horizon.note(0, 0, nearly_full=True)
     await run_workers([collector.worker(2)], TIMINGS)
     assert rounds.times == [0, 60, 61, 121, 136, 151, 151]
+
+
+async def watch(worker, *times):
+    """The state of a running worker at each of the times."""
+    states, seen = WorkerStates(), []
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(run_workers, [worker], TIMINGS, states)
+        for at in times:
+            await trio.sleep_until(at)
+            seen += msgspec.msgpack.decode(states.encode(), type=WorkerStates).states
+        nursery.cancel_scope.cancel()
+    assert states.states == []
+    return seen
+
+
+async def conditions(step, *times):
+    return [state.condition for state in await watch(Worker("a", step, 5), *times)]
+
+
+async def test_the_state_has_the_last_success_the_last_error_and_the_first_of_a_row(autojump_clock):
+    step = Script(9, DOWN, DOWN, DOWN, DOWN, OSError("no file \udc80"), math.inf)
+    states = await watch(Worker("a", step, 5, delay_s=1), 0.5, 2, 12, 23, 10 * STUCK_S)
+    assert [(s.condition, s.succeeded_at, s.error, s.error_at, s.failures, s.failing_since) for s in states] == [
+        ("starting", None, "", None, 0, None),
+        ("ok", 1, "", None, 0, None),
+        ("retrying", 1, "NoQuorum: no leader", 11, 2, 10),
+        ("failing", 1, "OSError: no file ?", 22, 5, 10),
+        ("ok", 27, "OSError: no file ?", 22, 0, None),
+    ]
+
+
+async def test_a_step_is_stuck_only_when_it_has_stopped_making_progress(autojump_clock):
+    async def step():
+        pace = Pace()
+        for _ in range(2):
+            await pace.wait(1000, 1)
+        async with throttled():
+            await trio.sleep(250)
+        await trio.sleep_forever()
+
+    states = await watch(Worker("a", step, 5), 999, 1999, 2001 + STUCK_S)
+    assert [(one.condition, one.stuck_since) for one in states] == [("starting", None), ("ok", None), ("stuck", 2000)]
+
+
+async def test_an_error_that_a_step_survives_counts_until_a_retry_succeeds(autojump_clock):
+    async def step():
+        if trio.current_time() % 60:
+            note_postponed()
+        elif trio.current_time() < 120:
+            note_error(BUSY, "chunk-2")
+        return 15
+
+    assert await conditions(step, 50, 110, 121) == ["retrying", "failing", "ok"]
+
+
+async def test_progress_ends_a_failure_only_when_the_step_outlasts_the_failed_one(autojump_clock):
+    async def step():
+        for _ in range(100 if trio.current_time() < 300 else 1000):
+            await trio.sleep(1)
+            note_progress()
+        raise BUSY
+
+    assert await conditions(step, 190, 290, 390, 600) == ["retrying", "failing", "failing", "ok"]
+
+
+async def test_an_endless_step_fails_while_one_of_its_tasks_does(autojump_clock):
+    async def task():
+        for _ in range(5):
+            await trio.sleep(10)
+            note_error(BUSY, "bucket a")
+
+    async def step():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(task)
+            while True:
+                note_round()
+                await trio.sleep(3)
+
+    assert await conditions(step, 5, 49, 2 * STUCK_S) == ["ok", "failing", "ok"]

@@ -1,0 +1,66 @@
+"""Reads the workers of all processes.
+
+Each process sends its workers with each poll of a chunk daemon, which keeps the last report in memory
+(`chunkd.pollers`). So reports cost no write, and need neither a quorum nor clocks that agree.
+"""
+
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+
+import msgspec
+import trio
+
+from api.data.nodes import Nodes
+from api.workers.states import WorkerState, WorkerStates
+from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.failure_detector import DOWN_S
+from chunkd.protocol.messages import WorkerReport
+from cluster.errors import UNDECODABLE, TrilithError
+
+ASKED_MAX = 3
+"""Daemons that are asked (chosen: each has the reports of all processes that reach it)."""
+
+WAIT_S = 1.0
+"""How long a daemon may take to respond from its memory (chosen)."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterWorkers:
+    """The workers by the name of their process, with Unix times on this host's clock. Nothing is known of a process
+    that is missing. `steward` is the process that works under the newest lease, if one is known."""
+
+    by_process: dict[str, list[WorkerState]]
+    steward: str | None
+
+
+async def read_workers(nodes: Nodes) -> ClusterWorkers:
+    """The newest report of each process. Raises nothing."""
+    reports = [WorkerReport(nodes.me.name, 0.0, nodes.workers.encode())]
+    now, age_s_max = time.time(), DOWN_S + nodes.polls.round_s(len(nodes.up()))
+
+    async def ask(node: ChunkClient) -> None:
+        with suppress(TrilithError):  # the daemon is down, or runs an earlier release
+            reports.extend(await node.worker_reports(deadline=trio.current_time() + WAIT_S))
+
+    async with trio.open_nursery() as nursery:
+        for node in sorted(nodes.responding(), key=nodes.is_failing)[:ASKED_MAX]:
+            nursery.start_soon(ask, node)
+    found: dict[str, WorkerStates] = {}
+    for report in sorted(reports, key=lambda report: report.age_s):
+        if report.process not in found and report.age_s < age_s_max:
+            with suppress(*UNDECODABLE):
+                found[report.process] = _decode(report.workers, now - report.age_s)
+    epoch, steward = max((one.epoch, name) for name, one in found.items())
+    # A steward with an older epoch has been replaced, and has not noticed that yet.
+    by_process = {name: one.states for name, one in sorted(found.items()) if one.epoch in (0, epoch)}
+    return ClusterWorkers(by_process, steward if epoch else None)
+
+
+def _decode(encoded: bytes, sent_at: float) -> WorkerStates:
+    workers = msgspec.msgpack.decode(encoded, type=WorkerStates)
+    for state in workers.states:
+        for field in ("succeeded_at", "error_at", "failing_since", "due_at", "stuck_since"):
+            if (at := getattr(state, field)) is not None:
+                setattr(state, field, at - workers.encoded_at + sent_at)
+    return workers

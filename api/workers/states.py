@@ -1,0 +1,66 @@
+"""The last success and the last error of each worker. They are kept in memory, and begin anew with each lease."""
+
+from typing import Literal
+
+import msgspec
+import trio
+
+FAILING_S = 10.0
+"""A worker is failing once its errors in a row span this time (chosen: longer than an election or a restart)."""
+
+STUCK_S = 300.0
+"""A worker is stuck after this time without progress (chosen: ten times the deadline of a call to a disk)."""
+
+_ERROR_CHARACTERS_MAX = 300
+
+
+class WorkerState(msgspec.Struct, array_like=True):
+    """One worker. `failures` counts the errors since the last success, of which the first was at `failing_since`.
+    Progress is expected from `due_at` on. Times are those of trio, until `api.data.worker_reports` converts them."""
+
+    name: str
+    succeeded_at: float | None = None
+    error: str = ""
+    error_at: float | None = None
+    failures: int = 0
+    failing_since: float | None = None
+    due_at: float | None = None
+    stuck_since: float | None = None
+
+    @property
+    def condition(self) -> Literal["starting", "ok", "retrying", "failing", "stuck"]:
+        """Only `failing` and `stuck` need an operator."""
+        if self.stuck_since is not None:
+            return "stuck"
+        if self.failing_since is not None and self.error_at is not None:
+            return "failing" if self.error_at - self.failing_since >= FAILING_S else "retrying"
+        return "starting" if self.succeeded_at is None else "ok"
+
+    def note_success(self) -> None:
+        self.succeeded_at, self.failures, self.failing_since = trio.current_time(), 0, None
+
+    def note_error(self, error: str) -> None:
+        self.error = error[:_ERROR_CHARACTERS_MAX].encode(errors="replace").decode()  # a path may have surrogates
+        self.error_at = trio.current_time()
+        self.failures += 1
+        if self.failing_since is None:
+            self.failing_since = self.error_at
+
+
+class WorkerStates(msgspec.Struct, array_like=True):
+    """The workers of one process. `epoch` is that of the steward's lease, or 0 if the process does not hold it."""
+
+    states: list[WorkerState] = []
+    epoch: int = 0
+    encoded_at: float = 0.0
+
+    def add(self, name: str) -> WorkerState:
+        self.states.append(WorkerState(name))
+        return self.states[-1]
+
+    def encode(self) -> bytes:
+        """The report for other processes."""
+        self.encoded_at = now = trio.current_time()
+        for state in self.states:
+            state.stuck_since = state.due_at if state.due_at is not None and now - state.due_at >= STUCK_S else None
+        return msgspec.msgpack.encode(self)
