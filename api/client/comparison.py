@@ -36,11 +36,10 @@ def finder(client: Client, target: Name) -> Callable[[Name], ObjectEntry | None]
             raise
         return lambda _: None
     there = {entry.key: entry for entry in page.objects}
-    return _stat_finder(client) if page.cursor else lambda name: there.get(name.key)
 
-
-def _stat_finder(client: Client) -> Callable[[Name], ObjectEntry | None]:
     def find(name: Name) -> ObjectEntry | None:
+        if not page.cursor:
+            return there.get(name.key)
         try:
             return msgspec.convert(objects.stat(client, name), ObjectEntry)
         except Refused as error:

@@ -8,7 +8,6 @@ with status 404, 409 or 412, because the earlier attempt may have caused it.
 """
 
 import contextlib
-import hashlib
 import http.client
 import io
 import itertools
@@ -19,11 +18,10 @@ import select
 import socket
 import ssl
 import time
-from base64 import b64encode
 from collections.abc import Callable, Iterator
 from email.utils import parsedate_to_datetime
 from html import unescape
-from typing import Any, NamedTuple, Protocol, Self
+from typing import NamedTuple, Protocol, Self
 from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
@@ -257,13 +255,13 @@ class Client:
             through = f" through the proxy {self._proxy.host}:{self._proxy.port}" if self._proxy else ""
             message = f"{self._url.geturl()} cannot be reached{through}: {error}{way_out}"
             raise Unavailable("CannotConnect", message) from error
-        lost: OSError | None = None
+        lost: BaseException | None = None
         whole = True
         if body is not None:
             try:
                 whole = _send(connection, body(), size)
             except _Lost as error:
-                whole, lost = False, error.cause
+                whole, lost = False, error.__cause__
         # A server may refuse and close before it has read the body: its response is still readable then.
         try:
             received = connection.getresponse()
@@ -283,11 +281,48 @@ class Client:
 
     def tls_context(self) -> ssl.SSLContext:
         """The context for a new connection by HTTPS."""
-        return _context(self._access)
+        if self._access.certificate is not None:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname = False  # the certificate itself is compared instead
+            context.verify_mode = ssl.CERT_NONE
+            return context
+        try:
+            return outside_context(self._access.ca_file)
+        except OSError as error:
+            raise Refused(
+                "BadAuthorities", f"the authorities in {self._access.ca_file!r} cannot be used: {error}"
+            ) from error
 
     def error_of(self, method: str, target: str, response: Response) -> TrilithError:
-        """The error that an error response means."""
-        return _error(method, target, response)
+        """Convert an error response to an error. A response in none of Trilith's formats comes from a proxy or
+        another server."""
+        raw = response.beginning(_ERROR_BYTES_MAX)
+        body: ErrorBody | None
+        try:
+            body = msgspec.json.decode(raw, type=ErrorBody)
+        except (msgspec.DecodeError, UnicodeDecodeError):  # errors before a request was parsed are XML, as in S3
+            code = response.headers.get("X-Error-Code")
+            found = _XML_MESSAGE.search(raw)
+            message = unescape(found[1].decode("utf-8", "replace")) if found else ""
+            body = None if code is None else ErrorBody(code, message, response.headers.get("X-Request-Id", ""))
+        status = response.status
+        path = target.partition("?")[0]
+        detail = {"status": str(status)}
+        if body is None:
+            text = raw[:200].decode("utf-8", "replace").strip()
+            message = f"{method} {path} was answered with {status}{': ' + text if text else ''}"
+            return _by_status(method, status)(_STATUS_CODES.get(status, f"Http{status}"), message, detail=detail)
+        if body.request_id:
+            detail["request_id"] = body.request_id
+        kind: type[TrilithError] = Refused
+        if status == 503 and body.code == "OutcomeUnknown":
+            kind = OutcomeUnknown
+        elif status in (503, 507):
+            kind = Unavailable
+        elif status >= 500 and status != 501:  # 501: LevelTooLow, NotImplemented
+            kind = _by_status(method, status) if body.code == "InternalError" else Corrupt
+        message = body.message or f"{method} {path} was answered with {status}"
+        return kind(body.code, message, detail=detail, retry_after_s=response.retry_after_s)
 
     def _connected(self) -> http.client.HTTPConnection:
         if self._connection is not None and self._connection.sock is not None:
@@ -330,10 +365,6 @@ class Client:
 class _Lost(Exception):
     """The connection failed while a body was sent, as opposed to an unreadable source."""
 
-    def __init__(self, cause: OSError) -> None:
-        super().__init__(str(cause))
-        self.cause = cause
-
 
 def _send(connection: http.client.HTTPConnection, source: Source, size: int | None) -> bool:
     """Send a body; False if the server responded before its end. Raises _Lost, Refused."""
@@ -360,7 +391,7 @@ def _send_piece(connection: http.client.HTTPConnection, piece: bytes) -> None:
     try:
         connection.send(piece)
     except OSError as error:
-        raise _Lost(error) from error
+        raise _Lost from error
 
 
 def _has_response(connection: http.client.HTTPConnection) -> bool:
@@ -372,34 +403,12 @@ def _has_response(connection: http.client.HTTPConnection) -> bool:
     return bool(poll.poll(0))
 
 
-def _context(access: Access) -> ssl.SSLContext:
-    if access.certificate is not None:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname = False  # the certificate itself is compared instead
-        context.verify_mode = ssl.CERT_NONE
-        return context
-    try:
-        return outside_context(access.ca_file)
-    except OSError as error:
-        raise Refused("BadAuthorities", f"the authorities in {access.ca_file!r} cannot be used: {error}") from error
-
-
 def decode[T](response: Response, shape: type[T]) -> T:
     """Decode a JSON response. Raises Corrupt (BadAnswer)."""
     try:
         return msgspec.json.decode(response.body(), type=shape)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise Corrupt("BadAnswer", f"the response of the server cannot be decoded: {error}") from error
-
-
-def digest_header(sha256: Any) -> str:
-    """`Repr-Digest` of RFC 9530 for a finished hash."""
-    return f"sha-256=:{b64encode(sha256.digest()).decode()}:"
-
-
-def new_sha256() -> Any:
-    """A new SHA-256 hash object."""
-    return hashlib.sha256()
 
 
 def _refuse_bad_headers(headers: dict[str, str]) -> None:
@@ -411,38 +420,6 @@ def _refuse_bad_headers(headers: dict[str, str]) -> None:
 def status_of(error: TrilithError) -> str:
     """The HTTP status of the response that caused an error, empty if there was no response."""
     return (error.detail or {}).get("status", "")
-
-
-def _error(method: str, target: str, response: Response) -> TrilithError:
-    """Convert an error response to an error. A response in none of Trilith's formats comes from a proxy or another
-    server."""
-    raw = response.beginning(_ERROR_BYTES_MAX)
-    body: ErrorBody | None
-    try:
-        body = msgspec.json.decode(raw, type=ErrorBody)
-    except (msgspec.DecodeError, UnicodeDecodeError):  # errors before a request was parsed are XML, as in S3
-        code = response.headers.get("X-Error-Code")
-        found = _XML_MESSAGE.search(raw)
-        message = unescape(found[1].decode("utf-8", "replace")) if found else ""
-        body = None if code is None else ErrorBody(code, message, response.headers.get("X-Request-Id", ""))
-    status = response.status
-    path = target.partition("?")[0]
-    detail = {"status": str(status)}
-    if body is None:
-        text = raw[:200].decode("utf-8", "replace").strip()
-        message = f"{method} {path} was answered with {status}{': ' + text if text else ''}"
-        return _by_status(method, status)(_STATUS_CODES.get(status, f"Http{status}"), message, detail=detail)
-    if body.request_id:
-        detail["request_id"] = body.request_id
-    kind: type[TrilithError] = Refused
-    if status == 503 and body.code == "OutcomeUnknown":
-        kind = OutcomeUnknown
-    elif status in (503, 507):
-        kind = Unavailable
-    elif status >= 500 and status != 501:  # 501: LevelTooLow, NotImplemented
-        kind = _by_status(method, status) if body.code == "InternalError" else Corrupt
-    message = body.message or f"{method} {path} was answered with {status}"
-    return kind(body.code, message, detail=detail, retry_after_s=response.retry_after_s)
 
 
 _XML_MESSAGE = re.compile(rb"<Message>([^<]*)</Message>")

@@ -6,8 +6,6 @@ upload with the ETags of the parts that it has verified, and checks the server's
 """
 
 import contextlib
-import hashlib
-import io
 import os
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
@@ -22,7 +20,7 @@ from api.client.endpoint import Access
 from api.client.http import Client, decode
 from api.client.listings import LIST_PAGE, pages
 from api.client.names import Name
-from api.client.parts import ATTEMPTS, JOBS, Sender, Upload, part_bytes_for, pieces
+from api.client.parts import ATTEMPTS, JOBS, Sender, Upload, etag_of_parts, part_bytes_for, pieces
 from api.client.paths import bucket_path, upload_path, uploads_path
 from api.client.progress import Meter
 from api.client.resume_state import ResumeFile, State
@@ -186,21 +184,13 @@ def _begin(client: Client, target: Name, headers: dict[str, str], part_bytes: in
 def _complete(client: Client, upload: Upload, etags: Mapping[int, str]) -> dict[str, Any]:
     parts = [{"number": number, "etag": etags[number]} for number in sorted(etags)]
     body = msgspec.json.encode({"parts": parts})
-    response = client.call(
-        "POST",
-        upload_path(upload.target.bucket, upload.upload_id),
-        query={"key": upload.target.key},
-        headers={"Content-Type": "application/json"},
-        body=lambda: io.BytesIO(body),
-        size=len(body),
-    )
-    return decode(response, dict[str, Any])
+    path = upload_path(upload.target.bucket, upload.upload_id)
+    return decode(client.send_json("POST", path, body, {"key": upload.target.key}), dict[str, Any])
 
 
 def _verify(stored: dict[str, Any], upload: Upload, etags: Mapping[int, str], size: int) -> None:
-    """Raises Corrupt (BadDigest) if the object is not made of these parts (S3: its ETag is the MD5 of their ETags)."""
-    digests = b"".join(bytes.fromhex(etags[number]) for number in sorted(etags))
-    etag = f"{hashlib.md5(digests, usedforsecurity=False).hexdigest()}-{len(etags)}"
+    """Raises Corrupt (BadDigest) if the object is not made of these parts."""
+    etag = etag_of_parts([etags[number] for number in sorted(etags)])
     if (stored.get("size"), stored.get("etag")) != (size, etag):
         raise Corrupt("BadDigest", f"{upload.target}: the stored bytes differ from those sent; delete the object")
 

@@ -5,16 +5,18 @@ parts is checked against its CRC-64/NVME instead. An upload is checked against t
 """
 
 import contextlib
+import hashlib
 import mimetypes
 import os
 import sys
 import tempfile
+from base64 import b64encode
 from collections.abc import Callable
 from io import BufferedReader
 from pathlib import Path
 from typing import Any, BinaryIO, cast
 
-from api.client.http import ATTEMPTS, Client, Response, decode, digest_header, new_sha256
+from api.client.http import ATTEMPTS, Client, Response, decode
 from api.client.names import Name
 from api.client.paths import bucket_path, copy_headers, object_path, version_query
 from api.client.progress import Meter
@@ -51,9 +53,8 @@ def content_type(name: str) -> str:
 def put_stream(client: Client, target: Name, meter: Meter, headers: dict[str, str]) -> dict[str, Any]:
     """Store standard input, whose length is unknown; without retries."""
     meter.start(target.key, None)
-    source = _Metered(
-        cast(BufferedReader, sys.stdin.buffer).read1, meter
-    )  # read1 does not wait until a slow pipe has filled the buffer
+    # read1 does not wait until a slow pipe has filled the buffer.
+    source = _Metered(cast(BufferedReader, sys.stdin.buffer).read1, meter)
     sent = {"Content-Type": "application/octet-stream", **headers}
     response = client.call("PUT", object_path(target), headers=sent, body=lambda: source, repeatable=False)
     return _verified(decode(response, dict[str, Any]), source, target)
@@ -72,7 +73,7 @@ class _Metered:
     def __init__(self, read: Callable[[int], bytes], meter: Meter) -> None:
         self._read = read
         self._meter = meter
-        self.sha256 = new_sha256()
+        self.sha256 = hashlib.sha256()
 
     def read(self, size: int, /) -> bytes:
         piece = self._read(size)
@@ -152,7 +153,7 @@ class _Check:
     def __init__(self, response: Response) -> None:
         declared = response.headers.get("Repr-Digest", "")
         self._sha256 = declared if declared.startswith("sha-256=") else ""
-        self._hasher = new_sha256()
+        self._hasher = hashlib.sha256()
         self._crc = "" if self._sha256 else response.headers.get("X-Crc64nvme", "")
         self._value = 0
         if self._crc:
@@ -171,7 +172,7 @@ class _Check:
         """Whether the bytes match the declared checksum, if there is one."""
         if self._crc:
             return self._crc == f"{self._value:016x}"
-        return not self._sha256 or self._sha256 == digest_header(self._hasher)
+        return not self._sha256 or self._sha256 == f"sha-256=:{b64encode(self._hasher.digest()).decode()}:"  # RFC 9530
 
 
 def _umask() -> int:

@@ -75,6 +75,11 @@ def pieces(size: int, part_bytes: int) -> list[Piece]:
     return [Piece(number, start, min(part_bytes, size - start)) for number, start in enumerate(starts, 1)]
 
 
+def etag_of_parts(etags: Sequence[str]) -> str:
+    """S3's ETag of an object with these parts: the MD5 of their ETags, and their number."""
+    return f"{hashlib.md5(bytes.fromhex(''.join(etags)), usedforsecurity=False).hexdigest()}-{len(etags)}"
+
+
 class Sender:
     """Stores the parts of one upload from an open file.
 

@@ -9,6 +9,7 @@ import io
 import re
 import time
 from collections.abc import Mapping
+from email.message import Message
 from typing import Any
 from urllib.parse import quote, unquote
 
@@ -88,6 +89,12 @@ class S3Client(Client):
             detail["endpoint"] = endpoint
             message += f" (it names the endpoint {endpoint})"
         return _kind(method, response.status, code)(code, message, detail=detail, retry_after_s=response.retry_after_s)
+
+    def headers(self, method: str, path: str, **options: Any) -> Message:
+        """As `call`, for a response whose body is not needed."""
+        response = self.call(method, path, **options)
+        response.body()
+        return response.headers
 
     def document(self, path: str, query: dict[str, str]) -> xml.Node:
         """The XML document that a GET returns. Raises Corrupt (BadAnswer) if it is none."""

@@ -16,9 +16,6 @@ from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
 from metaraft.protocol.locks import Lock, Retention
 
-PART_BYTES_MIN = 5 * MIB
-"""S3's least size for all parts but the last."""
-
 SINGLE_BYTES_MAX = 5 * GIB
 """S3's size limit for one request. A larger object is stored in parts of `LARGE_PART_BYTES`."""
 LARGE_PART_BYTES = 512 * MIB

@@ -4,8 +4,9 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from api.client.parts import PART_BYTES_MIN
 from api.client.s3 import forwarded_header
-from api.client.s3_writes import LARGE_PART_BYTES, PART_BYTES_MIN, SINGLE_BYTES_MAX, lasting_lock, tagging_header
+from api.client.s3_writes import LARGE_PART_BYTES, SINGLE_BYTES_MAX, lasting_lock, tagging_header
 from api.encryption.choice import Choice
 from api.encryption.headers import encryption_headers
 from api.http.digests import DIGESTS

@@ -142,17 +142,12 @@ class Remote:
         """Send one request, with a `body` of `size` bytes within the bandwidth limit. Returns the headers of the
         response. Also raises the errors of the body."""
         pipe = _Pipe()
-
-        def call(client: S3Client) -> Message:
-            source = None if body is None else lambda: pipe
-            response = client.call(method, path, query=query, headers=headers, body=source, size=size)
-            response.body()
-            return response.headers
-
+        source = None if body is None else lambda: pipe
+        options = {"query": query, "headers": headers, "body": source, "size": size}
         async with open_tasks() as nursery:
             if body is not None:
                 nursery.start_soon(self._fill, pipe, body)
-            received = await self.run(call)
+            received = await self.run(lambda client: client.headers(method, path, **options))
             nursery.cancel_scope.cancel()
         return received
 

@@ -5,6 +5,7 @@ copied in parallel. A bucket that fails is named in the report, and the next buc
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import KW_ONLY, dataclass
 from functools import cache, partial
 from typing import NamedTuple
 
@@ -65,6 +66,7 @@ def _side_by_side(
             ours, theirs = next(source, None), next(target, None)
 
 
+@dataclass
 class Import:
     """Imports buckets.
 
@@ -73,61 +75,52 @@ class Import:
     passed to `Transfer`.
     """
 
-    def __init__(
-        self,
-        source: S3Client,
-        target: S3Client,
-        workers: Workers,
-        record: Record,
-        report: Report,
-        *,
-        deletes: bool = False,
-        tags: bool = False,
-        opaque_etags: bool = False,
-    ) -> None:
-        self._source = source
-        self._target = target
-        self._workers = workers
-        self._record = record
-        self._report = report
-        self._deletes = deletes
-        self._tags = tags
-        self._opaque_etags = opaque_etags
-        self._settings = Settings(source, target, record)
+    source: S3Client
+    target: S3Client
+    workers: Workers
+    record: Record
+    report: Report
+    _: KW_ONLY
+    deletes: bool = False
+    tags: bool = False
+    opaque_etags: bool = False
+
+    def __post_init__(self) -> None:
+        self._settings = Settings(self.source, self.target, self.record)
         self.finished = 0
         """The number of passes that have run to their end."""
 
     def run(self, names: Iterable[str]) -> None:
         """One pass through the buckets. Raises the errors for which `ends_import` is true."""
-        self._workers.reset()
-        self._report.begin_pass()
+        self.workers.reset()
+        self.report.begin_pass()
         for name in names:
             try:
-                with Inventory(self._source, name) as inventory:
+                with Inventory(self.source, name) as inventory:
                     try:
                         self._copy(inventory)
                     except TrilithError:
-                        self._workers.reset()  # the jobs use the inventory
+                        self.workers.reset()  # the jobs use the inventory
                         raise
             except TrilithError as error:
                 if ends_import(error):
                     raise
-                self._source.close()  # a response may be unread
-                self._report.add_failed(name, f"{error.code}: {error.message}")
+                self.source.close()  # a response may be unread
+                self.report.add_failed(name, f"{error.code}: {error.message}")
         self.finished += 1
 
     def _copy(self, inventory: Inventory) -> None:
         name, state = inventory.bucket, inventory.state
-        present = versioning(self._target, name)
+        present = versioning(self.target, name)
         if present is None:
-            self._record.forget(name)
-            self._target.call("PUT", path_of(name)).body()
+            self.record.forget(name)
+            self.target.call("PUT", path_of(name)).body()
         kept = self._settings.versioning_to_keep(name, state, present or "")
         switch = partial(self._settings.switch_versioning, name, is_copy=kept == state)
         if kept != (present or ""):
             switch(kept)
         if state and kept != state:
-            self._report.settings.append(f"{name}: versioning: it is {state} at the source, and stays {kept} here")
+            self.report.settings.append(f"{name}: versioning: it is {state} at the source, and stays {kept} here")
         has_lock = kept == "Enabled" and self._settings.enable_lock(name)
         is_enabled = False
 
@@ -141,40 +134,40 @@ class Import:
         self._copy_objects(inventory, before_change, has_lock=has_lock)
         if is_enabled:
             switch("Suspended")
-        self._report.hides_versions |= inventory.hides_versions
-        self._report.settings += inventory.notes
-        self._report.settings += self._settings.copy(name, partial(self._foreign_key, inventory))
+        self.report.hides_versions |= inventory.hides_versions
+        self.report.settings += inventory.notes
+        self.report.settings += self._settings.copy(name, partial(self._foreign_key, inventory))
 
     def _copy_objects(self, inventory: Inventory, before_change: Callable[[], None], *, has_lock: bool) -> None:
         """Copy the keys that differ, and add the bucket's count to the report."""
-        name, report = inventory.bucket, self._report
+        name, report = inventory.bucket, self.report
         equal_before, copied_before = report.equal, report.copied
-        is_spared = inventory.is_empty and self._deletes
+        is_spared = inventory.is_empty and self.deletes
 
         @cache
         def copier() -> KeyCopier:
-            has_acls = has_object_acls(self._source, name)
-            return KeyCopier(inventory, self._record, report, self._deletes, has_acls, self._opaque_etags, has_lock)
+            has_acls = has_object_acls(self.source, name)
+            return KeyCopier(inventory, self.record, report, self.deletes, has_acls, self.opaque_etags, has_lock)
 
         count, is_changed, asks_lock = Count(), False, has_lock
-        for each in compared(inventory, keys(self._target, name), self._record):
+        for each in compared(inventory, keys(self.target, name), self.record):
             key, there, here, difference = each
             if asks_lock and (sample := next((one for one in there if not one.marker), None)) is not None:
-                report.settings += hidden_parts(self._source, name, sample)
+                report.settings += hidden_parts(self.source, name, sample)
                 asks_lock = False
             count.add(_count_of(each, versioned=inventory.versioned))
             if difference.found:
-                self._record.add(name, key, difference.found)
+                self.record.add(name, key, difference.found)
             equal = there[: len(there) - len(difference.missing)]
             report.equal += len(equal)
             report.equal_bytes += sum(version.size for version in equal)
-            for version, copy in equal_pairs(there, here, difference) if self._tags else ():
-                self._workers.submit(partial(copier().copy_tags, version, copy))
+            for version, copy in equal_pairs(there, here, difference) if self.tags else ():
+                self.workers.submit(partial(copier().copy_tags, version, copy))
             if difference.missing or (difference.stale and not is_spared):
                 before_change()
                 is_changed = True
-                self._workers.submit(partial(copier().copy, key, there, here))
-        self._workers.wait()
+                self.workers.submit(partial(copier().copy, key, there, here))
+        self.workers.wait()
         if is_changed:
             count = self._count(inventory)
             report.equal = equal_before + max(0, count.present - (report.copied - copied_before))
@@ -184,8 +177,8 @@ class Import:
 
     def _count(self, inventory: Inventory) -> Count:
         """List the bucket in this cluster again, and name each key that lacks a version of the source."""
-        count, report = Count(), self._report
-        for each in compared(inventory, keys(self._target, inventory.bucket), self._record):
+        count, report = Count(), self.report
+        for each in compared(inventory, keys(self.target, inventory.bucket), self.record):
             count.add(_count_of(each, versioned=inventory.versioned))
             name = f"{inventory.bucket}/{each.key}"
             has_all_names = max(report.failed.count, report.conflicts.count) < NAMES_MAX
@@ -195,8 +188,8 @@ class Import:
 
     def _foreign_key(self, inventory: Inventory) -> str | None:
         """The first key in this cluster with a version that is neither a recorded copy nor present at the source."""
-        copies = self._record.scan(inventory.bucket)
-        for key, there, here in _side_by_side(iter(inventory), keys(self._target, inventory.bucket)):
+        copies = self.record.scan(inventory.bucket)
+        for key, there, here in _side_by_side(iter(inventory), keys(self.target, inventory.bucket)):
             known = copies(key)
             etags = {each.etag for each in here if mark_of_copy(each.version_id, each.etag) not in known} - {""}
             if not etags <= {each.etag for each in there}:

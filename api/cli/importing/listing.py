@@ -85,15 +85,13 @@ def head(client: S3Client, bucket: str, key: str, version_id: str | None = None)
     """A version as HEAD shows it, by default the current one. None if the store says that there is none."""
     query = {} if version_id is None else {"versionId": version_id}
     try:
-        response = client.call("HEAD", path_of(bucket, key), query=query)
+        header = client.headers("HEAD", path_of(bucket, key), query=query).get
     except Refused as error:
         if status_of(error) == "404":
             return None
         if status_of(error) == "405" and version_id is not None:
             return Version(key, version_id, "", marker=True)
         raise
-    response.body()
-    header = response.headers.get
     if not (size := header("Content-Length", "")).isdecimal():
         raise Corrupt("BadAnswer", f"HEAD of {bucket}/{key} has the length {size!r}")
     modified, etag = header("Last-Modified", ""), header("ETag", "").strip('"')

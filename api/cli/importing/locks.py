@@ -7,7 +7,6 @@ from api.client.http import status_of
 from api.client.s3 import S3Client, path_of
 from api.client.s3_writes import lock_in, raise_lock
 from cluster.errors import Corrupt, Refused
-from metaraft.protocol.locks import Lock
 
 
 def hidden_parts(source: S3Client, bucket: str, version: Version) -> Iterator[str]:
@@ -24,12 +23,7 @@ def hidden_parts(source: S3Client, bucket: str, version: Version) -> Iterator[st
 def copy_lock(source: S3Client, target: S3Client, bucket: str, original: Version, copy: Version) -> bool:
     """Give an earlier copy the protection that its source has gained, and return whether it lacked some. Raises the
     errors of both stores."""
-    path = path_of(bucket, original.key)
-    wanted, present = _read(source, path, original), _read(target, path, copy)
-    return raise_lock(target, path, {"versionId": copy.version_id}, present, wanted)
-
-
-def _read(client: S3Client, path: str, version: Version) -> Lock:
-    response = client.call("HEAD", path, query={"versionId": version.version_id})
-    response.body()
-    return lock_in(response.headers)
+    path, here = path_of(bucket, original.key), {"versionId": copy.version_id}
+    wanted = lock_in(source.headers("HEAD", path, query={"versionId": original.version_id}))
+    present = lock_in(target.headers("HEAD", path, query=here))
+    return raise_lock(target, path, here, present, wanted)

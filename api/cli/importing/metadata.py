@@ -8,7 +8,7 @@ from api.cli.importing.listing import Version
 from api.cli.importing.source_settings import read_acl
 from api.client.http import Response, status_of
 from api.client.s3 import S3Client, forwarded_header, path_of
-from api.client.s3_writes import lasting_lock, lock_in, tagging_document, tagging_header
+from api.client.s3_writes import lasting_lock, lock_in, put_document, tagging_document, tagging_header
 from api.http.storage_classes import STORAGE_CLASS
 from api.s3.formats.headers import CONTENT_HEADERS, METADATA, REDIRECT
 from api.s3.formats.locks import lock_headers
@@ -50,12 +50,12 @@ def describe(
 def copy_tags(
     source: S3Client, target: S3Client, bucket: str, original: Version, copy: Version, *, versioned: bool
 ) -> bool:
-    """Give a copy the tags of its source, and return whether the tags differed. Raises the errors of both"""
+    """Give a copy the tags of its source, and return whether the tags differed. Raises the errors of both."""
     path, here = path_of(bucket, original.key), {"versionId": copy.version_id}
     wanted = _tags(source, path, {"versionId": original.version_id} if versioned else {})
     if wanted == _tags(target, path, here):
         return False
-    target.send("PUT", path, tagging_document(wanted), here | {"tagging": ""}).body()
+    put_document(target, path, here | {"tagging": ""}, tagging_document(wanted))
     return True
 
 

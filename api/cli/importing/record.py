@@ -14,9 +14,9 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
 
-from api.client.resume_state import folder as uploads_folder
+from api.client.resume_state import state_folder
 from cluster.disk import lock_file
 from cluster.errors import Refused
 
@@ -76,9 +76,8 @@ class Record:
 
     def copies(self, bucket: str, key: str) -> dict[str, str]:
         """Map the mark of each copy of a key to the mark of its source."""
-        with self._using() as database:
-            query = "SELECT copy, source FROM copied WHERE bucket = ? AND key = ?"
-            return dict(database.execute(query, (bucket, key)))
+        query = "SELECT copy, source FROM copied WHERE bucket = ? AND key = ?"
+        return dict(self._execute(query, (bucket, key)))
 
     def scan(self, bucket: str) -> Callable[[str], dict[str, str]]:
         """Return a function like `copies` that must be called with keys in ascending order.
@@ -93,8 +92,7 @@ class Record:
             nonlocal rows, last
             if last is not None and key > last:
                 query = "SELECT key, copy, source FROM copied WHERE bucket = ? AND key >= ? ORDER BY key LIMIT ?"
-                with self._using() as database:
-                    found = database.execute(query, (bucket, key, SCAN_ROWS)).fetchall()
+                found = self._execute(query, (bucket, key, SCAN_ROWS))
                 rows, last = {}, None
                 if len(found) == SCAN_ROWS:  # rows of the last key may be missing
                     last = max((each[0] for each in found if each[0] != found[-1][0]), default="")
@@ -114,47 +112,45 @@ class Record:
 
     def remove(self, bucket: str, key: str, copy: str, source: str) -> None:
         """Forget a copy that was replaced or deleted. A new copy with the same mark has another source, and stays."""
-        with self._using() as database:
-            statement = "DELETE FROM copied WHERE bucket = ? AND key = ? AND copy = ? AND source = ?"
-            database.execute(statement, (bucket, key, copy, source))
+        statement = "DELETE FROM copied WHERE bucket = ? AND key = ? AND copy = ? AND source = ?"
+        self._execute(statement, (bucket, key, copy, source))
 
     def forget(self, bucket: str) -> None:
         """Forget the copies and settings of a bucket that no longer exists."""
-        with self._using() as database:
-            database.execute("DELETE FROM copied WHERE bucket = ?", (bucket,))
-            database.execute("DELETE FROM settings WHERE bucket = ?", (bucket,))
+        self._execute("DELETE FROM copied WHERE bucket = ?", (bucket,))
+        self._execute("DELETE FROM settings WHERE bucket = ?", (bucket,))
 
     def setting(self, bucket: str, name: str) -> CopiedSetting | None:
         """The value that an import last gave to a setting, if any."""
-        with self._using() as database:
-            query = "SELECT source, copy FROM settings WHERE bucket = ? AND name = ?"
-            found = database.execute(query, (bucket, name)).fetchone()
-            return None if found is None else CopiedSetting(*found)
+        query = "SELECT source, copy FROM settings WHERE bucket = ? AND name = ?"
+        found = self._execute(query, (bucket, name))
+        return CopiedSetting(*found[0]) if found else None
 
     def set_setting(self, bucket: str, name: str, copied: CopiedSetting | None) -> None:
         """Record the value that an import gave to a setting. None removes the record."""
-        with self._using() as database:
-            if copied is None:
-                database.execute("DELETE FROM settings WHERE bucket = ? AND name = ?", (bucket, name))
-            else:
-                row = (bucket, name, copied.source, copied.copy)
-                database.execute("INSERT OR REPLACE INTO settings VALUES (?, ?, ?, ?)", row)
+        if copied is None:
+            self._execute("DELETE FROM settings WHERE bucket = ? AND name = ?", (bucket, name))
+        else:
+            row = (bucket, name, copied.source, copied.copy)
+            self._execute("INSERT OR REPLACE INTO settings VALUES (?, ?, ?, ?)", row)
 
     def upload(self, bucket: str, key: str, source: str) -> str | None:
         """The id of the unfinished upload of a version."""
-        with self._using() as database:
-            query = "SELECT upload_id FROM uploads WHERE bucket = ? AND key = ? AND source = ?"
-            found = database.execute(query, (bucket, key, source)).fetchone()
-            return None if found is None else str(found[0])
+        query = "SELECT upload_id FROM uploads WHERE bucket = ? AND key = ? AND source = ?"
+        found = self._execute(query, (bucket, key, source))
+        return str(found[0][0]) if found else None
 
     def set_upload(self, bucket: str, key: str, source: str, upload_id: str | None) -> None:
         """Store the id of an upload that has begun, or forget it."""
+        if upload_id is None:
+            statement = "DELETE FROM uploads WHERE bucket = ? AND key = ? AND source = ?"
+            self._execute(statement, (bucket, key, source))
+        else:
+            self._execute("INSERT OR REPLACE INTO uploads VALUES (?, ?, ?, ?)", (bucket, key, source, upload_id))
+
+    def _execute(self, statement: str, values: tuple[object, ...]) -> list[Any]:
         with self._using() as database:
-            if upload_id is None:
-                statement = "DELETE FROM uploads WHERE bucket = ? AND key = ? AND source = ?"
-                database.execute(statement, (bucket, key, source))
-            else:
-                database.execute("INSERT OR REPLACE INTO uploads VALUES (?, ?, ?, ?)", (bucket, key, source, upload_id))
+            return database.execute(statement, values).fetchall()
 
     @contextlib.contextmanager
     def _using(self) -> Iterator[sqlite3.Connection]:
@@ -168,4 +164,4 @@ class Record:
 
 def folder() -> Path:
     """The folder of all records."""
-    return uploads_folder().with_name("imports")
+    return state_folder() / "imports"

@@ -185,9 +185,7 @@ class Settings:
         """The value of a setting in a new bucket of this cluster."""
         if name in WITH_ACLS:
             with contextlib.suppress(Refused):
-                response = self._target.call("GET", path_of(bucket), query={OWNERSHIP: ""})
-                response.body()
-                if response.headers.get(NEW_BUCKETS) == "acls":
+                if self._target.headers("GET", path_of(bucket), query={OWNERSHIP: ""}).get(NEW_BUCKETS) == "acls":
                     return WITH_ACLS[name]
         return SETTINGS[name].default if name in SETTINGS else ""
 

@@ -123,9 +123,7 @@ def read_settings(client: S3Client, bucket: str) -> SourceSettings:
     with _reading("its access control list", found.unreadable):
         found.acl = read_acl(client, path_of(bucket), {})
     with contextlib.suppress(TrilithError):
-        response = client.call("HEAD", path_of(bucket))
-        response.body()
-        if KEEPS_PAST in response.headers:
+        if KEEPS_PAST in client.headers("HEAD", path_of(bucket)):
             found.left_out.append("its snapshots and its history; to keep one state, clone it at the source")
     with _reading("the quota", found.unreadable):
         found.quota_bytes = read_quota(client, bucket)

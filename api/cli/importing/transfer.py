@@ -15,9 +15,8 @@ A copy under SSE-KMS has no MD5 as its ETag. So each of its parts is read twice,
 import contextlib
 import hashlib
 import re
-from base64 import b64encode
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 
 from api.cli.importing.alignment import mark_of_copy, mark_of_source
@@ -25,13 +24,14 @@ from api.cli.importing.listing import NULL, Version, head
 from api.cli.importing.metadata import ENCRYPTION, describe
 from api.cli.importing.record import Record
 from api.client.http import Response
+from api.client.parts import PART_BYTES_MIN, etag_of_parts
 from api.client.s3 import S3Client, path_of
 from api.client.s3_writes import (
     LARGE_PART_BYTES,
-    PART_BYTES_MIN,
     SINGLE_BYTES_MAX,
     begin_upload,
     complete_upload,
+    md5_header,
     part_element,
     stored_parts,
 )
@@ -82,6 +82,7 @@ class _SmallPart(Exception):
     """A part other than the last is smaller than this cluster allows."""
 
 
+@dataclass
 class Transfer:
     """Copies one version.
 
@@ -91,31 +92,21 @@ class Transfer:
     the report can name it. With `has_lock`, the copy gets the object's retention and legal hold.
     """
 
-    def __init__(
-        self,
-        stores: Stores,
-        record: Record,
-        bucket: str,
-        version: Version,
-        *,
-        versioned: bool,
-        condition: Mapping[str, str],
-        on_bytes: Callable[[int], None],
-        opaque_etags: bool = False,
-        has_acls: bool = False,
-        has_lock: bool = False,
-    ) -> None:
-        self._has_lock = has_lock
-        self._has_acls = has_acls
-        self._opaque_etags = opaque_etags
-        self._stores = stores
-        self._record = record
-        self._bucket = bucket
-        self._version = version
-        self._path = path_of(bucket, version.key)
-        self._which = {"versionId": version.version_id} if versioned else {}
-        self._condition = condition
-        self._on_bytes = on_bytes
+    stores: Stores
+    record: Record
+    bucket: str
+    version: Version
+    _: KW_ONLY
+    versioned: bool
+    condition: Mapping[str, str]
+    on_bytes: Callable[[int], None]
+    opaque_etags: bool = False
+    has_acls: bool = False
+    has_lock: bool = False
+
+    def __post_init__(self) -> None:
+        self._path = path_of(self.bucket, self.version.key)
+        self._which = {"versionId": self.version.version_id} if self.versioned else {}
         self._stays_plain = self._stays_standard = False
 
     def run(self) -> Copied:
@@ -132,29 +123,29 @@ class Transfer:
                         self._stays_standard = True
                     else:
                         raise
-                    self._stores.source.close()
+                    self.stores.source.close()
         except BaseException:
-            self._stores.source.close()  # a response may be unread
+            self.stores.source.close()  # a response may be unread
             raise
 
     def _run(self) -> Copied:
-        if self._version.marker:
-            response = self._stores.target.call("DELETE", self._path)
+        if self.version.marker:
+            response = self.stores.target.call("DELETE", self._path)
             response.body()
             return Copied(_mark(response, ""))
-        if _IN_PARTS.fullmatch(self._version.etag) or self._version.size > SINGLE_BYTES_MAX:
+        if _IN_PARTS.fullmatch(self.version.etag) or self.version.size > SINGLE_BYTES_MAX:
             return self._in_parts()
         return self._whole()
 
     def _get(self, part: _Part | None = None) -> Response:
         query, headers = ({}, {}) if part is None else (part.query, part.headers)
-        etag = self._version.etag
+        etag = self.version.etag
         # SeaweedFS compares If-Match with the current version, even if the request names another.
         condition = {"If-Match": f'"{etag}"'} if etag and not self._which else {}
-        response = self._stores.source.call("GET", self._path, query=self._which | query, headers=condition | headers)
+        response = self.stores.source.call("GET", self._path, query=self._which | query, headers=condition | headers)
         shown = _etag(response)
         is_of_part = "x-amz-mp-parts-count" in response.headers and not _IN_PARTS.fullmatch(shown)
-        is_other_size = part is None and _length(response) not in (-1, self._version.size)
+        is_other_size = part is None and _length(response) not in (-1, self.version.size)
         if is_other_size or (shown not in ("", etag) and not is_of_part):
             raise Refused("PreconditionFailed", f"GET {self._path} has another ETag or size than was listed")
         return response
@@ -163,19 +154,18 @@ class Transfer:
 
     def _whole(self) -> Copied:
         first = self._get()
-        is_md5 = _MD5.fullmatch(self._version.etag) and "kms" not in first.headers.get(ENCRYPTION, "")
-        if is_md5 and not self._opaque_etags:
-            expected = self._version.etag
+        is_md5 = _MD5.fullmatch(self.version.etag) and "kms" not in first.headers.get(ENCRYPTION, "")
+        if is_md5 and not self.opaque_etags:
+            expected = self.version.etag
         else:
             expected = _read(first)
             first = self._get()
         headers, lost = self._description(first)
-        response = self._send(self._path, {}, {**headers, **self._condition}, first, self._get, expected)
-        return Copied(_mark(response, _etag(response)), lost, read_twice=expected != self._version.etag)
+        response = self._send({}, {**headers, **self.condition}, first, self._get, expected)
+        return Copied(_mark(response, _etag(response)), lost, read_twice=expected != self.version.etag)
 
     def _send(
         self,
-        path: str,
         query: dict[str, str],
         headers: dict[str, str],
         first: Response,
@@ -187,17 +177,17 @@ class Transfer:
 
         def body() -> _Reading:
             if readings:
-                self._stores.source.close()  # the previous response may be unread
-            readings.append(_Reading((again() if readings else first).pieces(), self._on_bytes))
+                self.stores.source.close()  # the previous response may be unread
+            readings.append(_Reading((again() if readings else first).pieces(), self.on_bytes))
             return readings[-1]
 
         if expected is not None:
-            headers = headers | {"Content-MD5": b64encode(bytes.fromhex(expected)).decode()}
+            headers = headers | md5_header(bytes.fromhex(expected))
         size = _length(first)
         if size < 0:
             raise self._mismatch("the source does not state its length")
         try:
-            response = self._stores.target.call("PUT", path, query=query, headers=headers, body=body, size=size)
+            response = self.stores.target.call("PUT", self._path, query=query, headers=headers, body=body, size=size)
         except Refused as error:
             if error.code == "BadDigest":
                 raise self._mismatch(f"its bytes do not have the MD5 {expected}") from error
@@ -212,7 +202,7 @@ class Transfer:
 
     def _description(self, response: Response) -> tuple[dict[str, str], list[str]]:
         headers, lost = describe(
-            response, self._stores.extra, self._path, self._which, has_acls=self._has_acls, has_lock=self._has_lock
+            response, self.stores.extra, self._path, self._which, has_acls=self.has_acls, has_lock=self.has_lock
         )
         if self._stays_plain:
             headers = {name: value for name, value in headers.items() if not name.startswith(ENCRYPTION)}
@@ -227,21 +217,21 @@ class Transfer:
         if ENCRYPTION in headers:
             return headers[ENCRYPTION] == "aws:kms"
         try:
-            default = self._stores.target.call("GET", path_of(self._bucket), query={"encryption": ""}).body()
+            default = self.stores.target.call("GET", path_of(self.bucket), query={"encryption": ""}).body()
         except Refused:
             return False
         return b">aws:kms<" in default
 
     def _mismatch(self, why: str) -> Corrupt:
-        return Corrupt("ChecksumMismatch", f"{self._bucket}/{self._version.key} was not copied: {why}")
+        return Corrupt("ChecksumMismatch", f"{self.bucket}/{self.version.key} was not copied: {why}")
 
     # ---- stored in parts
 
     def _in_parts(self) -> Copied:
         """Copy the parts as they are. If that fails, copy ranges and verify them by the parts, or else by ranges."""
-        source = mark_of_source(self._version)
-        if self._version.listed_etag is not None:
-            source += f" {self._version.etag}"  # parts of an earlier object with the same listing are not reused
+        source = mark_of_source(self.version)
+        if self.version.listed_etag is not None:
+            source += f" {self.version.etag}"  # parts of an earlier object with the same listing are not reused
         in_ranges = source + " in ranges"  # so that a later run never resumes this upload with numbered parts
         ranges = self._ranges()
         try:
@@ -264,7 +254,7 @@ class Transfer:
         headers, lost = self._description(first)
         upload, stored = self._open_upload(headers, source)
         if 1 in stored:
-            self._stores.source.close()  # `first` is not read
+            self.stores.source.close()  # `first` is not read
         etags, md5s, hides_md5 = [], [], self._hides_md5(headers)
         for number, part in enumerate(parts, 1):
             if number in stored:
@@ -276,10 +266,10 @@ class Transfer:
                 raise _SmallPart
             query, again = {"partNumber": str(number), "uploadId": upload}, partial(self._get, part)
             md5 = _read(opened) if hides_md5 else None
-            etags.append(_etag(self._send(self._path, query, {}, again() if md5 else opened, again, md5)))
+            etags.append(_etag(self._send(query, {}, again() if md5 else opened, again, md5)))
             md5s.append(md5 or etags[-1])
-        etag, is_md5 = _etag_of_parts(etags), self._has_md5_of(originals, first)
-        is_equal = _etag_of_parts(md5s) == self._version.etag
+        etag, is_md5 = etag_of_parts(etags), self._has_md5_of(originals, first)
+        is_equal = etag_of_parts(md5s) == self.version.etag
         if not is_equal:
             try:
                 self._verify(parts, md5s, originals, upload, is_md5=is_md5)
@@ -289,24 +279,24 @@ class Transfer:
             if parts != originals:
                 lost.append("ETags of objects with parts under 5 MiB")
         response = self._complete(upload, etags, etag)
-        self._record.set_upload(self._bucket, self._version.key, source, None)
+        self.record.set_upload(self.bucket, self.version.key, source, None)
         mark = _mark(response, etag)
         if "x-amz-version-id" not in response.headers:  # the header is missing after a slow completion
-            copy = head(self._stores.target, self._bucket, self._version.key)
+            copy = head(self.stores.target, self.bucket, self.version.key)
             mark = mark if copy is None or copy.etag != etag else mark_of_copy(copy.version_id, etag)
         return Copied(mark, lost, read_twice=not is_equal and not is_md5)
 
     def _has_md5_of(self, parts: list[_Part], first: Response) -> bool:
         """Whether the source's ETag was computed from exactly these parts. Compression does not matter, because MinIO
         computes the ETag before it compresses."""
-        found = _IN_PARTS.fullmatch(self._version.etag)
-        if found is None or self._opaque_etags or ENCRYPTION in first.headers:
+        found = _IN_PARTS.fullmatch(self.version.etag)
+        if found is None or self.opaque_etags or ENCRYPTION in first.headers:
             return False
         return parts == [_by_number(number) for number in range(1, int(found[1]) + 1)]
 
     def _ranges(self) -> list[_Part]:
         """Parts of equal size, as most clients make them."""
-        size, found = self._version.size, _IN_PARTS.fullmatch(self._version.etag)
+        size, found = self.version.size, _IN_PARTS.fullmatch(self.version.etag)
         step = LARGE_PART_BYTES
         if found is not None and (count := max(1, int(found[1]))):
             exact = -(-size // count // MIB) * MIB or MIB
@@ -319,8 +309,8 @@ class Transfer:
     def _open_upload(self, headers: dict[str, str], source: str) -> tuple[str, dict[int, str]]:
         """Resume this version's interrupted upload, or begin a new one. Returns the upload id and the ETags of the
         parts that are already stored."""
-        target, key = self._stores.target, self._version.key
-        upload = self._record.upload(self._bucket, key, source)
+        target, key = self.stores.target, self.version.key
+        upload = self.record.upload(self.bucket, key, source)
         if upload is not None:
             try:
                 return upload, {number: etag for number, etag, _ in stored_parts(target, self._path, upload)}
@@ -328,7 +318,7 @@ class Transfer:
                 if error.code != "NoSuchUpload":
                     raise
         found = begin_upload(target, self._path, headers)
-        self._record.set_upload(self._bucket, key, source, found)
+        self.record.set_upload(self.bucket, key, source, found)
         return found, {}
 
     def _verify(
@@ -337,10 +327,10 @@ class Transfer:
         """Verify an upload that has another ETag than the source, by a second read. Raises Corrupt
         (ChecksumMismatch)."""
         if is_md5 and parts == originals:
-            raise self._mismatch(f"its parts have the ETag {_etag_of_parts(etags)} instead of {self._version.etag}")
-        sizes = [size for _, _, size in stored_parts(self._stores.target, self._path, upload)]
-        if sum(sizes) != self._version.size:
-            raise self._mismatch(f"its parts have {sum(sizes)} bytes instead of {self._version.size}")
+            raise self._mismatch(f"its parts have the ETag {etag_of_parts(etags)} instead of {self.version.etag}")
+        sizes = [size for _, _, size in stored_parts(self.stores.target, self._path, upload)]
+        if sum(sizes) != self.version.size:
+            raise self._mismatch(f"its parts have {sum(sizes)} bytes instead of {self.version.size}")
         of_originals: list[str] = []
 
         def pieces() -> Iterator[bytes]:
@@ -355,19 +345,19 @@ class Transfer:
         for number, (size, etag) in enumerate(zip(sizes, etags, strict=True), 1):
             if reading.md5_of_next(size) != etag:
                 raise self._mismatch(f"two readings of part {number} differ")
-        if reading.read(1) or (is_md5 and _etag_of_parts(of_originals) != self._version.etag):
-            raise self._mismatch(f"its parts do not have the ETag {self._version.etag}")
+        if reading.read(1) or (is_md5 and etag_of_parts(of_originals) != self.version.etag):
+            raise self._mismatch(f"its parts do not have the ETag {self.version.etag}")
 
     def _abort(self, source: str) -> None:
         """Close the open response of the source, and abort the upload with this mark, if there is one."""
-        self._stores.source.close()
-        if (upload := self._record.upload(self._bucket, self._version.key, source)) is not None:
-            self._record.set_upload(self._bucket, self._version.key, source, None)
-            self._stores.target.call("DELETE", self._path, query={"uploadId": upload}).body()
+        self.stores.source.close()
+        if (upload := self.record.upload(self.bucket, self.version.key, source)) is not None:
+            self.record.set_upload(self.bucket, self.version.key, source, None)
+            self.stores.target.call("DELETE", self._path, query={"uploadId": upload}).body()
 
     def _complete(self, upload: str, etags: list[str], etag: str) -> Response:
         parts = [part_element(number, part) for number, part in enumerate(etags, 1)]
-        response, stored = complete_upload(self._stores.target, self._path, upload, parts, self._condition)
+        response, stored = complete_upload(self.stores.target, self._path, upload, parts, self.condition)
         if stored != etag:
             raise self._mismatch(f"this cluster has stored {stored} instead of {etag}")
         return response
@@ -413,10 +403,6 @@ def _read(response: Response) -> str:
 
 def _by_number(number: int) -> _Part:
     return _Part({"partNumber": str(number)}, {})
-
-
-def _etag_of_parts(etags: list[str]) -> str:
-    return f"{hashlib.md5(bytes.fromhex(''.join(etags)), usedforsecurity=False).hexdigest()}-{len(etags)}"
 
 
 def _mark(response: Response, etag: str) -> str:
