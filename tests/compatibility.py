@@ -16,6 +16,7 @@ import pytest
 
 from api.http.messages import Request, Response, parse_query
 from api.s3.dialect import S3Dialect
+from api.s3.protocol import operations
 from api.s3.protocol.address import resolve
 from api.s3.protocol.operation import Operation, Target
 from api.s3.protocol.operations import OPERATIONS
@@ -39,6 +40,16 @@ TESTS = (
 MARKERS = "not long and not probe and not clients and not exhaustive"
 HOSTILE = "tests/api/s3/test_hostile.py"
 
+GROUPS = {
+    "properties": operations._METADATA,
+    "digests": operations._DIGESTS,
+    "conditions": operations._CONDITIONS,
+    "copy-source": operations._SOURCE,
+    "document-errors": operations._DOCUMENT_ERRORS,
+    "property-errors": operations._METADATA_ERRORS,
+    "version-errors": operations._VERSION_ERRORS,
+}
+"""Headers and errors that many operations share. The page lists each group once."""
 
 INTRODUCTION = """\
 Trilith implements {full} S3 operations. Another {none} operations concern settings that Trilith does not have, and
@@ -58,7 +69,7 @@ Some implemented operations differ from Amazon S3:
   returns 501 for both.
 * A new bucket has `BlockPublicPolicy` and `RestrictPublicBuckets` off. Amazon S3 blocks all public access by default.
 * A bucket without a [default encryption](s3.md#encryption) stores objects in plain. Amazon S3 encrypts all objects.
-* A restore from an [archive](archives.md#differences-from-amazon-s3) is complete when it is answered.
+* A restore from an [archive](classes.md#archives) is complete when it is answered.
 * The destination of a rule for [notifications](notifications.md#rules-by-s3-clients) or
   [replication](replication.md#set-rules-with-s3-clients) is a target that an operator has added to the cluster.
   EventBridge, `ReplicationTime` and `ReplicaModifications` are refused.
@@ -200,6 +211,10 @@ def page(seen: Iterable[tuple[str, Sent]]) -> str:
         "",
         INTRODUCTION.format(full=len(full), none=len(none), absent=len(absent)),
         "",
+        "A name in italics stands for one of these groups:",
+        "",
+        *(_item(f"*{group}*", _quoted(names)) for group, names in GROUPS.items()),
+        "",
         "## Operations",
         "",
         *(line for operation in full for line in _section(Coverage(operation, requests))),
@@ -221,9 +236,23 @@ def page(seen: Iterable[tuple[str, Sent]]) -> str:
 
 def _section(coverage: Coverage) -> list[str]:
     lists = {"Parameters": coverage.parameters, "Headers": coverage.headers, "Errors": coverage.errors}
-    items = (f"* {title}: " + ", ".join(f"`{name}`" for name in names) for title, names in lists.items() if names)
-    wrapped = (textwrap.fill(item, 120, subsequent_indent="  ", break_on_hyphens=False) for item in items)
-    return [f"### {coverage.operation.name}", "", *wrapped, ""]
+    items = (_item(title, _grouped(names)) for title, names in lists.items() if names)
+    return [f"### {coverage.operation.name}", "", *items, ""]
+
+
+def _quoted(names: Iterable[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def _grouped(names: Iterable[str]) -> str:
+    text = _quoted(names)
+    for group, members in GROUPS.items():
+        text = text.replace(_quoted(members), f"*{group}*")
+    return text
+
+
+def _item(title: str, text: str) -> str:
+    return textwrap.fill(f"* {title}: {text}", 120, subsequent_indent="  ", break_on_hyphens=False)
 
 
 def main() -> int:

@@ -10,7 +10,10 @@ PARTS = (*GATE, "cluster", "nodes", "exhaustive", "models", "faults", "long", "c
 
 FAULTS = "tests/probe/test_chaos.py"
 
-_TOOLS = tuple(f"tests/clients/{name}" for name in ("browser", "console", "deployment", "test_helm", "test_prometheus"))
+_TOOLS = tuple(
+    f"tests/clients/{name}"
+    for name in ("browser", "console", "deployment", "test_helm", "test_prometheus", "test_site")
+)
 
 
 def part_of(test_id, markers):

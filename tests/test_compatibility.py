@@ -47,6 +47,8 @@ SECTIONS = {
 
 def test_the_committed_page_has_all_parameters_headers_and_errors_of_the_table() -> None:
     text = PAGE.read_text(encoding="utf-8")
+    for group, names in re.findall(r"^\* (\*[\w-]+\*): (.+(?:\n  .+)*)", text, re.MULTILINE):
+        text = text.replace(group, names)
     for operation in OPERATIONS:
         if operation.support == "full":
             section = text.partition(f"\n### {operation.name}\n")[2].partition("\n#")[0]

@@ -21,7 +21,8 @@ from cluster.limits import GIB, KIB, MIB, RENAMED, Limits, Timings
 from cluster.oidc import OidcConfig
 
 ROOT = Path(__file__).resolve().parent.parent
-PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
+MANUAL = sorted((ROOT / "docs").rglob("*.md"))
+PAGES = [*sorted(ROOT.glob("*.md")), *MANUAL]
 PRODUCT = ("api", "chunkd", "cluster", "metaraft")
 CONFIGURATION = (ROOT / "docs" / "configuration.md").read_text(encoding="utf-8")
 
@@ -49,6 +50,19 @@ def broken_links(page: Path) -> Iterator[str]:
 def test_links_and_named_files_exist(page: Path) -> None:
     named = _FILE.findall(page.read_text(encoding="utf-8"))
     assert [*broken_links(page), *(file for file in named if not (ROOT / file).exists())] == []
+
+
+def test_the_index_and_the_navigation_name_every_page_once_in_the_same_order() -> None:
+    index = ["README.md", *_LINK.findall((ROOT / "docs" / "README.md").read_text(encoding="utf-8"))]
+    assert sorted(ROOT / "docs" / link for link in index) == MANUAL
+    assert re.findall(r"- (\S+\.md)$", (ROOT / "mkdocs.yml").read_text(encoding="utf-8"), re.MULTILINE) == index
+
+
+def test_pages_that_the_source_names_exist() -> None:
+    files = (file for top in (*PRODUCT, "chaos") for file in (ROOT / top).rglob("*.py"))
+    named = {page for file in files for page in re.findall(r"docs/[\w/-]+\.md", file.read_text(encoding="utf-8"))}
+    assert named
+    assert [page for page in sorted(named) if not (ROOT / page).exists()] == []
 
 
 def shown(name: str, value: float) -> str:

@@ -1,4 +1,4 @@
-"""The cipher of an object's content (docs/security.md, 'The format'). Pure, except that it draws random keys.
+"""The cipher of an object's content (docs/internals/encryption-format.md). Pure, except that it draws random keys.
 
 * Each attempt to write a part has a random key, which encrypts with AES-256-CTR. Sizes and offsets do not change.
 * CTR authenticates nothing. The part's seal covers its chunk ids, and a reader verifies each block against these ids

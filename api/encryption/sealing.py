@@ -1,4 +1,4 @@
-"""Authenticated encryption of keys and digests, and the encodings of what it covers (docs/security.md, 'The format').
+"""Authenticated encryption of keys and digests, and the encoding of its inputs (docs/internals/encryption-format.md).
 
 Every seal has its own AES-256-GCM key, which HKDF derives from a random salt. So no pair of key and nonce repeats,
 however much one key seals. A seal also commits to its key, which tells a wrong key from a damaged seal.

@@ -1,4 +1,4 @@
-"""The commands in docs/users.md, run as they are written there, and what links and rights are worth."""
+"""The commands on the pages about access, run as they are written there, and what links and rights are worth."""
 
 import json
 import os
@@ -14,7 +14,8 @@ from tests.probe.user_commands import as_user
 
 pytestmark = pytest.mark.probe
 
-PAGE = (Path(__file__).parents[2] / "docs" / "users.md").read_text(encoding="utf-8")
+DOCS = Path(__file__).parents[2] / "docs"
+PAGES = "".join((DOCS / f"{name}.md").read_text("utf-8") for name in ("users", "security", "sharing", "policies"))
 VARIES = re.compile(r"\d{4}|[A-Za-z0-9]{20}|/srv/|\.\.\.")
 """Lines of output that have times, ids, keys or paths, or that the page shortens."""
 TRILITH = f'trilith() {{ "{sys.executable}" -P -m api.cli.main "$@"; }}\n'
@@ -30,8 +31,8 @@ def shell(cluster: LocalCluster, folder: Path, script: str) -> str:
 
 
 def blocks(language: str) -> list[str]:
-    """The code blocks of the page."""
-    found = re.findall(r"^```(\w*)\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
+    """The code blocks of the pages."""
+    found = re.findall(r"^```(\w*)\n(.*?)^```$", PAGES, re.MULTILINE | re.DOTALL)
     return [text for kind, text in found if kind == language]
 
 

@@ -1,4 +1,4 @@
-"""The procedure of docs/backup.md: all members lose their disks, and a new cluster is restored from a snapshot, taken
+"""The procedure of docs/restore.md: all members lose their disks, and a new cluster is restored from a snapshot, taken
 under load, and the old chunk disks.
 
 The old cluster uses TCP between its nodes, the new one Unix sockets, so that the commands are tested over both.

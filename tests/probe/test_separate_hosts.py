@@ -25,7 +25,7 @@ def network() -> Iterator[None]:
 
 
 def distribute(whole: Path) -> dict[int, Path]:
-    """Make the folder of each host as docs/internals/manual-setup.md describes, with the files of its own nodes."""
+    """Make the folder of each host as docs/manual-setup.md describes, with the files of its own nodes."""
     config = load(whole / FILE_NAME)
 
     def moved[T: msgspec.Struct](nodes: tuple[T, ...]) -> tuple[T, ...]:

@@ -179,7 +179,7 @@ async def test_a_request_with_any_changed_byte_is_refused(name: str) -> None:
             answer = await changed.to(cluster)
             assert answer.status in ((400, 403, 405) if request.signed else (401,)), (changed, answer.body)
             statuses[answer.status] += 1
-        print(f"\n{name}: {dict(sorted(statuses.items()))}")  # noqa: T201 - for docs/internals/benchmarks.md
+        print(f"\n{name}: {dict(sorted(statuses.items()))}")  # noqa: T201 - the counts, with pytest -s
         assert (await cluster.get("/buckets/default/objects")).json["objects"] == []
         answer = await request.to(cluster)  # last: it also shows that none was refused for its age
         assert answer.status in (200, 201, 204), answer.body

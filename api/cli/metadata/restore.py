@@ -1,4 +1,4 @@
-"""`trilith backup restore` and `adopt`: create a cluster from a backup, with the old disks (docs/backup.md)."""
+"""`trilith backup restore` and `adopt`: create a cluster from a backup, with the old disks (docs/restore.md)."""
 
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Reads an encrypted object from a cluster folder by docs/security.md alone. It uses no code of Trilith."""
+"""Reads an encrypted object by docs/internals/encryption-format.md alone. It uses no code of Trilith."""
 
 import hmac
 import struct

@@ -1,4 +1,4 @@
-"""The format is that of docs/security.md: its vector holds, and an independent reader decrypts what is stored."""
+"""The vector of docs/internals/encryption-format.md holds, and an independent reader decrypts what is stored."""
 
 import hashlib
 import re
@@ -16,12 +16,12 @@ from tests.api.encryption.modes import ENCRYPTED, running_store
 from tests.api.whole_cluster import CLUSTER_KEY
 
 TEXT = b"Trilith keeps this secret."
-SECURITY = Path(__file__).parents[3] / "docs" / "security.md"
+PAGE = Path(__file__).parents[3] / "docs" / "internals" / "encryption-format.md"
 
 
 def vector():
     """The values in the last block of the page, by name."""
-    block = SECURITY.read_text().split("```")[-2]
+    block = PAGE.read_text().split("```")[-2]
     return {name: bytes.fromhex(value) for name, value in re.findall(r"^(\w+(?: \w+)?): +([0-9a-f\s]+)$", block, re.M)}
 
 

@@ -24,10 +24,10 @@ HEAD = '<!doctype html><meta charset="utf-8"><link rel="stylesheet" href="/style
 def generate(site):
     """Render README and docs. Returns the number of pages."""
     shutil.copytree(ROOT / "docs", site / "docs", ignore=shutil.ignore_patterns("*.md"))
-    pages = {page.relative_to(ROOT).with_suffix(".html"): page.read_text() for page in (ROOT / "docs").rglob("*.md")}
-    contents = "".join(f"* [{page.stem}](/{page})\n" for page in pages)
-    pages[Path("docs/index.html")] = f"# Contents\n{contents}"
-    pages[Path("index.html")] = (ROOT / "README.md").read_text() + "\n[Contents](docs/)"
+    pages = {
+        Path(str(page.relative_to(ROOT)).replace("README.md", "index.md")).with_suffix(".html"): page.read_text()
+        for page in (*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"))
+    }
     for page, text in (pages | {Path("404.html"): "# No such page"}).items():
         linked = re.sub(r"\.md(?=[)#])", ".html", text.replace("README.md", "index.md"))
         (site / page).write_text(HEAD + MarkdownIt("commonmark").enable("table").render(linked))
@@ -51,7 +51,7 @@ def test_a_browser_reads_the_manual_through_an_edge():
         assert first["headings"] == second["headings"]
         assert len(first["headings"]) > pages
         assert (first["headings"][f"{start}docs/"], first["headings"][f"{start}no/such/page"]) == (
-            "Contents",
+            "The Trilith manual",
             "No such page",
         )
         others = {url.removeprefix(start): status for url, (status, _) in second["responses"].items() if status != 200}

@@ -1,0 +1,103 @@
+# The manual as a website. `mkdocs build` writes it to build/site, and fails on a broken link or anchor.
+# tests/clients/requirements/site.txt lists the packages that it needs.
+site_name: Trilith
+site_dir: build/site
+strict: true
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+theme:
+  name: material
+  font: false
+
+markdown_extensions:
+  - toc:
+      permalink: true
+  - pymdownx.superfences:
+      custom_fences:
+        - name: mermaid
+          class: mermaid
+          format: !!python/name:pymdownx.superfences.fence_code_format
+
+nav:
+  - README.md
+  - Start here:
+      - install.md
+      - concepts.md
+      - users.md
+      - hosts.md
+      - backup.md
+  - Tasks:
+      - Connect applications:
+          - clients.md
+          - tls.md
+          - console.md
+          - python.md
+          - migration.md
+      - Control access:
+          - policies.md
+          - sharing.md
+          - administrators.md
+          - temporary-credentials.md
+          - quotas.md
+      - Protect data:
+          - undo.md
+          - snapshots.md
+          - lock.md
+          - encryption.md
+          - replication.md
+      - Work with objects:
+          - jobs.md
+          - transactions.md
+          - lifecycle.md
+          - events.md
+          - notifications.md
+      - Serve the public:
+          - website.md
+          - edge.md
+          - cdn.md
+      - Operate:
+          - operating.md
+          - containers.md
+          - monitoring.md
+          - upgrade.md
+          - disks.md
+          - changing-hosts.md
+      - Plan space:
+          - capacity.md
+          - coding.md
+          - classes.md
+  - Failures and rare cases:
+      - runbook.md
+      - troubleshooting.md
+      - restore.md
+      - members.md
+      - manual-setup.md
+  - Reference:
+      - commands.md
+      - configuration.md
+      - network.md
+      - security.md
+      - s3.md
+      - compatibility.md
+      - rest-api.md
+      - comparison.md
+      - internals/benchmarks.md
+  - Internals:
+      - architecture.md
+      - internals/testing.md
+      - internals/simulation.md
+      - internals/fault-injection.md
+      - internals/consensus.md
+      - internals/raft-snapshots.md
+      - internals/corruption.md
+      - internals/bucket-snapshots.md
+      - internals/garbage-collection.md
+      - internals/repair.md
+      - internals/rewrites.md
+      - internals/fragments.md
+      - internals/encryption-format.md
