@@ -5,11 +5,13 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 
 import trio
 
+from api.admin.action import Admin
+from api.cli.output import meter
 from api.data.nodes import Nodes
+from cluster import log
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.identity import operator_identity
-from cluster.log import quiet
 from metaraft.members import operator
 from metaraft.protocol.client import MetaClient
 
@@ -34,13 +36,19 @@ def operate[T](config: Config, act: Callable[[MetaClient, Nodes], Awaitable[T]])
     return _run_within(connected(config), lambda connections: act(*connections))
 
 
+def administer[T](config: Config, act: Callable[[Admin], Awaitable[T]], *, quiet: bool = False) -> T:
+    """As `operate`, for an action of `api.admin`. A progress bar counts the scanned chunks, unless `quiet` is set."""
+    with meter(quiet=quiet, in_bytes=False) as progress:
+        return operate(config, lambda meta, nodes: act(Admin(config, meta, nodes, progress)))
+
+
 def operate_members[T](config: Config, act: Callable[[operator.Operator], Awaitable[T]]) -> T:
     """Run `act` with connections to the members alone. Raises what `act` raises; Refused (BadKeys)."""
     return _run_within(operator.connected(config, operator_identity(config)), act)
 
 
 def _run_within[C, T](opened: AbstractAsyncContextManager[C], act: Callable[[C], Awaitable[T]]) -> T:
-    quiet()
+    log.quiet()
 
     async def run() -> T | TrilithError | OSError:
         found: T | TrilithError | OSError

@@ -12,7 +12,8 @@ from random import Random
 
 import trio
 
-from api.admin.check.consistency import ConsistencyCheck
+from api.admin.action import Admin
+from api.admin.check.consistency import check_consistency
 from api.data.chunk_rows import read_named
 from api.steward.repair.located import Located
 from api.steward.repair.replicas import find_replicas
@@ -166,17 +167,7 @@ async def _is_expendable(site: Site, name: str) -> bool:
 
 async def _is_elsewhere(site: Site, name: str) -> bool:
     disk_id = bytes.fromhex(read_format(site.folder(name)).disk_id)
-    others = [node for node in site.nodes.up() if node.disk_id != disk_id]
-    check = ConsistencyCheck(
-        site.meta,
-        others,
-        site.nodes.not_up(),
-        site.roles.config.timings,
-        repair=False,
-        on_chunks=lambda _: None,
-        held_by=disk_id,
-    )
-    return not (await check.run()).missing
+    return not (await check_consistency(Admin(site.roles.config, site.meta, site.nodes), without=disk_id)).missing
 
 
 async def _replace(site: Site, name: str) -> None:

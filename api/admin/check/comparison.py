@@ -1,31 +1,24 @@
 """Compares references, replicas and disks of a running cluster, and traces differences to the affected objects.
 
-Reference counts and usage counters are exact only in a snapshot of the metadata. `api.cli.check.counters` compares them
+Reference counts and usage counters are exact only in a snapshot of the metadata. `metaraft.check` compares them
 there, and `Comparison` takes the result as an argument.
 """
 
-import contextlib
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from itertools import islice
+from typing import Self
 
 import msgspec
-import trio
 
-from api.admin.check.consistency import ConsistencyCheck
+from api.admin.action import Admin
 from api.admin.check.orphans import Orphans, find_old_orphans, replicas_move
 from api.admin.check.reading import Read, Reading
 from api.admin.check.replicas import Fault, ReplicaCheck
-from api.admin.check.trace import trace
+from api.admin.check.trace import trace, version_of
 from api.data.chunk_rows import Place
 from api.data.layout import WrongZone
-from api.data.nodes import Nodes
-from api.http.version_ids import version_id
 from cluster.errors import Refused, TrilithError
-from cluster.limits import Timings
 from metaraft.protocol.check import WrongCounters
-from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.steward import CountUnderReplicated
-from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.chunks import Reference
 
 NAMED_MAX = 100_000
@@ -123,19 +116,8 @@ class Comparison:
     """One comparison of a cluster. `counters` is None if the counters could not be compared. `reading` is the
     finished verification of the stored bytes, if there was one."""
 
-    def __init__(
-        self,
-        meta: Metadata,
-        nodes: Nodes,
-        timings: Timings,
-        counters: WrongCounters | None,
-        on_chunks: Callable[[int], object] = lambda _count: None,
-        reading: Reading | None = None,
-    ) -> None:
-        self._meta = meta
-        self._nodes = nodes
-        self._timings = timings
-        self._on_chunks = on_chunks
+    def __init__(self, admin: Admin, counters: WrongCounters | None, reading: Reading | None = None) -> None:
+        self._admin = admin
         self._counters = counters
         self._faults: Mapping[Place, Fault] = {}
         self._referenced: set[Place] = set()
@@ -145,18 +127,17 @@ class Comparison:
         self.report = Report(read=None if reading is None else reading.read)
         self.report.disagreeing = sorted(chunk_id.hex() for _, chunk_id in self._disagreeing)[:NAMED_MAX]
 
-    async def run(self, *, repair: bool) -> Report:
-        """Compare everything, after a repair if `repair` is set. Raises the errors of the metadata client."""
+    async def run(self, *, repair: bool) -> Self:
+        """Compare everything, and fill `report`. With `repair`, the report has what still differs after the repair."""
         report = self.report
         if self._counters is None:
             report.unchecked.append("reference counts and usage: no snapshot of the metadata")
         else:
             report.counters = self._counters
-        if repair:
-            await self._repair()
-        check = ReplicaCheck(self._meta, self._nodes, self._timings, self._on_chunks)
+        check = ReplicaCheck(self._admin)
         space = await check.space()
-        self._faults = await check.run()
+        self._faults = await check.run(repair=repair)
+        report.made, report.added = check.made, check.added
         report.chunks, report.beyond = check.chunks, check.beyond
         report.crowded = check.crowded_beyond
         if repair and not check.silent:
@@ -170,17 +151,8 @@ class Comparison:
         report.silent = sorted(check.silent)
         if report.silent or report.beyond:  # a chunk may then lack replicas without being among the faults
             report.objects_repaired = 0
-        if not report.silent:
-            await self._report_count(space)
-        return report
-
-    async def _repair(self) -> None:
-        """Make missing replicas, and add unregistered replicas to the metadata."""
-        check = ConsistencyCheck(
-            self._meta, self._nodes.up(), self._nodes.not_up(), self._timings, repair=True, on_chunks=self._on_chunks
-        )
-        await check.check_chunks()
-        self.report.made, self.report.added = check.report.made, check.report.told
+        await check.store_count(space, report.faulty + report.beyond, report.lost)
+        return self
 
     async def _drop_excess(self, check: ReplicaCheck) -> None:
         """Remove a disk without a good replica from a chunk's row, if the chunk has enough replicas on other disks."""
@@ -193,19 +165,10 @@ class Comparison:
         others = {place: fault for place, fault in self._faults.items() if place not in excess}
         self._faults = others | await check.examine(excess)
 
-    async def _report_count(self, space: SpaceInfo) -> None:
-        """Store the number of under-replicated chunks in the metadata, where the status and the steward read it. A
-        cluster at level 1 refuses the command."""
-        chunks = self.report.faulty + self.report.beyond
-        if chunks or space.under_replicated is not None:
-            count = CountUnderReplicated(space.revision, chunks, self.report.lost)
-            with contextlib.suppress(Refused):
-                await self._meta.commit(count, deadline=trio.current_time() + self._timings.metadata_deadline_s)
-
     async def _find_orphans(self) -> None:
-        for node in self._nodes.up():
+        for node in self._admin.nodes.up():
             try:
-                found = await find_old_orphans(self._meta, node, self._timings)
+                found = await find_old_orphans(self._admin.meta, node, self._admin.config.timings)
             except TrilithError as error:
                 self.report.unchecked.append(f"orphans of {node.name}: {error.code}: {error.message}")
             else:
@@ -223,7 +186,7 @@ class Comparison:
         """Find the objects that the differences affect. A chunk that only deleted versions reference is not a fault."""
         counts = {(one.scheme, bytes.fromhex(one.chunk_id)) for one in self.report.counters.chunks}
         self._differing = self._faults.keys() | counts | self._disagreeing
-        await trace(self._meta, self._differing | self._corrupt.keys(), self._timings, self._note)
+        await trace(self._admin.meta, self._differing | self._corrupt.keys(), self._note)
         faults = [fault for place, fault in self._faults.items() if place in self._referenced]
         self.report.faulty, self.report.faults = sum(fault.is_short for fault in faults), faults[:NAMED_MAX]
         self.report.crowded += sum(bool(fault.crowded) for fault in faults)
@@ -245,12 +208,11 @@ def affected(reference: Reference, places: set[Place], faults: Mapping[Place, Fa
     """Describe an object and its chunks that have differences. Lost chunks are listed first."""
     lost = {place for place in places if place in faults and faults[place].lost}
     first = sorted(places, key=lambda place: (place not in lost, place[1]))[:CHUNKS_OF_OBJECT_MAX]
-    is_upload = bool(reference.upload_id)
     return Affected(
         bucket=reference.bucket,
         key=reference.key,
         revision=reference.revision,
-        version_id="" if is_upload else version_id(reference.revision, reference.null),
+        version_id=version_of(reference),
         upload_id=reference.upload_id.hex(),
         chunks=len(places),
         lost=len(lost),

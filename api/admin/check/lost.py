@@ -12,20 +12,18 @@ Rules:
 """
 
 from collections.abc import Callable, Iterable
-from collections.abc import Set as AbstractSet
 from itertools import batched
 
-import trio
+import msgspec
 
-from api.admin.check.comparison import Affected, affected
+from api.admin.action import Admin
+from api.admin.check.comparison import Affected, Comparison, affected
 from api.admin.check.replicas import ReplicaCheck
 from api.admin.check.trace import trace
 from api.data.chunk_rows import Place
-from api.data.nodes import Nodes
 from api.workers.throttle import throttled
 from cluster.errors import Refused, Unavailable
-from cluster.limits import Timings
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.bucket_snapshots import EraseKey
 from metaraft.protocol.commands.chunks import Dereference
 from metaraft.protocol.commands.objects import Condition, DeleteObject
@@ -43,45 +41,45 @@ _REFERENCES = 1000
 _GONE = ("NoSuchBucket", "NoSuchKey", "NoSuchVersion", "NoSuchUpload", "PreconditionFailed")
 
 
-def require_all(silent: Iterable[str]) -> None:
-    """Raises Unavailable (DaemonsDown) if a daemon did not respond."""
-    names = ", ".join(sorted(silent))
-    if names:
-        raise Unavailable("DaemonsDown", f"{names} did not respond, and may have replicas: nothing is deleted")
+class Deletion(msgspec.Struct, frozen=True):
+    """The plan to delete `objects` for good, because they reference lost `chunks`."""
+
+    chunks: frozenset[Place]
+    objects: list[Affected]
 
 
-async def delete_lost(
-    meta: Metadata,
-    nodes: Nodes,
-    timings: Timings,
-    chunks: AbstractSet[Place],
-    accepted: Iterable[Affected],
-    on_deleted: Callable[[Affected], object],
-    on_locked: Callable[[Affected, str], object],
+def plan_deletion(comparison: Comparison) -> Deletion:
+    """Plan to delete what a comparison has listed as lost. Raises Unavailable (DaemonsDown)."""
+    _require_all(comparison.report.silent)
+    return Deletion(comparison.lost, [one for one in comparison.report.objects if one.lost])
+
+
+async def apply_deletion(
+    admin: Admin, plan: Deletion, on_deleted: Callable[[Affected], object], on_locked: Callable[[Affected, str], object]
 ) -> None:
-    """Delete each accepted object that references one of `chunks`, if that chunk is still lost. `on_locked` gets
-    each version that object lock keeps, with the reason.
+    """Delete each object of the plan that still has a lost chunk. `on_locked` gets each version that object lock keeps,
+    with the reason.
 
     Raises Unavailable (DaemonsDown) and the errors of the metadata client. `on_deleted` has then been called for each
     object that was deleted before the error.
     """
-    names = {(one.revision, one.upload_id) for one in accepted}
+    names = {(one.revision, one.upload_id) for one in plan.objects}
     found: list[tuple[Reference, set[Place]]] = []
 
     def note(reference: Reference, places: set[Place]) -> None:
         if (reference.revision, reference.upload_id.hex()) in names:
             found.append((reference, places))
 
-    await trace(meta, chunks, timings, note)
-    check = ReplicaCheck(meta, nodes, timings, lambda _count: None)
+    await trace(admin.meta, plan.chunks, note)
+    check = ReplicaCheck(admin)
     await check.space()
     for batch in batched(found, _AT_ONCE, strict=False):
         faults = await check.examine({place for _, places in batch for place in places}, thorough=True)
-        require_all(check.silent)
+        _require_all(check.silent)
         for reference, places in batch:
             one = affected(reference, places, faults)
             try:
-                if one.lost and await _delete(meta, reference, timings):
+                if one.lost and await _delete(admin.meta, reference):
                     on_deleted(one)
             except Refused as error:
                 if error.code != "ObjectLocked":
@@ -90,29 +88,29 @@ async def delete_lost(
     more = bool(found)
     while more:
         async with throttled():
-            more = (await meta.commit(Dereference(_REFERENCES), deadline=_deadline(timings))).more
+            more = (await admin.meta.commit(Dereference(_REFERENCES))).more
 
 
-async def _delete(meta: Metadata, reference: Reference, timings: Timings) -> bool:
+async def _delete(meta: MetaCalls, reference: Reference) -> bool:
     """Delete one version or upload. Returns False if it is gone or was replaced."""
     bucket, key = reference.bucket, reference.key
     try:
         if reference.upload_id:
-            await meta.commit(AbortUpload(bucket, key, reference.upload_id), deadline=_deadline(timings))
+            await meta.commit(AbortUpload(bucket, key, reference.upload_id))
             return True
         if reference.ended:
-            return await _erase(meta, reference, timings)
+            return await _erase(meta, reference)
         which = Which(None if reference.null else reference.revision)
-        found = await meta.read(GetObject(bucket, key, with_holders=False, which=which), deadline=_deadline(timings))
+        found = await meta.read(GetObject(bucket, key, with_holders=False, which=which))
         version = found.version
         if version.revision != reference.revision:
             return False
         # A null version has no id of its own. A version that replaces it meanwhile has at least another creation time.
         same = Condition(if_match=(version.etag,), if_made_ms=version.created_ms, if_size=version.size)
         command = DeleteObject(bucket, key, same, which)
-        done = await meta.commit(command, deadline=_deadline(timings), buckets={bucket: found.bucket.bucket_id})
+        done = await meta.client.commit(command, deadline=meta.deadline(), buckets={bucket: found.bucket.bucket_id})
         if found.bucket.snapshot or found.bucket.history_ms:
-            await _erase(meta, reference, timings)
+            await _erase(meta, reference)
     except Refused as error:
         if error.code in _GONE:
             return False
@@ -120,10 +118,13 @@ async def _delete(meta: Metadata, reference: Reference, timings: Timings) -> boo
     return done.existed
 
 
-async def _erase(meta: Metadata, reference: Reference, timings: Timings) -> bool:
+async def _erase(meta: MetaCalls, reference: Reference) -> bool:
     command = EraseKey(reference.bucket, reference.key, reference.revision)
-    return (await meta.commit(command, deadline=_deadline(timings))).versions > 0
+    return (await meta.commit(command)).versions > 0
 
 
-def _deadline(timings: Timings) -> float:
-    return trio.current_time() + timings.metadata_deadline_s
+def _require_all(silent: Iterable[str]) -> None:
+    """Raises Unavailable (DaemonsDown) if a daemon did not respond."""
+    names = ", ".join(sorted(silent))
+    if names:
+        raise Unavailable("DaemonsDown", f"{names} did not respond, and may have replicas: nothing is deleted")

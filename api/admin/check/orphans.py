@@ -9,13 +9,12 @@ cannot be distinguished from surplus replicas during that time.
 """
 
 import msgspec
-import trio
 
 from api.steward.orphans import HORIZONS, PAGE
 from api.workers.throttle import throttled
 from chunkd.protocol.client import ChunkClient
 from cluster.limits import Timings
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.model import COPIES_MAX, Replicated, SpaceInfo
 from metaraft.protocol.queries.chunks import FindOrphans, GetHolders
 
@@ -40,29 +39,27 @@ def replicas_move(space: SpaceInfo) -> bool:
     return space.repair is not None and (space.repair.step in ("restoring", "moving") or space.repair.made > 0)
 
 
-async def find_old_orphans(meta: Metadata, node: ChunkClient, timings: Timings) -> Orphans:
+async def find_old_orphans(meta: MetaCalls, node: ChunkClient, timings: Timings) -> Orphans:
     """Search one disk for old orphans. Raises the errors of the daemon and of the metadata client."""
     old_s = INTERVALS * HORIZONS * timings.horizon_s
     found = Orphans(node.name)
     after, more = b"", True
     while more:
         async with throttled():
-            deadline = trio.current_time() + timings.metadata_deadline_s
-            ids, more = await node.list(after, PAGE, deadline=deadline)
+            ids, more = await node.list(after, PAGE, deadline=meta.deadline())
             if not ids:
                 break
             after = ids[-1]
-            listed = await meta.read(FindOrphans(node.disk_id, ids), deadline=deadline)
+            listed = await meta.read(FindOrphans(node.disk_id, ids))
             orphans = tuple(sorted({*listed.chunk_ids}.difference(listed.known)))
-            files = await node.files(orphans, deadline=deadline) if orphans else ()
+            files = await node.files(orphans, deadline=meta.deadline()) if orphans else ()
         sizes = {
             chunk_id: file.bytes
             for chunk_id, file in zip(orphans, files, strict=True)
             if file is not None and file.age_s > old_s
         }
         for copies in range(1, COPIES_MAX + 1) if sizes else ():  # members of earlier releases leave `known` empty
-            deadline = trio.current_time() + timings.metadata_deadline_s
-            for chunk_id in (await meta.read(GetHolders(Replicated(copies), tuple(sizes)), deadline=deadline)).chunks:
+            for chunk_id in (await meta.read(GetHolders(Replicated(copies), tuple(sizes)))).chunks:
                 del sizes[chunk_id]
         found.replicas += len(sizes)
         found.bytes += sum(sizes.values())

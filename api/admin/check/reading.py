@@ -12,27 +12,21 @@ Rules:
 
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
-from itertools import batched
 from typing import NamedTuple
 
 import msgspec
 import trio
 
+from api.admin.action import Admin
 from api.client.names import Name
-from api.client.progress import Meter
-from api.data.chunk_rows import Place, read_rows
-from api.data.nodes import Nodes
+from api.data.chunk_rows import Place, batches, read_rows
 from api.steward.repair.decoding import fragments_of, read_stripe
 from api.steward.repair.located import Located
 from api.steward.repair.repair import REST_PER_COPY
 from api.workers.throttle import throttled
 from chunkd.protocol.client import ChunkClient, Verdict
 from cluster.errors import Refused, TrilithError, Unavailable
-from cluster.limits import Timings
 from cluster.tasks import open_tasks
-from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.client import Metadata
-from metaraft.protocol.model import Scheme
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk, ListReferences
 
@@ -42,8 +36,6 @@ chunk that several objects under a prefix share may be verified twice."""
 
 _AHEAD_PAGES = 20
 """How far the other daemons may be ahead of the slowest one."""
-
-_QUERIED_MAX = 1000
 
 
 class _File(NamedTuple):
@@ -80,12 +72,12 @@ class Reading:
     """One verification. `corrupt` has the names of the daemons on which each chunk was corrupt. `total` is the number
     of bytes to verify, once they are counted."""
 
-    def __init__(self, meta: Metadata, nodes: Nodes, timings: Timings, scope: Name | None, progress: Meter) -> None:
-        self._meta = meta
-        self._nodes = nodes
-        self._timings = timings
+    def __init__(self, admin: Admin, scope: Name | None) -> None:
+        self._meta = admin.meta
+        self._nodes = admin.nodes
+        self._timings = admin.config.timings
         self._scope = scope
-        self._progress = progress
+        self._progress = admin.progress
         self._unread: dict[bytes, Unread] = {}
         self.read = Read(scope="" if scope is None else str(scope))
         self.total = 0
@@ -113,10 +105,10 @@ class Reading:
             async for page in pages:
                 for disk_id in {disk_id for chunk in page for disk_id in chunk.holders}:
                     if disk_id not in queues:
-                        disks = (await self._meta.read(GetSpace(), deadline=self._deadline())).space.disks
+                        disks = (await self._meta.read(GetSpace())).space.disks
                         name = next((disk.node for disk in disks if disk.disk_id == disk_id), disk_id.hex())
-                        queues[disk_id], batches = trio.open_memory_channel[list[_File]](_AHEAD_PAGES)
-                        workers.start_soon(self._verify_disk, disk_id, name, batches)
+                        queues[disk_id], queued = trio.open_memory_channel[list[_File]](_AHEAD_PAGES)
+                        workers.start_soon(self._verify_disk, disk_id, name, queued)
                     files = [(one, file) for one in page for file in one.files if disk_id in file.holders]
                     await queues[disk_id].send([_File(file.chunk_id, file.size, one.place) for one, file in files])
                 for stripe in (chunk for chunk in page if chunk.fragments):
@@ -139,11 +131,11 @@ class Reading:
 
     # ---- one disk
 
-    async def _verify_disk(self, disk_id: bytes, name: str, batches: trio.MemoryReceiveChannel[list[_File]]) -> None:
+    async def _verify_disk(self, disk_id: bytes, name: str, queued: trio.MemoryReceiveChannel[list[_File]]) -> None:
         node = next((node for node in self._nodes.responding() if node.disk_id == disk_id), None)
         if node is None:
             self._unread[disk_id] = Unread(name, "it did not respond")
-        async for batch in batches:
+        async for batch in queued:
             left = batch
             while left and node is not None and disk_id not in self._unread:
                 try:
@@ -181,41 +173,22 @@ class Reading:
 
     # ---- the chunks
 
-    def _pages(self) -> AsyncGenerator[Sequence[ListedChunk]]:
-        return self._all_chunks() if self._scope is None else self._chunks_under(self._scope)
-
-    async def _all_chunks(self) -> AsyncGenerator[Sequence[ListedChunk]]:
-        cursor: bytes | None = b""
-        while cursor is not None:
-            async with throttled():
-                page = await self._meta.read(ListChunks(cursor), deadline=self._deadline())
-            yield page.chunks
-            cursor = page.cursor
-
-    async def _chunks_under(self, scope: Name) -> AsyncGenerator[Sequence[ListedChunk]]:
-        """The chunks of all versions and uploads under a prefix."""
-        bucket = (await self._meta.read(GetBucket(scope.bucket), deadline=self._deadline())).bucket
+    async def _pages(self) -> AsyncGenerator[Sequence[ListedChunk]]:
+        """All chunks, or those of the versions and uploads in the scope."""
+        if (scope := self._scope) is None:
+            async for found in self._meta.pages(ListChunks(), throttled):
+                yield found.chunks
+            return
+        bucket = (await self._meta.read(GetBucket(scope.bucket))).bucket
         listed: set[Place] = set()
-        cursor: bytes | None = b""
-        while cursor is not None:
-            async with throttled():
-                query = ListReferences(cursor, bucket_id=bucket.bucket_id, prefix=scope.key)
-                page = await self._meta.read(query, deadline=self._deadline())
-            new: dict[Scheme, set[bytes]] = {}
-            for one in page.references:
-                # A member of an earlier release lists the references of all buckets.
-                if one.bucket == scope.bucket and one.key.startswith(scope.key):
-                    ids = new.setdefault(one.scheme, set())
-                    ids.update(chunk_id for chunk_id in one.chunk_ids if (one.scheme, chunk_id) not in listed)
-            for scheme, ids in new.items():
-                if len(listed) < REMEMBERED_MAX:
-                    listed.update((scheme, chunk_id) for chunk_id in ids)
-                for batch in batched(sorted(ids), _QUERIED_MAX, strict=False):
-                    yield await read_rows(MetaCalls(self._meta, until=self._deadline()), scheme, batch)
-            cursor = page.cursor
-
-    def _deadline(self) -> float:
-        return trio.current_time() + self._timings.metadata_deadline_s
+        async for page in self._meta.pages(ListReferences(bucket_id=bucket.bucket_id, prefix=scope.key), throttled):
+            # A member of an earlier release lists the references of all buckets.
+            within = [one for one in page.references if one.bucket == scope.bucket and one.key.startswith(scope.key)]
+            new = {(one.scheme, chunk_id) for one in within for chunk_id in one.chunk_ids} - listed
+            if len(listed) < REMEMBERED_MAX:
+                listed |= new
+            for scheme, chunk_ids in batches(sorted(new, key=lambda place: place[1])):
+                yield await read_rows(self._meta, scheme, chunk_ids)
 
 
 def _reason(error: TrilithError) -> str:

@@ -11,30 +11,32 @@ Rules:
   difference counts only if it persists through `RECHECKS` pauses. The row and the replicas are read again after each
   pause.
 * The report names each daemon that does not respond. The check assumes that such a daemon has its replicas.
+* A disk may have replicas that the metadata does not list, for example after an older backup was restored. A repair
+  adds these replicas to the metadata and makes missing replicas (`api.steward.repair`).
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from itertools import batched
 
 import msgspec
 import trio
 
-from api.data.chunk_rows import Place, batches, read_rows
+from api.admin.action import Admin
+from api.data.chunk_rows import QUERIED_MAX, Place, batches, read_rows
 from api.data.layout import Layout, Shared
-from api.data.nodes import Nodes
 from api.steward.repair.decoding import read_stripe
-from api.steward.repair.located import Located
+from api.steward.repair.located import Found, Located
 from api.steward.repair.rebuild import find_quarantined, read_chunk
 from api.steward.repair.reconciler import SETTLE_S
 from api.steward.repair.repair import Repair
 from api.steward.repair.replicas import find_replicas
 from api.workers.throttle import throttled
-from cluster.limits import Timings
-from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.client import Metadata
+from cluster.errors import Refused
 from metaraft.protocol.commands.chunks import DropSurplus, SurplusReplica
-from metaraft.protocol.model import Scheme, SpaceInfo
-from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk
+from metaraft.protocol.commands.steward import CountUnderReplicated
+from metaraft.protocol.model import SpaceInfo
+from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 from metaraft.protocol.redundancy import redundancy
 
 RECHECKS = 2
@@ -42,8 +44,6 @@ RECHECKS = 2
 
 FAULTS_MAX = 1_000_000
 """The most chunks with differences that are examined (chosen: about 300 MB). The rest are only counted."""
-
-_QUERIED_MAX = 1000
 
 
 class Fault(msgspec.Struct, frozen=True):
@@ -85,50 +85,89 @@ class ReplicaCheck:
 
     `silent` names the daemons that did not respond or whose disk is not in use. `chunks` counts the compared chunks.
     `beyond` and `crowded_beyond` count the chunks that lack replicas or are crowded, and exceed `FAULTS_MAX`.
+    `unregistered` counts the needed replicas that the rows do not list. A repair has `added` such replicas to the rows,
+    and `made` new ones.
+
+    `without` is a disk id. It limits the scan to the chunks of that disk, which are searched on the other disks.
     """
 
-    def __init__(self, meta: Metadata, nodes: Nodes, timings: Timings, on_chunks: Callable[[int], object]) -> None:
-        self._meta = meta
-        self._timings = timings
-        self._on_chunks = on_chunks
-        self._disks = {node.disk_id: node for node in nodes.up()}
-        self._all_nodes = nodes
+    def __init__(self, admin: Admin, without: bytes | None = None) -> None:
+        self._admin = admin
+        self._meta = admin.meta
+        self._timings = admin.config.timings
+        self._repair = Repair(admin.meta.client, self._timings)
+        self._without = without
+        self._disks = {node.disk_id: node for node in admin.nodes.up() if node.disk_id != without}
         self._names: dict[bytes, str] = {}
         self.layout = Layout(())
-        self.silent = set(nodes.not_up())
+        self.silent = set(admin.nodes.not_up())
         self.chunks = 0
         self.beyond = 0
         self.crowded_beyond = 0
+        self.unregistered = self.added = self.made = 0
 
     async def space(self) -> SpaceInfo:
         """Read the current revision and the disks. If no daemon serves a disk, add the disk's node to `silent`."""
-        found = (await self._meta.read(GetSpace(), deadline=self._deadline())).space
-        self.layout = Layout.of(found, self._all_nodes)
+        found = await self._admin.space()
+        self.layout = Layout.of(found, self._admin.nodes)
         self._names = {disk.disk_id: disk.node for disk in found.disks}
         self.silent |= {
             disk.node for disk in found.disks if disk.state != "removed" and disk.disk_id not in self._disks
         }
         return found
 
-    async def run(self) -> dict[Place, Fault]:
-        """Compare all chunks. Raises the errors of the metadata client."""
-        await self.space()
-        suspects: list[Place] = []
-        cursor: bytes | None = b""
-        while cursor is not None:
+    async def scan(self, visit: Callable[[Located], object], *, repair: bool, everywhere: bool) -> None:
+        """Locate each chunk, repair it if `repair` is set, and pass it to `visit`. `everywhere` is as for `_find`."""
+        self._admin.progress.start("chunks", None)
+        async for page in self._meta.pages(ListChunks(), throttled):
+            chunks = [chunk for chunk in page.chunks if self._without is None or self._without in chunk.holders]
             async with throttled():
-                page = await self._meta.read(ListChunks(cursor), deadline=self._deadline())
-                found = await self._compare(page.chunks)
-            for place, fault in found.items():
-                # Crowded chunks get only half of the room, so that they do not hide lost ones.
-                if len(suspects) < (FAULTS_MAX if fault.is_short else FAULTS_MAX // 2):
-                    suspects.append(place)
-                else:
-                    self.beyond += fault.is_short
-                    self.crowded_beyond += bool(fault.crowded)
-            self.chunks += len(page.chunks)
-            self._on_chunks(len(page.chunks))
-            cursor = page.cursor
+                there = await self._find(chunks, everywhere=everywhere)
+                located = [Located.of(chunk, there) for chunk in chunks]
+                # If enough disks have a file, its unlisted replicas are surplus, such as those on a drained disk.
+                unknown = [(file, file.unknown(there)) for one in located for file in one.files if file.is_short]
+                self.unregistered += sum(len(disks) for _, disks in unknown)
+                if repair:
+                    self.added += await self._repair.report(unknown, self._disks.values())
+                    await self._restore(located)
+            for one in located:
+                visit(one)
+            self.chunks += len(chunks)
+            self._admin.progress.add(len(page.chunks))
+
+    async def _restore(self, located: Sequence[Located]) -> None:
+        """Make missing files. A lost chunk is first rebuilt from the valid blocks of its corrupt files, if possible."""
+        disks = tuple(self._disks.values())
+        if lost := [one for one in located if one.confirmed().state == "lost"]:
+            quarantined = await find_quarantined(disks, self._timings, lambda _disk_id: None)
+            for one in lost:
+                if quarantined.may_have(one.chunk):
+                    self.made += await self._repair.salvage(one, disks)
+        # A disk that is down is expected to return.
+        self.made += await self._repair.restore([one for one in located if one.expected().lacking], disks)
+
+    async def store_count(self, before: SpaceInfo, lacking: int, lost: int) -> None:
+        """Store the number of under-replicated chunks in the metadata, where the status and the steward read it, unless
+        a part of the cluster was left out. `before` is the space before the scan."""
+        if self._without is None and not self.silent and (lacking or before.under_replicated is not None):
+            with suppress(Refused):  # by a cluster at level 1
+                await self._meta.commit(CountUnderReplicated(before.revision, lacking, lost))
+
+    async def run(self, *, repair: bool = False) -> dict[Place, Fault]:
+        """Scan all chunks, and return the differences that persist. Call `space` first."""
+        suspects: list[Place] = []
+
+        def note(one: Located) -> None:
+            if (fault := self._fault(one, {}, {})) is None:
+                return
+            # Crowded chunks get only half of the room, so that they do not hide lost ones.
+            if len(suspects) < (FAULTS_MAX if fault.is_short else FAULTS_MAX // 2):
+                suspects.append(one.chunk.place)
+            else:
+                self.beyond += fault.is_short
+                self.crowded_beyond += bool(fault.crowded)
+
+        await self.scan(note, repair=repair, everywhere=repair)
         faults: dict[Place, Fault] = {}
         for _ in range(RECHECKS if suspects else 0):
             await trio.sleep(SETTLE_S)
@@ -148,14 +187,14 @@ class ReplicaCheck:
         faults: dict[Place, Fault] = {}
         for scheme, chunk_ids in batches(places):
             async with throttled():
-                chunks = await self._rows(scheme, chunk_ids)
-                found = await self._compare(chunks, quarantined.replicas)
+                chunks = await read_rows(self._meta, scheme, chunk_ids)
+                there = await self._find(chunks, everywhere=True)
                 for chunk in chunks:
-                    fault = found.get(chunk.place)
-                    if fault is not None and fault.lost and (thorough or quarantined.may_have(chunk)):
-                        readable = await self._is_readable(chunk)
-                        found[chunk.place] = msgspec.structs.replace(fault, readable=readable, lost=not readable)
-            faults |= found
+                    if (fault := self._fault(Located.of(chunk, there), there, quarantined.replicas)) is None:
+                        continue
+                    if fault.lost and (thorough or quarantined.may_have(chunk)) and await self._is_readable(chunk):
+                        fault = msgspec.structs.replace(fault, readable=True, lost=False)
+                    faults[chunk.place] = fault
         return faults
 
     async def _is_readable(self, chunk: ListedChunk) -> bool:
@@ -176,11 +215,10 @@ class ReplicaCheck:
         of the confirmed replicas was verified, because its valid blocks may otherwise be needed. Raises Refused
         (LevelTooLow).
         """
-        repair = Repair(self._meta, self._timings)
         quarantined = await find_quarantined(tuple(self._disks.values()), self._timings, self._note_silent)
         for scheme, chunk_ids in batches(places):
             async with throttled():
-                chunks = await self._rows(scheme, chunk_ids)
+                chunks = await read_rows(self._meta, scheme, chunk_ids)
                 there = await self._find(chunks)
                 excess: list[SurplusReplica] = []
                 for one in (Located.of(chunk, there) for chunk in chunks):
@@ -188,49 +226,36 @@ class ReplicaCheck:
                         file, good = found.file, tuple(sorted(found.confirmed))
                         lacking = [disk for disk in file.holders if disk not in found.there]
                         sources = [self._disks[disk] for disk in good]
-                        if lacking and (not quarantined.may_have(file) or await repair.verify(file, sources)):
+                        if lacking and (not quarantined.may_have(file) or await self._repair.verify(file, sources)):
                             excess += [SurplusReplica(file.chunk_id, disk, good) for disk in lacking]
-                for batch in batched(excess, _QUERIED_MAX, strict=False):
-                    await self._meta.commit(DropSurplus(scheme, batch), deadline=self._deadline())
+                for batch in batched(excess, QUERIED_MAX, strict=False):
+                    await self._meta.commit(DropSurplus(scheme, batch))
 
-    async def _rows(self, scheme: Scheme, chunk_ids: tuple[bytes, ...]) -> list[ListedChunk]:
-        return await read_rows(MetaCalls(self._meta, until=self._deadline()), scheme, chunk_ids)
-
-    async def _compare(
-        self, chunks: Sequence[ListedChunk], corrupt: Mapping[bytes, set[bytes]] | None = None
-    ) -> dict[Place, Fault]:
-        """Return the chunks that lack replicas or are crowded.
-
-        `corrupt` has the ids of the corrupt replicas on each disk. If it is given, all disks are searched, not only
-        those in a chunk's row.
-        """
-        there = await self._find(chunks, everywhere=corrupt is not None)
-        faults = {}
-        for chunk in chunks:
-            one = Located.of(chunk, there)
-            lacking = [(disk, at.file.chunk_id) for at in one.files for disk in at.file.holders if disk not in at.there]
-            found = one.expected()
-            shared, crowded = self.layout.crowding(chunk.scheme, *chunk.file_holders) or (None, ())
-            if not lacking and found.state == "whole" and not crowded:
-                continue
-            quarantined = {(disk, name) for disk, name in lacking if name in (corrupt or {}).get(disk, ())}
-            others = [at.unknown(there) for at in one.files]
-            anywhere = [at.there | more for at, more in zip(one.files, others, strict=True)]
-            faults[chunk.place] = Fault(
-                chunk_id=chunk.chunk_id.hex(),
-                good=found.good,
-                required=chunk.scheme.disks,
-                missing=self._nodes(disk for disk, name in lacking if (disk, name) not in quarantined),
-                corrupt=self._nodes(disk for disk, _ in quarantined),
-                unregistered=self._nodes(disk for more in others for disk in more),
-                crowded=crowded,
-                shared=shared,
-                lost=redundancy(chunk.scheme, anywhere).state == "lost",
-                needed=found.needed,
-                doubled=found.good + found.lacking - chunk.scheme.disks if chunk.fragments else 0,
-                coded=bool(chunk.fragments),
-            )
-        return faults
+    def _fault(self, one: Located, there: Found, corrupt: Found) -> Fault | None:
+        """The fault of a chunk, if any. `there` has the good files of each disk, and `corrupt` the corrupt ones."""
+        chunk = one.listed()
+        lacking = [(disk, at.file.chunk_id) for at in one.files for disk in at.file.holders if disk not in at.there]
+        found = one.expected()
+        shared, crowded = self.layout.crowding(chunk.scheme, *chunk.file_holders) or (None, ())
+        if not lacking and found.state == "whole" and not crowded:
+            return None
+        quarantined = {(disk, name) for disk, name in lacking if name in corrupt.get(disk, ())}
+        others = [at.unknown(there) for at in one.files]
+        anywhere = [at.there | more for at, more in zip(one.files, others, strict=True)]
+        return Fault(
+            chunk_id=chunk.chunk_id.hex(),
+            good=found.good,
+            required=chunk.scheme.disks,
+            missing=self._nodes(disk for disk, name in lacking if (disk, name) not in quarantined),
+            corrupt=self._nodes(disk for disk, _ in quarantined),
+            unregistered=self._nodes(disk for more in others for disk in more),
+            crowded=crowded,
+            shared=shared,
+            lost=redundancy(chunk.scheme, anywhere).state == "lost",
+            needed=found.needed,
+            doubled=found.good + found.lacking - chunk.scheme.disks if chunk.fragments else 0,
+            coded=bool(chunk.fragments),
+        )
 
     async def _find(self, chunks: Sequence[ListedChunk], *, everywhere: bool = False) -> dict[bytes, set[bytes]]:
         """Return, for each disk that responds, which of the chunks it has.
@@ -239,10 +264,10 @@ class ReplicaCheck:
         """
         files = [file for chunk in chunks for file in chunk.files]
         wanted = {
-            node: [file.chunk_id for file in files if everywhere or disk_id in file.holders]
+            node: [*dict.fromkeys(file.chunk_id for file in files if everywhere or disk_id in file.holders)]
             for disk_id, node in self._disks.items()
         }
-        there = await find_replicas(wanted, self._deadline())
+        there = await find_replicas(wanted, self._meta.deadline())
         for node, chunk_ids in wanted.items():
             if chunk_ids and node.disk_id not in there:
                 self._note_silent(node.disk_id)
@@ -255,6 +280,3 @@ class ReplicaCheck:
 
     def _nodes(self, disks: Iterable[bytes]) -> tuple[str, ...]:
         return tuple(sorted({self._names.get(disk, disk.hex()) for disk in disks}))
-
-    def _deadline(self) -> float:
-        return trio.current_time() + self._timings.metadata_deadline_s

@@ -3,12 +3,10 @@
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 
-import trio
-
 from api.data.chunk_rows import Place
+from api.http.version_ids import version_id
 from api.workers.throttle import throttled
-from cluster.limits import Timings
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.chunks import ListReferences, Reference
 
 type OnObject = Callable[[Reference, set[Place]], object]
@@ -16,17 +14,13 @@ type OnObject = Callable[[Reference, set[Place]], object]
 identifies the object: its `chunk_ids` may be just a part of the object's chunks."""
 
 
-async def trace(meta: Metadata, places: AbstractSet[Place], timings: Timings, on_object: OnObject) -> None:
+async def trace(meta: MetaCalls, places: AbstractSet[Place], on_object: OnObject) -> None:
     """Find all versions and uploads that reference one of these chunks. Raises the errors of the metadata client."""
     if not places:
         return
     last: Reference | None = None
     found: set[Place] = set()
-    cursor: bytes | None = b""
-    while cursor is not None:
-        async with throttled():
-            deadline = trio.current_time() + timings.metadata_deadline_s
-            page = await meta.read(ListReferences(cursor), deadline=deadline)
+    async for page in meta.pages(ListReferences(), throttled):
         for reference in page.references:
             hit = {(reference.scheme, chunk_id) for chunk_id in reference.chunk_ids} & places
             if not hit:
@@ -36,9 +30,13 @@ async def trace(meta: Metadata, places: AbstractSet[Place], timings: Timings, on
                     on_object(last, found)
                 last, found = reference, set()
             found |= hit
-        cursor = page.cursor
     if last is not None:
         on_object(last, found)
+
+
+def version_of(reference: Reference) -> str:
+    """The id of the version; empty for an upload."""
+    return "" if reference.upload_id else version_id(reference.revision, reference.null)
 
 
 def _object(reference: Reference) -> tuple[str, str, int, bytes]:

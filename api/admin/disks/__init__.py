@@ -1,1 +1,1 @@
-"""Adds, changes, drains, removes and replaces disks, and gives them to storage classes."""
+"""Adds, changes, drains, removes and replaces disks."""

@@ -1,4 +1,4 @@
-"""Restores a removed disk if chunks have no replica without it.
+"""Finds the chunks that need a disk, and restores a removed disk if chunks have no replica without it.
 
 A check before the removal cannot rule this out. An upload that began earlier may finish with a replica on that disk
 alone, and the steward may drop a replica that the check found on another disk. So the chunk rows are read again after
@@ -9,20 +9,24 @@ not, because it protects nothing, and its removal starts the repair.
 """
 
 from collections.abc import Callable, Iterable
-from itertools import batched
 
-from api.admin.disks.movement import deadline
-from api.data.chunk_rows import read_rows
+from api.admin.action import Admin
+from api.admin.check.consistency import Report, check_consistency
+from api.data.chunk_rows import Place, batches, read_rows
 from api.workers.throttle import throttled
-from cluster.config import Config
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.disks import RemoveDisk
-from metaraft.protocol.model import Scheme, SpaceInfo
+from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 from metaraft.protocol.redundancy import redundancy
 
-_QUERIED_MAX = 1000
+
+async def look_elsewhere(admin: Admin, disk_id: bytes, name: str) -> tuple[Report, tuple[bytes, ...]]:
+    """Look for the chunks of daemon `name`'s disk on the other disks. Also returns the ids of these disks."""
+    others = tuple(node.disk_id for node in admin.nodes.up() if node.disk_id != disk_id)
+    report = await check_consistency(admin, without=disk_id)
+    report.silent = [other for other in report.silent if other != name]
+    return report, others
 
 
 def removed_disks(info: SpaceInfo, node: str, first: bytes) -> list[bytes]:
@@ -37,8 +41,7 @@ def has_replica(chunk: ListedChunk) -> bool:
 
 
 async def restore_if_needed(
-    meta: Metadata,
-    config: Config,
+    meta: MetaCalls,
     disks: Iterable[bytes],
     others: tuple[bytes, ...] = (),
     is_safe: Callable[[ListedChunk], bool] = has_replica,
@@ -48,40 +51,26 @@ async def restore_if_needed(
     The restored disk is in the state "draining". `others` is passed to `RemoveDisk`.
     """
     disks = tuple(disks)
-    lost_before: set[bytes] = set()
-    while disks and (lost := await _unsafe(meta, config, is_safe, lost_before)):
+    lost_before: set[Place] = set()
+    while disks and (lost := await _unsafe(meta, is_safe, lost_before)):
         for disk_id in disks:
-            await meta.commit(RemoveDisk(disk_id, restore=True), deadline=deadline(config))
-            if await _holds_any(meta, config, disk_id, lost):
+            await meta.commit(RemoveDisk(disk_id, restore=True))
+            if await _holds_any(meta, disk_id, lost):
                 return disk_id
-            await meta.commit(RemoveDisk(disk_id, others), deadline=deadline(config))
-        lost_before.update(*lost.values())
+            await meta.commit(RemoveDisk(disk_id, others))
+        lost_before.update(lost)
     return None
 
 
-async def _unsafe(
-    meta: Metadata, config: Config, is_safe: Callable[[ListedChunk], bool], but: set[bytes]
-) -> dict[Scheme, list[bytes]]:
-    """The referenced chunks that are not safe, by scheme."""
-    found: dict[Scheme, list[bytes]] = {}
-    cursor: bytes | None = b""
-    while cursor is not None:
-        async with throttled():
-            page = await meta.read(ListChunks(cursor), deadline=deadline(config))
-        for chunk in page.chunks:
-            if not is_safe(chunk) and chunk.chunk_id not in but:
-                found.setdefault(chunk.scheme, []).append(chunk.chunk_id)
-        cursor = page.cursor
-    return found
+async def _unsafe(meta: MetaCalls, is_safe: Callable[[ListedChunk], bool], but: set[Place]) -> list[Place]:
+    """The referenced chunks that are not safe."""
+    pages = meta.pages(ListChunks(), throttled)
+    return [chunk.place async for page in pages for chunk in page.chunks if not (is_safe(chunk) or chunk.place in but)]
 
 
-async def _holds_any(meta: Metadata, config: Config, disk_id: bytes, chunks: dict[Scheme, list[bytes]]) -> bool:
+async def _holds_any(meta: MetaCalls, disk_id: bytes, chunks: Iterable[Place]) -> bool:
     """Whether the metadata names the disk for one of the chunks."""
-    for scheme, chunk_ids in chunks.items():
-        for batch in batched(chunk_ids, _QUERIED_MAX, strict=False):
-            if any(
-                disk_id in chunk.holders
-                for chunk in await read_rows(MetaCalls(meta, until=deadline(config)), scheme, batch)
-            ):
-                return True
+    for scheme, chunk_ids in batches(chunks):
+        if any(disk_id in chunk.holders for chunk in await read_rows(meta, scheme, chunk_ids)):
+            return True
     return False

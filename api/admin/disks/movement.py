@@ -1,24 +1,22 @@
-"""Estimates how much data a change of disks moves, by comparing each chunk's placement before and after the change."""
+"""What a change of disks costs: the data that moves, and the protection that is lost."""
 
 import math
-from collections.abc import Callable, Collection, Iterable
-from typing import Any
+from collections.abc import Callable, Collection, Iterable, Iterator
 
 import msgspec
-import trio
 
+from api.admin.action import Admin
 from api.data.coding.bucket_schemes import buckets_by_scheme, schemes_in_use
 from api.data.coding.placement import not_carried
-from api.data.nodes import Nodes
+from api.data.layout import Layout, Site
 from api.steward.repair.replica_plan import DiskSet
 from api.workers.throttle import throttled
-from cluster.config import Config
+from cluster.config import Config, address
+from cluster.ports import host_of
 from cluster.text import human_bytes, human_seconds
-from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.classes import CLASS_NAMES, new_shortage, taking_disks
-from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Coded, Disk, Replicated, SpaceInfo, scheme_for
-from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk
+from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
 
@@ -39,59 +37,57 @@ class Movement(msgspec.Struct):
         )
 
 
-async def leaving(meta: Metadata, config: Config, disk_id: bytes, on_chunks: Callable[[int], Any]) -> Movement:
+async def leaving(admin: Admin, disk_id: bytes) -> Movement:
     """The replicas that must be copied before a disk can be removed, which are all replicas on that disk."""
-    return await _sum(meta, config, lambda chunk: sum(disk_id in file.holders for file in chunk.files), on_chunks)
+    return await _sum(admin, lambda chunk: sum(disk_id in file.holders for file in chunk.files))
 
 
-async def rebalancing(
-    meta: Metadata, config: Config, before: Iterable[Disk], after: Iterable[Disk], on_chunks: Callable[[int], Any]
-) -> Movement:
-    """The replicas that must be made when the disks change from `before` to `after`."""
-    old, new = (DiskSet.of(disks, 0, math.inf) for disks in (before, after))
+async def rebalancing(admin: Admin, *changed: Disk) -> Movement:
+    """The replicas that must be made for new or changed disks, by each chunk's placement before and after."""
+    before = (await admin.space()).disks
+    old, new = (DiskSet.of(disks, 0, math.inf) for disks in (before, _after(before, *changed)))
 
     def moves(chunk: ListedChunk) -> int:
         now, then = ({*disks.order(chunk, disks.zones.by_disk.keys())[: chunk.scheme.disks]} for disks in (old, new))
         return len(then - now - {*chunk.holders})
 
-    return await _sum(meta, config, moves, on_chunks)
+    return await _sum(admin, moves)
 
 
-async def _sum(
-    meta: Metadata, config: Config, moves: Callable[[ListedChunk], int], on_chunks: Callable[[int], Any]
-) -> Movement:
+async def _sum(admin: Admin, moves: Callable[[ListedChunk], int]) -> Movement:
     found = Movement()
-    cursor: bytes | None = b""
-    while cursor is not None:
-        async with throttled():
-            page = await meta.read(ListChunks(cursor), deadline=deadline(config))
-            for chunk in page.chunks:
-                replicas = moves(chunk)
-                found.replicas += replicas
-                found.bytes += replicas * chunk.files[0].size
-        on_chunks(len(page.chunks))
-        cursor = page.cursor
+    admin.progress.start("chunks", None)
+    async for page in admin.meta.pages(ListChunks(), throttled):
+        for chunk in page.chunks:
+            replicas = moves(chunk)
+            found.replicas += replicas
+            found.bytes += replicas * chunk.files[0].size
+        admin.progress.add(len(page.chunks))
     return found
 
 
-async def why_needed(meta: Metadata, nodes: Nodes, config: Config, disk: Disk, size: int) -> str | None:
+def _after(disks: Iterable[Disk], *changed: Disk) -> list[Disk]:
+    return [*{disk.disk_id: disk for disk in (*disks, *changed)}.values()]
+
+
+async def why_needed(admin: Admin, disk: Disk, size: int) -> str | None:
     """Why the other disks cannot take over from this one, which has `size` bytes; None if they can."""
-    info = await nodes.space.read(since=trio.current_time())
+    info = await admin.space()
     others = {each.disk_id: each.node for each in taking_disks(info.disks, disk.pool)}
     others.pop(disk.disk_id, None)
-    copies, bucket = (0, "") if disk.pool else await copies_needed(meta, config)
+    copies, bucket = (0, "") if disk.pool else await copies_needed(admin)
     if len(others) < copies:
         return f"{len(others)} other disks take chunks, and bucket {bucket} has {copies} copies of each"
     if copies > 1 and (reason := loses_zone(info, disk)):
         return reason
-    if reason := await loses_coding(meta, config, info.disks, msgspec.structs.replace(disk, weight=0)):
+    if reason := await loses_coding(admin, info.disks, msgspec.structs.replace(disk, weight=0)):
         return reason
     working = {
         state.disk_id: state.status.bytes_free
-        for state in nodes.status()
+        for state in admin.nodes.status()
         if state.connected and state.status is not None and state.status.state == "ok"
     }
-    free = [max(0, working[other] - config.limits.disk_reserve_bytes) for other in others if other in working]
+    free = [max(0, working[other] - admin.config.limits.disk_reserve_bytes) for other in others if other in working]
     if sum(free) < size:
         return f"the other disks have {human_bytes(sum(free))} free, and {human_bytes(size)} must be moved"
     scheme, subject = Replicated(max(1, copies)), f"bucket {bucket}"
@@ -125,22 +121,40 @@ def loses_zone(info: SpaceInfo, disk: Disk) -> str | None:
     )
 
 
-async def copies_needed(meta: Metadata, config: Config) -> tuple[int, str]:
+def zone_warnings(config: Config, disks: Iterable[Disk], changed: Disk) -> Iterator[str]:
+    """What the zone of a new or changed disk costs in protection. `disks` are those before the change."""
+    before = [disk for disk in disks if disk.state != "removed"]
+    after = [*(disk for disk in before if disk.disk_id != changed.disk_id), changed]
+    configured = {node.name: node.dial or node.listen for node in config.chunkd}
+    sites = []
+    for disk in after:
+        place = configured.get(disk.node, disk.address)
+        sites.append(Site(disk.node, disk.disk_id, disk.zone, place and host_of(address(place, config.base))))
+    for wrong in Layout(sites).wrong_zones(config.copies):
+        if changed.node in (wrong.name, wrong.beside):
+            yield wrong.describe(config.base)
+    if Zones.of(after).count < ZONES_MIN <= Zones.of(before).count:
+        yield (
+            f"this leaves fewer than {ZONES_MIN} zones, so a write may be stored in one zone alone and be lost with it"
+        )
+
+
+async def copies_needed(admin: Admin) -> tuple[int, str]:
     """The largest number of copies that a bucket has, and the name of that bucket. Coded buckets have copies of their
     small objects."""
-    buckets = await buckets_by_scheme(MetaCalls(meta, until=deadline(config)))
+    buckets = await buckets_by_scheme(admin.meta)
     return max(((scheme_for(scheme, 0).disks, names[-1]) for scheme, names in buckets.items()), default=(0, ""))
 
 
-async def loses_coding(meta: Metadata, config: Config, disks: Collection[Disk], changed: Disk) -> str | None:
+async def loses_coding(admin: Admin, disks: Collection[Disk], changed: Disk) -> str | None:
     """Why the disks would not carry the coding of a bucket or the scheme of a class after the change of one of them,
     or None. A change that leaves as much room is harmless, so a layout that is too small can be corrected in steps."""
-    after = [changed if disk.disk_id == changed.disk_id else disk for disk in disks]
+    after = _after(disks, changed)
 
     def room(scheme: Coded, some: Collection[Disk]) -> int:
         return Zones.of(some).fragments_max(scheme, [disk.disk_id for disk in taking_disks(some, 0)])
 
-    for scheme, names in (await schemes_in_use(MetaCalls(meta, until=deadline(config)))).items():
+    for scheme, names in (await schemes_in_use(admin.meta)).items():
         if (
             isinstance(scheme, Coded)
             and (reason := not_carried(scheme, after))
@@ -149,13 +163,8 @@ async def loses_coding(meta: Metadata, config: Config, disks: Collection[Disk], 
             if not names:
                 return f"objects that await their rewrite would lose their protection: {reason}"
             return f"bucket {names[0]} would lose its protection: {reason}"
-    classes = (await meta.read(GetSpace(), deadline=deadline(config))).space.classes.values()
+    classes = (await admin.space()).classes.values()
     schemes = [one.storage_class.scheme for one in classes]
     # Without classes STANDARD has all zones of the cluster, and `loses_zone` checks them.
-    reason = new_shortage([*schemes, Replicated(config.copies)], disks, after) if schemes else None
+    reason = new_shortage([*schemes, Replicated(admin.config.copies)], disks, after) if schemes else None
     return reason and f"a class would lose its protection: {reason}"
-
-
-def deadline(config: Config) -> float:
-    """The deadline of a call to the metadata."""
-    return trio.current_time() + config.timings.metadata_deadline_s

@@ -6,7 +6,6 @@ from collections.abc import Collection, Mapping
 import msgspec
 import trio
 
-from api.admin.disks.movement import deadline
 from api.data.nodes import NodeState
 from api.data.space import disks_in_use, disks_of_node, host_of_disk
 from cluster.config import Address, Config, TcpAddress, address
@@ -14,6 +13,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.node_keys.registry import Registry
 from cluster.ports import host_of
 from metaraft.protocol.addresses import dial_address, with_members
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient, Metadata
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.messages import Method, decode_members
@@ -138,7 +138,7 @@ async def publish_addresses(meta: Metadata, config: Config, info: SpaceInfo) -> 
             place = node.dial or node.listen
             if not disk.address or (host_of(address(place, config.base)) and not host_of_disk(disk)):
                 located = msgspec.structs.replace(disk, address=place)
-                await meta.commit(RegisterDisk(located), deadline=deadline(config))
+                await MetaCalls(meta, config.timings).commit(RegisterDisk(located))
 
 
 def describe_survival(members: Collection[MemberPlace]) -> str:

@@ -6,14 +6,16 @@ from collections.abc import Iterator
 import click
 import trio
 
+from api.admin.action import Admin
+from api.admin.check import consistency
 from api.admin.check.comparison import Affected, Comparison, Report
-from api.admin.check.lost import delete_lost, require_all
+from api.admin.check.lost import Deletion, apply_deletion, plan_deletion
 from api.admin.check.reading import Read, Reading
 from api.admin.check.replicas import Fault
 from api.cli.check.counters import compare_counters
 from api.cli.options import TEXT, config_of, directory_argument, json_option, yes_option
 from api.cli.output import command, confirm, meter, print_json, say
-from api.cli.session import operate
+from api.cli.session import administer, operate
 from api.client.names import Name, parse
 from api.client.progress import shown
 from api.data.nodes import Nodes
@@ -30,7 +32,7 @@ from metaraft.protocol.model import Which
 _PROGRESS_S = 60.0
 """Interval of the lines of progress, for a log file."""
 
-_SHOWN_MAX = 1000
+SHOWN_MAX = 1000
 """The most objects that the text output lists. The JSON output lists more."""
 
 _CHUNKS_SHOWN_MAX = 3
@@ -71,14 +73,13 @@ def check(directory: str | None, read: str | None, repair: bool, delete_lost: bo
     comparison = _compare(config, None if read is None else _read(config, scope), repair=repair)
     report = comparison.report
     if delete_lost and report.objects_lost:
-        require_all(report.silent)
-        accepted = [one for one in report.objects if one.lost]
+        plan = plan_deletion(comparison)
         if not yes:
-            for line in _objects(report, accepted):
+            for line in _objects(report, plan.objects):
                 say(line)
-            say(f"Versions and uploads with lost chunks, to be deleted for good: {len(accepted)}")
+            say(f"Versions and uploads with lost chunks, to be deleted for good: {len(plan.objects)}")
             confirm("nothing was deleted")
-        deleted = _delete(config, comparison, accepted, as_json=as_json)
+        deleted = _delete(config, plan, as_json=as_json)
         report = _compare(config, None, repair=False).report
         report.deleted, report.made, report.added = deleted, comparison.report.made, comparison.report.added
         report.read, report.damaged = comparison.report.read, comparison.report.damaged
@@ -94,7 +95,7 @@ def check(directory: str | None, read: str | None, repair: bool, delete_lost: bo
 
 def _read(config: Config, scope: Name | None) -> Reading:
     async def act(meta: MetaClient, nodes: Nodes) -> Reading:
-        reading = Reading(meta, nodes, config.timings, scope, progress)
+        reading = Reading(Admin(config, meta, nodes, progress), scope)
         async with open_tasks() as nursery:
             if not progress.is_shown:
                 nursery.start_soon(_say_progress, reading)
@@ -123,31 +124,20 @@ async def _say_progress(reading: Reading) -> None:
 
 def _compare(config: Config, reading: Reading | None, *, repair: bool) -> Comparison:
     counters = compare_counters(config)
-    with meter(in_bytes=False) as progress:
-        progress.start("chunks", None)
-
-        async def act(meta: MetaClient, nodes: Nodes) -> Comparison:
-            comparison = Comparison(meta, nodes, config.timings, counters, progress.add, reading)
-            await comparison.run(repair=repair)
-            return comparison
-
-        return operate(config, act)
+    return administer(config, lambda admin: Comparison(admin, counters, reading).run(repair=repair))
 
 
-def _delete(config: Config, comparison: Comparison, accepted: list[Affected], *, as_json: bool) -> list[Affected]:
+def _delete(config: Config, plan: Deletion, *, as_json: bool) -> list[Affected]:
     deleted: list[Affected] = []
 
     def on_deleted(one: Affected) -> None:
         deleted.append(one)
-        (say if as_json else click.echo)(f"deleted {_name(one)}")
+        (say if as_json else click.echo)(f"deleted {name_of(one)}")
 
     def on_locked(one: Affected, reason: str) -> None:
-        say(f"kept {_name(one)}: {reason}")
+        say(f"kept {name_of(one)}: {reason}")
 
-    async def act(meta: MetaClient, nodes: Nodes) -> None:
-        await delete_lost(meta, nodes, config.timings, comparison.lost, accepted, on_deleted, on_locked)
-
-    operate(config, act)
+    administer(config, lambda admin: apply_deletion(admin, plan, on_deleted, on_locked), quiet=True)
     return deleted
 
 
@@ -157,8 +147,8 @@ def _delete(config: Config, comparison: Comparison, accepted: list[Affected], *,
 def _print(report: Report, folder: str) -> None:
     for line in _objects(report, report.objects):
         click.echo(line)
-    if report.objects_affected > _SHOWN_MAX:
-        click.echo(f"... and {report.objects_affected - _SHOWN_MAX} more; --json names up to 100,000")
+    if report.objects_affected > SHOWN_MAX:
+        click.echo(f"... and {report.objects_affected - SHOWN_MAX} more; --json names up to 100,000")
     for orphans in report.orphans:
         click.echo(
             f"{orphans.node}: {plural(orphans.replicas, 'orphan')} with {human_bytes(orphans.bytes)} that should "
@@ -218,7 +208,7 @@ def _summary(report: Report) -> str:
         (len(report.counters.lifecycle), "wrong row of lifecycle rules", "wrong rows of lifecycle rules"),
         (len(report.counters.rewrites), "wrong row of a rewrite", "wrong rows of rewrites"),
         (len(report.counters.classes), "wrong count of a class", "wrong counts of classes"),
-        (len(report.counters.past), "fault in the past of a bucket", "faults in the past of buckets"),
+        (len(report.counters.past), "fault in snapshots", "faults in snapshots"),
     )
     found = [f"{count} {what}" for what, count in counts.items() if count]
     found += [plural(count, one, many) for count, one, many in others if count]
@@ -229,23 +219,25 @@ def _summary(report: Report) -> str:
 
 
 def _objects(report: Report, objects: list[Affected]) -> Iterator[str]:
-    """Yield a line for each of the first `_SHOWN_MAX` objects. The line says what is wrong with the object's chunks."""
+    """Yield a line for each of the first `SHOWN_MAX` objects. The line says what is wrong with the object's chunks."""
     repaired = "" if report.silent or report.beyond else ", and is repaired"  # unless it is among the faults
     wrong = {one.chunk_id: f"was corrupt on {', '.join(one.corrupt)}{repaired}" for one in report.damaged}
     wrong |= dict.fromkeys(report.disagreeing, "has fragments that disagree")
     wrong |= {fault.chunk_id: _fault(fault) for fault in report.faults}
     for one in report.counters.chunks:
         wrong.setdefault(one.chunk_id, _count(one.found, one.stored))
-    for affected in objects[:_SHOWN_MAX]:
+    for affected in objects[:SHOWN_MAX]:
         shown_ids = affected.chunk_ids[:_CHUNKS_SHOWN_MAX]
         chunks = [f"chunk {chunk_id} {wrong.get(chunk_id, '')}".rstrip() for chunk_id in shown_ids]
         if affected.chunks > len(chunks):
             chunks.append(plural(affected.chunks - len(chunks), "more chunk"))
-        yield f"{_name(affected)}: {'; '.join(chunks)}"
+        yield f"{name_of(affected)}: {'; '.join(chunks)}"
 
 
-def _name(one: Affected) -> str:
-    what = f"upload {one.upload_id}" if one.upload_id else f"{'past ' * one.ended}version {one.version_id}"
+def name_of(one: Affected | consistency.Affected | Keyless) -> str:
+    """The name of a version or an upload in a report."""
+    version = which_id(Which(one.revision)) if isinstance(one, Keyless) else one.version_id
+    what = f"upload {one.upload_id}" if one.upload_id else f"{'preserved ' * one.ended}version {version}"
     return f"{shown(one.bucket)}/{shown(one.key)} {what}"
 
 
@@ -277,7 +269,7 @@ def _count(found: int, stored: int | None) -> str:
 def _counters(counters: WrongCounters) -> Iterator[str]:
     """Wrong counters that belong to no object."""
     unused = [one for one in counters.chunks if not one.found]
-    for one in unused[:_SHOWN_MAX]:
+    for one in unused[:SHOWN_MAX]:
         yield f"chunk {one.chunk_id} {_count(one.found, one.stored)}"
     for usage in counters.usage:
         name = f"bucket {shown(usage.bucket)}" if usage.bucket else f"owner {shown(usage.owner)}"
@@ -285,23 +277,17 @@ def _counters(counters: WrongCounters) -> Iterator[str]:
             f"{name}: the usage counts {plural(usage.stored.objects, 'object')} with {usage.stored.bytes} bytes; "
             f"there {'is' if usage.found.objects == 1 else 'are'} {usage.found.objects} with {usage.found.bytes}"
         )
-    yield from counters.access[:_SHOWN_MAX]
-    yield from counters.named_keys.wrong[:_SHOWN_MAX]
-    yield from map(_keyless, counters.named_keys.keyless[:_SHOWN_MAX])
-    yield from counters.quotas[:_SHOWN_MAX]
-    yield from counters.feeds[:_SHOWN_MAX]
-    yield from counters.replication[:_SHOWN_MAX]
-    yield from counters.lifecycle[:_SHOWN_MAX]
-    yield from counters.rewrites[:_SHOWN_MAX]
+    yield from counters.access[:SHOWN_MAX]
+    yield from counters.named_keys.wrong[:SHOWN_MAX]
+    for keyless in counters.named_keys.keyless[:SHOWN_MAX]:
+        yield f"{name_of(keyless)}: unreadable, because its key {keyless.named_key} was removed"
+    yield from counters.quotas[:SHOWN_MAX]
+    yield from counters.feeds[:SHOWN_MAX]
+    yield from counters.replication[:SHOWN_MAX]
+    yield from counters.lifecycle[:SHOWN_MAX]
+    yield from counters.rewrites[:SHOWN_MAX]
     yield from counters.classes
-    yield from counters.past[:_SHOWN_MAX]
-
-
-def _keyless(one: Keyless) -> str:
-    what = (
-        f"upload {one.upload_id}" if one.upload_id else f"{'past ' * one.ended}version {which_id(Which(one.revision))}"
-    )
-    return f"{shown(one.bucket)}/{shown(one.key)} {what}: unreadable, because its key {one.named_key} was removed"
+    yield from counters.past[:SHOWN_MAX]
 
 
 def _some(names: list[str], count: int) -> str:

@@ -2,22 +2,19 @@
 
 import os
 import sys
+from functools import partial
 
 import click
 
-from api.admin.check.consistency import ConsistencyCheck, Report
+from api.admin.check.consistency import Report, check_consistency
+from api.cli.check.command import SHOWN_MAX, name_of
 from api.cli.options import config_of, directory_argument, json_option
-from api.cli.output import command, meter, print_json, say
-from api.cli.session import operate
+from api.cli.output import command, print_json, say
+from api.cli.session import administer
 from api.client.progress import shown
-from api.data.nodes import Nodes
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.text import plural
-from metaraft.protocol.client import MetaClient
-
-_SHOWN_MAX = 1000
-"""The most objects that the text output lists. The JSON output lists more."""
 
 
 @click.command("check", short_help="After a restore, check that the disks have all chunks of the objects.")
@@ -37,17 +34,7 @@ def check_chunks(directory: str | None, repair: bool, as_json: bool) -> None:
     if directory is not None and os.path.isfile(directory):
         advice = "`trilith backup verify FILE` checks a backup"
         raise Refused("NotAFolder", f"{shown(directory)} is a file, not the folder of a cluster; {advice}")
-    config = config_of(directory)
-    with meter(in_bytes=False) as progress:
-        progress.start("chunks", None)
-
-        async def act(meta: MetaClient, nodes: Nodes) -> Report:
-            check = ConsistencyCheck(
-                meta, nodes.up(), nodes.not_up(), config.timings, repair=repair, on_chunks=progress.add
-            )
-            return await check.run()
-
-        report = operate(config, act)
+    report = administer(config_of(directory), partial(check_consistency, repair=repair))
     if as_json:
         print_json(report)
     else:
@@ -57,15 +44,11 @@ def check_chunks(directory: str | None, repair: bool, as_json: bool) -> None:
 
 
 def _print(report: Report) -> None:
-    for one in report.objects[:_SHOWN_MAX]:
-        what = f"upload {one.upload_id}" if one.upload_id else f"{'past ' * one.ended}version {one.version_id}"
-        click.echo(
-            f"{shown(one.bucket)}/{shown(one.key)} {what}: {one.missing} chunks missing, "
-            f"{one.thin} with too few replicas"
-        )
+    for one in report.objects[:SHOWN_MAX]:
+        click.echo(f"{name_of(one)}: {one.missing} chunks missing, {one.thin} with too few replicas")
     count = report.objects_missing + report.objects_thin
-    if count > _SHOWN_MAX:
-        click.echo(f"... and {count - _SHOWN_MAX} more; --json names up to 100,000")
+    if count > SHOWN_MAX:
+        click.echo(f"... and {count - SHOWN_MAX} more; --json names up to 100,000")
     for name in report.silent:
         say(f"{name} did not respond: what it has is unknown")
     if report.untold:

@@ -16,28 +16,28 @@ import click
 import msgspec
 import trio
 
-from api.admin.disks.movement import deadline, rebalancing
-from api.cli.disks.change import WEIGHT, warn_of_zones
+from api.admin.action import Admin
+from api.admin.disks.add import apply_addition, plan_addition
+from api.admin.disks.movement import rebalancing
+from api.cli.disks.change import WEIGHT, warn
 from api.cli.disks.replace import pid_file, wait_started
 from api.cli.grammar import Renamed, variant
 from api.cli.local.new_node import add_node, has_disk, plan_node
 from api.cli.options import config_of, dir_option, plan_option
-from api.cli.output import command, meter, say
-from api.cli.session import operate
+from api.cli.output import command, say
+from api.cli.session import administer, operate
 from api.data.nodes import Nodes
 from api.data.space import disks_in_use
 from chunkd.protocol.client import ChunkClient
 from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, address
 from cluster.errors import Refused, Unavailable
 from cluster.identity import operator_identity, speaks_tcp
-from cluster.local.hints import replace_disk
 from cluster.local.hosts import local_nodes_only
 from cluster.local.role_logs import last_reason
 from cluster.local.supervisor import PID_FILE, RUN_NAME, ask_to_start
 from cluster.ports import is_taken
 from cluster.process import read_pid
-from metaraft.protocol.client import MetaClient, Metadata
-from metaraft.protocol.commands.disks import RegisterDisk, RemoveDisk
+from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Disk, SpaceInfo
 
 _LEVEL = 2
@@ -134,7 +134,9 @@ def add_daemon(
                 "and run this again",
             )
     if plan or info is None:  # otherwise the registration warns
-        warn_of_zones(config, map(_disk, config.chunkd) if info is None else info.disks, _disk(node))
+        disks = map(_disk, config.chunkd) if info is None else info.disks
+        # Only the daemon knows its present disk, so a disk with the same name is no conflict yet.
+        warn(plan_addition(config, [disk for disk in disks if disk.node != node.name], _disk(node)))
     if plan:
         click.echo(_describe_plan(config, info, node))
         return
@@ -232,14 +234,7 @@ def _describe_plan(config: Config, info: SpaceInfo | None, node: ChunkdConfig) -
     )
     if info is None:
         return f"{text}; no cluster runs here, so it would join at the next start"
-    with meter(in_bytes=False) as progress:
-        progress.start("chunks", None)
-        after = [*info.disks, _disk(node)]
-
-        async def act(meta: MetaClient, _nodes: Nodes) -> str:
-            return (await rebalancing(meta, config, info.disks, after, progress.add)).describe(config)
-
-        return f"{text}; {operate(config, act)}"
+    return f"{text}; {administer(config, lambda admin: rebalancing(admin, _disk(node))).describe(config)}"
 
 
 def _disk(node: ChunkdConfig) -> Disk:
@@ -255,18 +250,15 @@ def _disk(node: ChunkdConfig) -> Disk:
 def _register(config: Config, node: ChunkdConfig) -> None:
     """Wait until the daemon responds, and register its disk."""
 
-    async def act(meta: MetaClient, nodes: Nodes) -> bytes:
-        disk = msgspec.structs.replace(_disk(node), disk_id=await _wait_for_disk(config, node))
-        info = await nodes.space.read(since=trio.current_time())
-        if any(other.node == node.name and other.disk_id != disk.disk_id for other in disks_in_use(info)):
-            raise Refused("DiskExists", f"{node.name} has a new disk; {replace_disk(node.name, config.base)} uses it")
-        if all(other.disk_id != disk.disk_id for other in disks_in_use(info)):  # a known disk keeps its zone
-            warn_of_zones(config, info.disks, disk)
-        await register(meta, config, info, disk)
+    async def act(admin: Admin) -> bytes:
+        disk = msgspec.structs.replace(_disk(node), disk_id=await _wait_for_disk(admin, node))
+        plan = plan_addition(config, (await admin.space()).disks, disk)
+        warn(plan)
+        await apply_addition(admin.meta, plan)
         return disk.disk_id
 
     try:
-        disk_id = operate(msgspec.structs.replace(config, chunkd=()), act)
+        disk_id = administer(msgspec.structs.replace(config, chunkd=()), act, quiet=True)
     except Unavailable as error:
         if error.code != "NotStarted":
             raise
@@ -275,26 +267,15 @@ def _register(config: Config, node: ChunkdConfig) -> None:
     click.echo(f"{node.name} is part of the cluster, with disk {disk_id.hex()}")
 
 
-async def register(meta: Metadata, config: Config, info: SpaceInfo, disk: Disk) -> None:
-    """Register a new disk, or restore a removed one. The call can be repeated after an interruption at any point."""
-    known = next((other for other in info.disks if other.disk_id == disk.disk_id), None)
-    returns = known is not None and known.state == "removed"
-    if known is not None and not returns:  # keep the zone and weight that an operator has set
-        disk = msgspec.structs.replace(disk, zone=known.zone, weight=known.weight)
-    await meta.commit(RegisterDisk(disk), deadline=deadline(config))
-    if returns:  # last, because a repeated command recognizes unfinished work by the state "removed"
-        await meta.commit(RemoveDisk(disk.disk_id, restore=True, active=True), deadline=deadline(config))
-
-
-async def _wait_for_disk(config: Config, node: ChunkdConfig) -> bytes:
+async def _wait_for_disk(admin: Admin, node: ChunkdConfig) -> bytes:
     """The id of the daemon's disk, once it responds. Raises Unavailable (NotStarted)."""
-    client = ChunkClient(node, config, operator_identity(config))
+    client = ChunkClient(node, admin.config, operator_identity(admin.config))
     found: bytes | None = None
     async with trio.open_nursery() as nursery:
         await nursery.start(client.run)
-        await wait_started(client.wait_connected, pid_file(config, node))
+        await wait_started(client.wait_connected, pid_file(admin.config, node))
         with suppress(Unavailable):
-            found = (await client.status(deadline=deadline(config))).disk_id
+            found = (await client.status(deadline=admin.meta.deadline())).disk_id
         nursery.cancel_scope.cancel()
     if found is None:
         raise Unavailable(

@@ -1,24 +1,21 @@
 """`trilith class`: defines storage classes, and gives them disks."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 
 import click
-import trio
 
-from api.admin.disks.movement import deadline
+from api.admin.action import Admin
+from api.admin.disks.change import find_disk
 from api.cli.class_table import class_table
-from api.cli.disks.change import find_disk
 from api.cli.grammar import Verbs
 from api.cli.options import config_of, dir_option, operator_client, reaches_operator
 from api.cli.output import command, print_json
-from api.cli.session import operate
+from api.cli.session import administer
 from api.client.http import decode
-from api.data.nodes import Nodes
 from api.operator.schema import StatusFacts
 from cluster.config import CODING
 from cluster.errors import Unavailable
 from metaraft.protocol.classes import CLASS_NAMES
-from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.classes import AddClass, ClassCommand, RemoveClass, SetClassDisks
 from metaraft.protocol.model import COPIES_MAX, Coded, Replicated, Scheme
 
@@ -102,15 +99,8 @@ def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
 
 
 def _commit(directory: str | None, disks: Sequence[str], build: Callable[[tuple[bytes, ...]], ClassCommand]) -> None:
-    config = config_of(directory)
+    async def act(admin: Admin) -> None:
+        info, names = await admin.space(), " ".join(disks).replace(",", " ").split()
+        await admin.meta.commit(build(tuple(find_disk(info, name, admin.config).disk_id for name in names)))
 
-    async def act(meta: MetaClient, nodes: Nodes) -> None:
-        info = await nodes.space.read(since=trio.current_time())
-        disk_ids = tuple(find_disk(info, name, config).disk_id for name in _names(disks))
-        await meta.commit(build(disk_ids), deadline=deadline(config))
-
-    operate(config, act)
-
-
-def _names(disks: Sequence[str]) -> Iterator[str]:
-    return (name for some in disks for name in some.replace(",", " ").split())
+    administer(config_of(directory), act, quiet=True)

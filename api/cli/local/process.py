@@ -128,7 +128,7 @@ def _stop(config: Config, name: str, *, force: bool) -> None:
     def is_down() -> bool:
         return not request.exists() and (not was_running or _file(config, name, STOPPED_SUFFIX).exists())
 
-    if not _wait(is_down, patience_s):
+    if not wait_until(is_down, patience_s):
         why = "; its supervisor is of an older release: restart all by `trilith down`" if request.exists() else ""
         request.unlink(missing_ok=True)
         raise Unavailable("StillRunning", f"{name} has not ended after {patience_s:.0f} s{why}")
@@ -141,7 +141,7 @@ def _start(config: Config, name: str) -> None:
         return
     if not ask_to_start(Path(config.base, RUN_NAME), name):
         raise _not_supervised(config)
-    if not _wait(_file(config, name, READY_SUFFIX).exists, _START_S):
+    if not wait_until(_file(config, name, READY_SUFFIX).exists, _START_S):
         log = _file(config, name, ".log")
         raise Unavailable("NotReady", f"{name} is not ready after {_START_S:.0f} s: {last_error(log) or f'see {log}'}")
 
@@ -156,7 +156,8 @@ def _file(config: Config, name: str, suffix: str) -> Path:
     return config.path(config.run) / f"{name}{suffix}"
 
 
-def _wait(condition: Callable[[], bool], patience_s: float) -> bool:
+def wait_until(condition: Callable[[], bool], patience_s: float) -> bool:
+    """Poll the condition. Returns whether it was met in time."""
     deadline = time.monotonic() + patience_s
     while not condition():
         if time.monotonic() > deadline:
@@ -181,7 +182,7 @@ def _refuse_outage(config: Config, name: str) -> None:
             why = f"the state of the other nodes is not known: {error.message}"
         return why is None
 
-    if not _wait(is_harmless, _SETTLE_S):
+    if not wait_until(is_harmless, _SETTLE_S):
         raise Refused("WouldStopWrites", f"{why}; start the others first, or add --force")
 
 

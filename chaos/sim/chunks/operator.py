@@ -4,26 +4,25 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
 
 import trio
 from msgspec.structs import replace
 
+from api.admin.action import Admin
+from api.admin.disks.add import apply_addition, plan_addition
+from api.admin.disks.change import apply_change, plan_change, plan_drain
 from api.admin.disks.movement import loses_coding
-from api.cli.disks.add import register
-from api.cli.disks.change import find_disk
-from api.cli.disks.remove import DiskRemoval
-from api.cli.disks.replace import make_plan, take_into_use
+from api.admin.disks.remove import apply_removal, plan_removal
+from api.admin.disks.replace import apply_replacement, plan_replacement
 from api.data.space import disks_in_use
 from chaos.sim.chunks.cluster import BUCKETS, ZONES, Cluster
 from chaos.sim.chunks.world import TIMINGS, Process
 from cluster.config import ChunkdConfig
 from cluster.errors import Refused, TrilithError, Unavailable
-from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket, SetScheme
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.quotas import SetQuota
-from metaraft.protocol.model import Disk, Replicated, SpaceInfo
+from metaraft.protocol.model import Disk, Replicated
 from metaraft.protocol.queries.buckets import GetBucket
 
 ACTIVE_MIN = 4
@@ -44,18 +43,19 @@ class Operator:
         self._cluster = cluster
         self._world = cluster.world
         self._coding = None if cluster.world.stripes is None else cluster.world.stripes.scheme
-        self._process = Process(cluster.world, "operator")
-        self._meta, self._nodes = cluster.connect(self._process)
+        self._admin = Admin(cluster.world.config, *cluster.connect(Process(cluster.world, "operator")))
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep the operator's connections until cancelled. Started when all disks are registered, and the buckets
         exist."""
         async with trio.open_nursery() as nursery:
-            await nursery.start(self._nodes.run)
-            await self._nodes.wait_registered()
+            await nursery.start(self._admin.nodes.run)
+            await self._admin.nodes.wait_registered()
             for name, copies in BUCKETS.items():
-                await self._commit(CreateBucket(name, "root", self._coding or Replicated(copies)))
-                await self._commit(SetQuota("bucket", name, 1 << 60))  # never reached; the checker verifies its count
+                await self._admin.meta.commit(CreateBucket(name, "root", self._coding or Replicated(copies)))
+                await self._admin.meta.commit(
+                    SetQuota("bucket", name, 1 << 60)
+                )  # never reached; the checker verifies its count
             task_status.started()
 
     async def change_nodes(self) -> None:
@@ -89,75 +89,72 @@ class Operator:
     # ---- changes
 
     async def _add_node(self) -> None:
-        if len(disks_in_use(await self._space())) >= NODES_MAX:
+        if len(disks_in_use(await self._admin.space())) >= NODES_MAX:
             return
         node = self._cluster.add_daemon()
         disk = Disk(bytes.fromhex(node.disk_id), node.name, node.zone, node.weight, address=node.listen)
         await self._insist(lambda: self._register(disk))
 
     async def _register(self, disk: Disk) -> None:
-        await register(self._meta, self._world.config, await self._space(), disk)
+        await apply_addition(
+            self._admin.meta, plan_addition(self._world.config, (await self._admin.space()).disks, disk)
+        )
 
     async def _remove_node(self) -> None:
         """Drain a node, and remove it when it has no chunks left."""
-        disk = await self._dispensable(ACTIVE_MIN)
-        if disk is None or await self._loses_coding(replace(disk, state="removed")):
+        disk, disks = await self._dispensable(ACTIVE_MIN), (await self._admin.space()).disks
+        if disk is None or await loses_coding(self._admin, disks, replace(disk, state="removed")):
             return
-        await self._insist(lambda: self._commit(ChangeDisk(disk.disk_id, state="draining")))
+        plan = await plan_drain(self._admin, disk.node)
+        await self._insist(lambda: apply_change(self._admin, plan, force=True))  # simulated disks report no free bytes
         await self._insist(lambda: self._remove(disk.node))
         daemon = self._cluster.daemons[disk.node]
         daemon.stop()
         self._cluster.discard(daemon.disk)
 
     async def _remove(self, name: str) -> None:
-        disk = find_disk(await self._space(), name, self._world.config)
-        removal = DiskRemoval(self._meta, self._nodes, self._world.config, disk, lambda _: None)
-        await removal.check()
-        if removal.chunks:  # without its daemon it could be removed, but not be thrown away
-            raise Refused("NotDrained", f"{name} has {removal.chunks} chunks")
-        await removal.run(lose_chunks=False)
+        plan = await plan_removal(self._admin, name)
+        if plan.report.chunks:  # without its daemon it could be removed, but not be thrown away
+            raise Refused("NotDrained", f"{name} has {plan.report.chunks} chunks")
+        await apply_removal(self._admin, plan)
 
     async def _change_weight(self) -> None:
-        disk = self._world.random.choice(disks_in_use(await self._space()))
-        await self._commit(ChangeDisk(disk.disk_id, weight=self._world.random.choice((50, 100, 200))))
+        disk = self._world.random.choice(disks_in_use(await self._admin.space()))
+        plan = await plan_change(self._admin, disk.node, weight=self._world.random.choice((50, 100, 200)))
+        await apply_change(self._admin, plan)
 
     async def _change_zone(self) -> None:
         disk = await self._dispensable(0)
         if disk is not None:
-            change = ChangeDisk(disk.disk_id, zone=f"zone{self._world.random.randrange(ZONES)}")
-            if not await self._loses_coding(replace(disk, zone=change.zone)):
-                await self._insist(lambda: self._commit(change))
-
-    async def _loses_coding(self, changed: Disk) -> bool:
-        return await loses_coding(self._meta, self._world.config, (await self._space()).disks, changed) is not None
+            plan = await plan_change(self._admin, disk.node, zone=f"zone{self._world.random.randrange(ZONES)}")
+            if plan.risk is None:
+                await self._insist(lambda: apply_change(self._admin, plan))
 
     async def _drain_too_much(self) -> None:
         """Drain all zones but the largest by force, and cancel these drains later."""
-        disks = disks_in_use(await self._space())
+        disks = disks_in_use(await self._admin.space())
         [(kept, _)] = Counter(disk.zone for disk in disks).most_common(1)
         others = [disk.disk_id for disk in disks if disk.zone != kept and disk.state == "active"]
         for disk_id in others:
-            await self._insist(partial(self._commit, ChangeDisk(disk_id, state="draining")))
+            await self._insist(partial(self._admin.meta.commit, ChangeDisk(disk_id, state="draining")))
         await trio.sleep(MISTAKE_S)
         for disk_id in others:
-            await self._insist(partial(self._commit, ChangeDisk(disk_id, state="active")))
+            await self._insist(partial(self._admin.meta.commit, ChangeDisk(disk_id, state="active")))
 
     async def _dispensable(self, others_min: int) -> Disk | None:
         """A random disk that takes chunks, if enough other disks do so, and in more than one zone."""
-        active = [disk for disk in disks_in_use(await self._space()) if disk.state == "active" and disk.weight]
+        active = [disk for disk in disks_in_use(await self._admin.space()) if disk.state == "active" and disk.weight]
         disk = active.pop(self._world.random.randrange(len(active)))
         return disk if len(active) >= others_min and len({other.zone for other in active}) > 1 else None
 
     async def _change_copies(self) -> None:
         name = self._world.random.choice(tuple(BUCKETS))
-        bucket = (
-            await self._meta.read(GetBucket(name), deadline=trio.current_time() + TIMINGS.metadata_deadline_s)
-        ).bucket
-        await self._commit(SetScheme(name, Replicated(2 if bucket.scheme == Replicated(3) else 3)))
+        bucket = (await self._admin.meta.read(GetBucket(name))).bucket
+        await self._admin.meta.commit(SetScheme(name, Replicated(2 if bucket.scheme == Replicated(3) else 3)))
 
     async def _replace_disk(self) -> None:
         """A disk fails for good, and an empty one takes its place."""
-        disks = [disk for disk in disks_in_use(await self._space()) if disk.state == "active"]
+        disks = [disk for disk in disks_in_use(await self._admin.space()) if disk.state == "active"]
         daemon = self._cluster.daemons[self._world.random.choice(disks).node]
         if not self._cluster.damage.lose_all(daemon.disk):
             return
@@ -168,25 +165,18 @@ class Operator:
         await self._insist(lambda: self._replace(daemon.node))
 
     async def _replace(self, node: ChunkdConfig) -> None:
-        plan = await make_plan(self._meta, self._nodes, self._world.config, node, None, lambda _: None)
-        if plan.found is None or plan.report.objects_missing:
-            raise Unavailable("LastCopies", "the disk cannot be replaced yet")
+        plan = await plan_replacement(self._admin, node)
+        if plan.found is None:
+            raise Unavailable("NotStarted", "the disk cannot be replaced yet")
         if plan.found != plan.old.disk_id:
-            await take_into_use(self._meta, self._world.config, node, plan.found, plan, lose_chunks=False)
+            await apply_replacement(self._admin, plan, plan.found)
 
-    # ---- calls
-
-    async def _space(self) -> SpaceInfo:
-        return await self._nodes.space.read(since=trio.current_time())
-
-    async def _commit(self, command: Command[Any]) -> None:
-        await self._meta.commit(command, deadline=trio.current_time() + TIMINGS.metadata_deadline_s)
-
-    async def _insist(self, change: Callable[[], Awaitable[None]]) -> None:
+    async def _insist(self, change: Callable[[], Awaitable[object]]) -> None:
         """Repeat a change until it succeeds."""
         while True:
             try:
-                return await change()
+                await change()
+                return
             except TrilithError as error:
                 self._world.trace("op", "{}: {}", error.code, error.message)
             await trio.sleep(RETRY_S)

@@ -15,7 +15,7 @@ from metaraft.protocol.commands.chunks import Convert
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.objects import CopyObject
 from metaraft.protocol.model import CODED_BYTES_MIN, Coded, Replicated
-from tests.api.admin.check import test_reading
+from tests.api.admin.local_admin import read_and_compare
 from tests.api.local_operations import PART_BYTES_MIN
 from tests.api.steward.local_steward import delete, rows, settled, steward, stop_daemon
 from tests.api.steward.local_stripes import Stripes
@@ -66,7 +66,7 @@ class Kept(Stripes):
             assert await self.o.content(found, CODED_BYTES_MIN - 5) == content[CODED_BYTES_MIN - 5 :]
 
     async def assert_clean(self):
-        assert (await test_reading.check(self.o)).equal
+        assert (await read_and_compare(self.o)).equal
         assert compare(self.o.meta.state.rows) == WrongCounters()
 
 
@@ -79,12 +79,12 @@ async def test_check_names_and_repairs_what_only_a_snapshot_has(tmp_path, scheme
         for file in kept.files(0):
             file.unlink()
         await kept.assert_readable()
-        report = await test_reading.check(o)
+        report = await read_and_compare(o)
         assert sorted((one.key, one.ended, one.lost) for one in report.objects) == [
             ("parts", True, 0),
             ("whole", True, 0),
         ]
-        await test_reading.check(o, repair=True)
+        await read_and_compare(o, repair=True)
         await kept.assert_clean()
         await stop_daemon(o, 1)
         await kept.assert_readable()
@@ -95,7 +95,7 @@ async def test_check_reads_the_past_below_a_prefix(tmp_path, scheme):
     async with steward(tmp_path, nodes=3) as (o, s):
         kept = Kept(o, s)
         await kept.fill(scheme)
-        report = await test_reading.check(o, Name("bucket", "whole"))
+        report = await read_and_compare(o, Name("bucket", "whole"))
         assert (report.read.replicas, report.equal) == (3, True)
 
 

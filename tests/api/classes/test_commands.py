@@ -6,7 +6,9 @@ import re
 import trio
 from msgspec import convert
 
+from api.admin.action import Admin
 from api.admin.disks.movement import why_needed
+from api.cli import session
 from api.cli.disks import classes
 from api.cli.local.process import _outage
 from api.operator.schema import StatusFacts
@@ -27,7 +29,7 @@ async def test_a_class_is_added_used_changed_and_removed(monkeypatch, tmp_path):
     ):
         apps = site.cluster.apps
         monkeypatch.setattr(classes, "config_of", lambda _: site.cluster.config)
-        monkeypatch.setattr(classes, "operate", lambda _, act: trio.from_thread.run(act, apps.meta, apps.nodes))
+        monkeypatch.setattr(session, "operate", lambda _, act: trio.from_thread.run(act, apps.meta, apps.nodes))
         keys = {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
         trilith = Trilith(NO_KEYS | keys | {"AWS_ENDPOINT_URL": access.endpoint})
         add = ("class", "add", "GLACIER_IR", "--disks", "chunk-4,chunk-5,chunk-6")
@@ -68,7 +70,7 @@ async def test_no_disk_is_drained_or_stopped_that_a_class_needs():
 
         async def why_not_drained(number):
             disk = (await site.read(GetSpace())).space.disks[number - 1]
-            return await why_needed(site.meta, cluster.apps.nodes, cluster.config, disk, 0)
+            return await why_needed(Admin(cluster.config, site.meta, cluster.apps.nodes), disk, 0)
 
         assert await why_not_drained(4) is None
         assert "2 other disks take chunks" in await why_not_drained(1)

@@ -10,7 +10,7 @@ import trio
 
 from api.admin.check import replicas
 from api.admin.check.comparison import Affected, Comparison, Report
-from api.admin.check.lost import delete_lost
+from api.admin.check.lost import apply_deletion, plan_deletion
 from api.admin.check.orphans import INTERVALS, Orphans, find_old_orphans
 from api.admin.check.replicas import Fault, ReplicaCheck
 from api.cli.check import command
@@ -30,6 +30,7 @@ from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Replicated, UnderReplicated, Usage
 from metaraft.protocol.queries.bucket_snapshots import GetSnapshots
 from metaraft.protocol.queries.chunks import GetHolders, GetSpace, SpaceFound
+from tests.api.admin.local_admin import admin_of, chunk_of, compare, files_of
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.steward.local_steward import delete, once, rows, settled, stop_daemon, stored
 from tests.seeded import random_bytes
@@ -42,30 +43,12 @@ def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replicas, "SETTLE_S", 0.01)
 
 
-def files_of(o: LocalOperations, chunk: str) -> list[Path]:
-    """A chunk's files on all disks, in the order of the daemons."""
-    return sorted(Path(o.disks.config.base).glob(f"*/space-1/??/{chunk}"))
-
-
-async def chunk_of(o: LocalOperations, key: str) -> str:
-    """The id of an object's only chunk."""
-    (chunk,) = (await o.find(key)).holders
-    return chunk.hex()
-
-
 async def lose(o: LocalOperations, key: str) -> str:
     """Delete all replicas of an object's chunk; returns its id."""
     chunk = await chunk_of(o, key)
     for file in files_of(o, chunk):
         file.unlink()
     return chunk
-
-
-async def compare(o: LocalOperations, counters: WrongCounters | None = None, *, repair: bool = False) -> Comparison:
-    """Compare the store as it is now."""
-    comparison = Comparison(o.meta, o.disks.nodes, o.disks.config.timings, counters or WrongCounters())
-    await comparison.run(repair=repair)
-    return comparison
 
 
 def under_replicated(o: LocalOperations) -> UnderReplicated | None:
@@ -172,10 +155,20 @@ async def test_a_daemon_that_does_not_respond_is_named_and_no_difference(tmp_pat
         await stop_daemon(o, 1)
         report = (await compare(o)).report
         assert (report.silent, report.equal, report.complete) == ([o.disks.clients[1].name], True, False)
-        check = ReplicaCheck(o.meta, o.disks.nodes, o.disks.config.timings, lambda _count: None)
+        check = ReplicaCheck(admin_of(o))
+        await check.space()
         await stop_daemon(o, 2)  # after the check began
         assert await check.run() == {}
         assert check.silent == {client.name for client in o.disks.clients[1:]}
+
+
+async def test_a_repair_and_its_report_take_one_scan(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        await stored(o, "k")
+        file, admin = files_of(o, await chunk_of(o, "k"))[0], admin_of(o)
+        file.unlink()
+        assert (await Comparison(admin, WrongCounters()).run(repair=True)).report == Report(chunks=1, made=1)
+        assert (admin.progress.counts, file.exists()) == ([1], True)
 
 
 async def test_only_old_orphans_are_counted(tmp_path: Path) -> None:
@@ -185,12 +178,14 @@ async def test_only_old_orphans_are_counted(tmp_path: Path) -> None:
         orphan.parent.mkdir(exist_ok=True)
         orphan.write_bytes(bytes(100))
         timings, node = o.disks.config.timings, o.disks.clients[1]
-        assert await find_old_orphans(o.meta, node, timings) == Orphans(node.name)
+        assert await find_old_orphans(admin_of(o).meta, node, timings) == Orphans(node.name)
         (file,) = await node.files([b"o" * 32], deadline=trio.current_time() + 10)
         assert file is not None
         assert file.age_s < 60
         at_once = msgspec.structs.replace(timings, horizon_s=-1 / HORIZONS / INTERVALS)
-        assert await find_old_orphans(o.meta, node, at_once) == Orphans(node.name, 1, 100, [(b"o" * 32).hex()])
+        assert await find_old_orphans(admin_of(o).meta, node, at_once) == Orphans(
+            node.name, 1, 100, [(b"o" * 32).hex()]
+        )
 
 
 async def test_a_surplus_replica_is_no_orphan(tmp_path: Path) -> None:
@@ -200,7 +195,7 @@ async def test_a_surplus_replica_is_no_orphan(tmp_path: Path) -> None:
         drop = DropHolder(COPIES, bytes.fromhex(await chunk_of(o, "k")), node.disk_id)
         await o.meta.commit(drop, deadline=trio.current_time() + 10)
         at_once = msgspec.structs.replace(o.disks.config.timings, horizon_s=-1 / HORIZONS / INTERVALS)
-        assert await find_old_orphans(o.meta, node, at_once) == Orphans(node.name)
+        assert await find_old_orphans(admin_of(o).meta, node, at_once) == Orphans(node.name)
 
 
 async def with_excess_holder(o: LocalOperations) -> tuple[str, ChunkClient]:
@@ -289,13 +284,11 @@ async def test_wrong_counters_are_traced_to_objects(tmp_path: Path) -> None:
 async def accept(o: LocalOperations, comparison: Comparison, locked: dict[str, str] | None = None) -> list[Affected]:
     """Delete what the comparison has named as lost. `locked` gets the reason for each key that stays."""
     deleted: list[Affected] = []
-    accepted = [one for one in comparison.report.objects if one.lost]
-    timings = o.disks.config.timings
 
     def on_locked(one: Affected, reason: str) -> None:
         locked[one.key] = reason
 
-    await delete_lost(o.meta, o.disks.nodes, timings, comparison.lost, accepted, deleted.append, on_locked)
+    await apply_deletion(admin_of(o), plan_deletion(comparison), deleted.append, on_locked)
     return deleted
 
 

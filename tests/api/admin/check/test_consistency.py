@@ -7,33 +7,16 @@ import msgspec
 import trio
 
 from api.admin.check import consistency
-from api.admin.check.consistency import Affected, ConsistencyCheck, Report
+from api.admin.check.consistency import Affected, Report, check_consistency
 from metaraft.protocol.commands.chunks import DropHolder
 from metaraft.protocol.commands.disks import ReplaceDisk
 from metaraft.protocol.model import Disk, Replicated
-from metaraft.protocol.queries.chunks import GetSpace, SpaceFound
-from tests.api.local_operations import LocalOperations, running_operations
-from tests.api.steward.local_steward import delete, replicas, rows, settled, stop_daemon, stored
+from metaraft.protocol.queries.chunks import GetSpace, ListChunks, SpaceFound
+from tests.api.admin.local_admin import admin_of, check, files_of
+from tests.api.local_operations import running_operations
+from tests.api.steward.local_steward import delete, once, replicas, rows, settled, stop_daemon, stored
 from tests.polling import until
 from tests.seeded import random_bytes
-
-
-def files_of(o: LocalOperations, chunk: str) -> list[Path]:
-    """A chunk's files on all disks."""
-    return sorted(Path(o.disks.config.base).glob(f"*/space-1/??/{chunk}"))
-
-
-async def check(o: LocalOperations, *, repair: bool = False, disks: int = 3) -> Report:
-    """Check the store as it is now."""
-    up = o.disks.nodes.up()
-    assert len(up) == disks
-    counted: list[int] = []
-    timings = o.disks.config.timings
-    found = await ConsistencyCheck(
-        o.meta, up, o.disks.nodes.not_up(), timings, repair=repair, on_chunks=counted.append
-    ).run()
-    assert sum(counted) == found.chunks
-    return found
 
 
 async def test_an_intact_store_has_an_empty_report(tmp_path: Path) -> None:
@@ -143,17 +126,13 @@ async def test_a_check_of_one_disk_finds_the_chunks_without_replicas_elsewhere(t
         for key in ("elsewhere", "lost with it", "on all"):
             await stored(o, key)
         of = {key: next(iter((await o.find(key)).holders)) for key in ("elsewhere", "lost with it")}
-        disk, *others = o.disks.clients
+        disk = o.disks.clients[0]
         drop = DropHolder(Replicated(3), of["elsewhere"], disk.disk_id)
         await o.meta.commit(drop, deadline=trio.current_time() + 5)
         for file in files_of(o, of["lost with it"].hex()):
             if disk.name not in file.parts:
                 file.unlink()
-        timings = o.disks.config.timings
-        consistency = ConsistencyCheck(
-            o.meta, others, [], timings, repair=False, on_chunks=lambda _count: None, held_by=disk.disk_id
-        )
-        found = await consistency.run()
+        found = await check_consistency(admin_of(o), without=disk.disk_id)
         assert (found.chunks, found.missing, [one.key for one in found.objects]) == (2, 1, ["lost with it"])
 
 
@@ -205,10 +184,8 @@ async def test_a_daemon_that_stops_during_the_check_counts_as_silent(tmp_path: P
     async with running_operations(tmp_path) as o:
         await stored(o, "k")
         clients = o.disks.clients
-        await stop_daemon(o, 2)
-        found = await ConsistencyCheck(
-            o.meta, clients, [], o.disks.config.timings, repair=True, on_chunks=lambda _count: None
-        ).run()
+        o.meta.before = once(ListChunks, lambda: stop_daemon(o, 2))
+        found = await check(o, repair=True)
         assert (found.silent, found.chunks, found.whole) == ([clients[2].name], 1, True)
 
 

@@ -6,29 +6,19 @@ import pytest
 from click.testing import CliRunner
 
 from api.admin.check import replicas
-from api.admin.check.comparison import Comparison, Report
-from api.admin.check.reading import Read, Reading, Unread
+from api.admin.check.reading import Read, Unread
 from api.cli.check import command
 from api.client.names import Name
-from api.client.progress import Meter
 from chunkd.protocol.messages import Method
 from cluster.errors import Refused, Unavailable
-from metaraft.protocol.check import WrongCounters
-from tests.api.admin.check.test_comparison import chunk_of
-from tests.api.local_operations import LocalOperations, running_operations
+from tests.api.admin.local_admin import chunk_of, read_and_compare
+from tests.api.local_operations import running_operations
 from tests.api.steward.local_steward import DATA_BYTES, stop_daemon, stored
 
 
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replicas, "SETTLE_S", 0.01)
-
-
-async def check(o: LocalOperations, scope: Name | None = None, *, repair: bool = False) -> Report:
-    timings = o.disks.config.timings
-    reading = Reading(o.meta, o.disks.nodes, timings, scope, Meter(None))
-    await reading.run()
-    return await Comparison(o.meta, o.disks.nodes, timings, WrongCounters(), reading=reading).run(repair=repair)
 
 
 async def test_damaged_and_lost_objects_are_named_and_repaired(
@@ -40,12 +30,12 @@ async def test_damaged_and_lost_objects_are_named_and_repaired(
         damaged, lost = await chunk_of(o, "damaged"), await chunk_of(o, "lost")
         for number, chunk in ((1, damaged), (0, lost), (1, lost), (2, lost)):
             o.disks.flip(number, bytes.fromhex(chunk), 0)
-        report = await check(o)
+        report = await read_and_compare(o)
         assert report.read == Read(replicas=9, bytes=9 * DATA_BYTES, corrupt=4)
         assert [(one.key, one.lost) for one in report.objects] == [("damaged", 0), ("lost", 1)]
         assert (report.faulty, report.lost, report.complete) == (2, 1, True)
         capsys.readouterr()
-        report = await check(o, repair=True)
+        report = await read_and_compare(o, repair=True)
         capsys.readouterr()
         command._print(report, "")
         assert capsys.readouterr().out.splitlines() == [
@@ -54,7 +44,7 @@ async def test_damaged_and_lost_objects_are_named_and_repaired(
             "read 9 replicas (175.8 KiB): 4 corrupt",
             "3 chunks: 1 lost; 1 object or upload is affected, and 1 other is repaired",
         ]
-        assert [one.key for one in (await check(o)).objects] == ["lost"]
+        assert [one.key for one in (await read_and_compare(o)).objects] == ["lost"]
 
 
 async def test_a_prefix_limits_what_is_read_and_a_shared_chunk_is_read_once(tmp_path: Path) -> None:
@@ -62,12 +52,12 @@ async def test_a_prefix_limits_what_is_read_and_a_shared_chunk_is_read_once(tmp_
         await stored(o, "a/copy", await stored(o, "a/one"))
         await stored(o, "b")
         o.disks.flip(0, bytes.fromhex(await chunk_of(o, "b")), 0)
-        report = await check(o, Name("bucket", "a/"))
+        report = await read_and_compare(o, Name("bucket", "a/"))
         assert (report.read, report.equal) == (Read("bucket/a/", 3, 3 * DATA_BYTES), True)
-        assert (await check(o, Name("bucket", ""))).read == Read("bucket/", 6, 6 * DATA_BYTES, corrupt=1)
+        assert (await read_and_compare(o, Name("bucket", ""))).read == Read("bucket/", 6, 6 * DATA_BYTES, corrupt=1)
         for scope, code in ((Name("other", ""), "NoSuchBucket"), (Name("bucket", "k" * 2000), "BadQuery")):
             with pytest.raises(Refused) as refused:
-                await check(o, scope)
+                await read_and_compare(o, scope)
             assert refused.value.code == code
 
 
@@ -90,7 +80,7 @@ async def test_replicas_of_a_stopped_or_older_daemon_are_counted_as_unread(
             older, "_send", lambda method, *rest: send(99 if method == Method.VERIFY else method, *rest)
         )
         monkeypatch.setattr(restarting, "verify", fail_once)
-        report = await check(o)
+        report = await read_and_compare(o)
         assert not report.complete
         assert report.read.replicas == 2
         assert report.read.unread == [

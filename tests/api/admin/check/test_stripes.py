@@ -6,17 +6,17 @@ import msgspec
 import pytest
 
 from api.admin.check import replicas
-from api.admin.check.lost import delete_lost
+from api.admin.check.lost import apply_deletion, plan_deletion
 from api.cli.check import command
 from api.client.names import Name
 from api.data.coding import fragments
 from cluster.limits import BLOCK_BYTES
-from metaraft.check.references import compare
+from metaraft.check import references
 from metaraft.protocol.check import WrongCounters
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_stripe
 from metaraft.rows.schema import Kind
-from tests.api.admin.check import test_comparison, test_consistency, test_reading
+from tests.api.admin.local_admin import admin_of, check, compare, read_and_compare
 from tests.api.steward.local_steward import delete
 from tests.api.steward.local_stripes import coded
 
@@ -39,21 +39,20 @@ async def test_short_stripes_are_repaired_and_lost_objects_are_named_and_deleted
             stripe = await c.put(key)
             for index in range(count):
                 c.file(stripe, index).unlink()
-        found = await test_consistency.check(c.o, disks=6)
+        found = await check(c.o, disks=6)
         assert (found.chunks, found.missing, found.thin, found.under_replicated) == (4, 1, 1, 1)
-        report = (await test_comparison.compare(c.o)).report
+        report = (await compare(c.o)).report
         assert [(one.key, one.lost) for one in report.objects] == [("lost", 1), ("short", 0), ("thin", 0)]
         text = printed(report, capsys)
         assert "lost (has 3 of 6 fragments, and needs 4): missing on n" in text
         assert "has 5 of 6 fragments: missing on n" in text
-        comparison = await test_comparison.compare(c.o, repair=True)
+        comparison = await compare(c.o, repair=True)
         assert (comparison.report.made, comparison.report.faulty, comparison.report.lost) == (3, 1, 1)
         deleted, o = [], c.o
-        lost = comparison.report.objects
-        await delete_lost(o.meta, o.disks.nodes, o.disks.config.timings, comparison.lost, lost, deleted.append, None)
+        await apply_deletion(admin_of(o), plan_deletion(comparison), deleted.append, None)
         assert [one.key for one in deleted] == ["lost"]
         del c.contents["lost"]
-        assert (await test_comparison.compare(o)).report.equal
+        assert (await compare(o)).report.equal
         await c.assert_whole()
 
 
@@ -62,15 +61,15 @@ async def test_reading_finds_corrupt_fragments_and_their_valid_blocks_count(tmp_
     async with coded(tmp_path) as c:
         stripe = await c.put("k")
         await c.put("other")
-        assert printed(await test_reading.check(c.o), capsys).endswith(
+        assert printed(await read_and_compare(c.o), capsys).endswith(
             "none corrupt; decoded 2 stripes: none wrong\n2 chunks: no differences\n"
         )
         for index in range(3):
             c.flip(stripe, index, index * BLOCK_BYTES)
-        report = await test_reading.check(c.o, Name("bucket", "k"))
+        report = await read_and_compare(c.o, Name("bucket", "k"))
         assert (report.read.replicas, report.read.corrupt, report.faulty, report.lost) == (6, 3, 1, 0)
         assert "has 3 of 6 fragments, but can be read: corrupt on n" in printed(report, capsys)
-        assert (await test_reading.check(c.o, repair=True)).equal
+        assert (await read_and_compare(c.o, repair=True)).equal
         await c.assert_whole()
 
 
@@ -79,8 +78,8 @@ async def test_reading_finds_parity_that_was_computed_wrongly(tmp_path, monkeypa
         with monkeypatch.context() as patched:
             patched.setattr(fragments, "solve", lambda *_: None)
             await c.put("k")
-        assert (await test_comparison.compare(c.o)).report.equal
-        report = await test_reading.check(c.o)
+        assert (await compare(c.o)).report.equal
+        report = await read_and_compare(c.o)
         assert not report.equal
         assert "bucket/k version null" in printed(report, capsys)
         assert "has fragments that disagree" in printed(report, capsys)
@@ -93,11 +92,11 @@ async def test_fragments_that_have_moved_since_a_backup_are_found(tmp_path):
         for index in range(3):
             target = c.ids.index(stripe.fragments[(index + 1) % 3].holders[0])
             shutil.move(c.file(stripe, index), c.o.disks.chunk_file(target, stripe.fragments[index].chunk_id))
-        report = (await test_comparison.compare(c.o)).report
+        report = (await compare(c.o)).report
         assert (report.faulty, report.lost) == (1, 0)
-        found = await test_consistency.check(c.o, repair=True, disks=6)
+        found = await check(c.o, repair=True, disks=6)
         assert (found.told, found.made, found.lacking) == (3, 0, 0)
-        assert (await test_comparison.compare(c.o, repair=True)).report.equal
+        assert (await compare(c.o, repair=True)).report.equal
         await c.assert_whole()
 
 
@@ -107,8 +106,8 @@ async def test_the_counts_of_stripes_and_fragments_are_compared(tmp_path):
         await delete(c.o, "deleted")
         await c.steward.round()
         stripe, rows = await c.put("k"), c.o.meta.state.rows
-        assert compare(rows) == WrongCounters()
+        assert references.compare(rows) == WrongCounters()
         [(key, row)] = [item for item in rows.items() if item[0][0] == Kind.STRIPE and stripe.chunk_id in item[0]]
         rows.put(key, encode_row(msgspec.structs.replace(decode_stripe(row), count=0)))
-        wrong = {one.chunk_id: (one.found, one.stored) for one in compare(rows).chunks}
+        wrong = {one.chunk_id: (one.found, one.stored) for one in references.compare(rows).chunks}
         assert wrong == {stripe.chunk_id.hex(): (1, 0)} | {file.chunk_id.hex(): (0, 1) for file in stripe.files}

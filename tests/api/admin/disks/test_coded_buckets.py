@@ -3,15 +3,17 @@
 import msgspec
 import pytest
 
+from api.admin.disks.change import plan_change
 from api.admin.disks.last_replicas import restore_if_needed
 from api.admin.disks.movement import leaving, loses_coding, why_needed
+from api.admin.disks.remove import apply_removal
 from api.cli.local import process
 from api.operator.schema import CodingFacts, RepairFacts
 from cluster.errors import Refused
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.disks import RemoveDisk
 from metaraft.protocol.model import Replicated
-from tests.api.admin.disks.test_remove import disks_of, removal
+from tests.api.admin.local_admin import admin_of, disks_of, removal
 from tests.api.cli.local.test_process import config, three_hosts
 from tests.api.cli.status_facts import facts_of
 from tests.api.steward.local_steward import stop_daemon
@@ -38,29 +40,30 @@ async def test_a_change_is_refused_after_which_the_disks_do_not_carry_a_coding(t
     async with coded(tmp_path, "abcabca") as c:
         o, disks = c.o, await disks_of(c.o)
         first, second = (next(disk for disk in disks if disk.zone.endswith(zone)) for zone in "ab")
-        assert await why_needed(o.meta, o.disks.nodes, o.disks.config, first, 0) is None
-        assert await why_needed(o.meta, o.disks.nodes, o.disks.config, second, 0) == (
+        assert await why_needed(admin_of(o), first, 0) is None
+        assert await why_needed(admin_of(o), second, 0) == (
             "bucket bucket would lose its protection: 4+2 needs 6 disks, at most 2 of them in a zone; "
             "6 disks in 3 zones can carry 2+1, 2+2 to 3+2, 3+3"
         )
-        assert await loses_coding(o.meta, o.disks.config, disks, msgspec.structs.replace(second, zone=first.zone))
-        assert not await loses_coding(o.meta, o.disks.config, disks, msgspec.structs.replace(first, zone=second.zone))
+        assert await loses_coding(admin_of(o), disks, msgspec.structs.replace(second, zone=first.zone))
+        assert not await loses_coding(admin_of(o), disks, msgspec.structs.replace(first, zone=second.zone))
+        assert (await plan_change(admin_of(o), second.node, zone=first.zone)).risk.code == "CodingNotCarried"
         await c.put("k")
         await c.commit(SetScheme("bucket", Replicated(3)))
-        assert "await their rewrite" in await why_needed(o.meta, o.disks.nodes, o.disks.config, second, 0)
+        assert "await their rewrite" in await why_needed(admin_of(o), second, 0)
 
 
 async def test_a_lost_disk_is_removed_unless_a_stripe_needs_its_fragment(tmp_path):
     async with coded(tmp_path) as c:
         o, stripe = c.o, await c.put("k")
-        assert (await leaving(o.meta, o.disks.config, c.ids[0], lambda _: None)).bytes == stripe.fragments[0].size
+        assert (await leaving(admin_of(o), c.ids[0])).bytes == stripe.fragments[0].size
         for number in (0, 1):
             await stop_daemon(o, number)
             made = await removal(o, number)
-            made.refuse_loss(lose_chunks=False)
-            await made.run(lose_chunks=False)
+            made.refuse_risk()
+            await apply_removal(admin_of(o), made, lose_chunks=False)
         await stop_daemon(o, 2)
         with pytest.raises(Refused, match="1 objects or uploads have chunks"):
-            (await removal(o, 2)).refuse_loss(lose_chunks=False)
+            (await removal(o, 2)).refuse_risk()
         await c.commit(RemoveDisk(c.ids[2]))
-        assert await restore_if_needed(o.meta, o.disks.config, [c.ids[2]]) == c.ids[2]
+        assert await restore_if_needed(admin_of(o).meta, [c.ids[2]]) == c.ids[2]

@@ -6,42 +6,23 @@ import msgspec
 import pytest
 import trio
 
+from api.admin.action import Admin
 from api.admin.disks.movement import copies_needed, leaving, rebalancing, why_needed
-from api.cli.disks.remove import DiskRemoval, complete_removal, was_removed
+from api.admin.disks.remove import apply_removal, plan_removal
 from cluster.errors import Refused
 from metaraft.protocol.command_and_query import Command, Query
-from metaraft.protocol.commands.chunks import DropHolder
 from metaraft.protocol.commands.disks import ChangeDisk, RemoveDisk
-from metaraft.protocol.model import Disk, Replicated, SpaceInfo
-from metaraft.protocol.queries.chunks import GetSpace
-from tests.api.local_operations import LocalOperations, running_operations
+from metaraft.protocol.model import Disk
+from tests.api.admin.local_admin import admin_of, disks_of, leave_on, removal
+from tests.api.local_operations import running_operations
 from tests.api.steward.local_steward import once, rows, stop_daemon, stored
 from tests.polling import until
 
 
-async def space_of(o: LocalOperations) -> SpaceInfo:
-    return (await o.meta.read(GetSpace(), deadline=trio.current_time() + 5)).space
-
-
-async def disks_of(o: LocalOperations) -> tuple[Disk, ...]:
-    return (await space_of(o)).disks
-
-
-async def removal(o: LocalOperations, number: int = 0) -> DiskRemoval:
-    """The removal of a daemon's disk, which was checked."""
-    disk = next(disk for disk in await disks_of(o) if disk.disk_id == o.disks.clients[number].disk_id)
-    made = DiskRemoval(o.meta, o.disks.nodes, o.disks.config, disk, lambda _: None)
-    await made.check()
-    return made
-
-
-async def leave_on(o: LocalOperations, number: int, chunk: str) -> None:
-    """Drop all other holders of a chunk."""
-    for client in o.disks.clients:
-        if client is not o.disks.clients[number]:
-            drop = DropHolder(Replicated(3), bytes.fromhex(chunk), client.disk_id)
-            await o.meta.commit(drop, deadline=trio.current_time() + 5)
-            await trio.Path(o.disks.chunk_file(o.disks.clients.index(client), bytes.fromhex(chunk))).unlink()
+def without_risk(plan):
+    """The plan of an empty disk, as if the cluster had enough other disks."""
+    assert not plan.report.chunks
+    return msgspec.structs.replace(plan, risk=None)
 
 
 async def test_a_node_that_serves_is_drained_first(tmp_path: Path) -> None:
@@ -49,7 +30,7 @@ async def test_a_node_that_serves_is_drained_first(tmp_path: Path) -> None:
         await stored(o, "k")
         made = await removal(o)
         with pytest.raises(Refused, match=r"has 1 chunks. `trilith disk drain n1`") as raised:
-            made.refuse_loss(lose_chunks=False)
+            await apply_removal(admin_of(o), made)
         assert raised.value.code == "NotDrained"
         assert "must be drained first; 0 of them are on no other disk" in made.describe()
 
@@ -59,16 +40,15 @@ async def test_a_lost_node_is_removed_unless_it_has_the_last_replica(tmp_path: P
         await stored(o, "k")
         (chunk,) = rows(o)
         await stop_daemon(o, 0)
-        (await removal(o)).refuse_loss(lose_chunks=False)
+        (await removal(o)).refuse_risk()
         await leave_on(o, 0, chunk)
         made = await removal(o)
         with pytest.raises(
             Refused, match="1 objects or uploads have chunks whose last good replica is on n1"
         ) as raised:
-            made.refuse_loss(lose_chunks=False)
+            await apply_removal(admin_of(o), made)
         assert raised.value.code == "LastCopies"
-        made.refuse_loss(lose_chunks=True)
-        await made.run(lose_chunks=True)
+        await apply_removal(admin_of(o), made, lose_chunks=True)
         assert [disk.state for disk in await disks_of(o)] == ["removed", "active", "active"]
 
 
@@ -87,28 +67,29 @@ async def test_a_disk_returns_if_an_upload_ended_while_it_was_removed(tmp_path: 
 
         o.meta.before = end_upload
         with pytest.raises(Refused, match="an upload ended meanwhile"):
-            await made.run(lose_chunks=False)
+            await apply_removal(admin_of(o), without_risk(made))
         assert (await disks_of(o))[0].state == "draining"
 
 
 async def test_an_interrupted_removal_is_completed(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         config, first = o.disks.config, o.disks.clients[0].disk_id
-        assert not was_removed(await space_of(o), config, "n1")
+        assert (await removal(o)).disk.disk_id == first
         await stored(o, "late")
         (chunk,) = rows(o)
         await o.meta.commit(RemoveDisk(first), deadline=trio.current_time() + 5)
-        info = await space_of(o)
-        assert was_removed(info, config, "n1")
-        assert was_removed(info, msgspec.structs.replace(config, chunkd=()), "n1")
-        assert not was_removed(info, config, "n9")
-        await complete_removal(o.meta, info, config, "n1")
+        assert (await removal(o)).describe() == "n1 was removed before"
+        elsewhere = Admin(msgspec.structs.replace(config, chunkd=()), o.meta, o.disks.nodes)
+        assert (await plan_removal(elsewhere, "n1")).disk is None
+        with pytest.raises(Refused, match="no disk in use is called n9"):
+            await plan_removal(admin_of(o), "n9")
+        await apply_removal(admin_of(o), await removal(o))
         assert [disk.state for disk in await disks_of(o)] == ["removed", "active", "active"]
         await o.meta.commit(RemoveDisk(first, restore=True), deadline=trio.current_time() + 5)
         await leave_on(o, 0, chunk)
         await o.meta.commit(RemoveDisk(first), deadline=trio.current_time() + 5)
         with pytest.raises(Refused, match="whose chunks are on n1 alone"):
-            await complete_removal(o.meta, await space_of(o), config, "n1")
+            await apply_removal(admin_of(o), await removal(o))
         assert [disk.state for disk in await disks_of(o)] == ["draining", "active", "active"]
 
 
@@ -119,7 +100,7 @@ async def test_chunks_that_were_lost_before_do_not_prevent_a_removal(tmp_path: P
         await leave_on(o, 1, chunk)
         await o.meta.commit(RemoveDisk(o.disks.clients[1].disk_id), deadline=trio.current_time() + 5)
         await until(lambda: len(o.disks.nodes.status()) <= 2)
-        await (await removal(o)).run(lose_chunks=False)
+        await apply_removal(admin_of(o), without_risk(await removal(o)))
         assert [disk.state for disk in await disks_of(o)] == ["removed", "removed", "active"]
 
 
@@ -127,17 +108,17 @@ async def test_a_plan_counts_the_replicas_that_move(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         size = len(await stored(o, "k"))
         first, *others = await disks_of(o)
-        counted: list[int] = []
+        admin = admin_of(o)
         config = o.disks.config
-        found = await leaving(o.meta, config, first.disk_id, counted.append)
-        assert (found.replicas, found.bytes, counted) == (1, size, [1])
+        found = await leaving(admin, first.disk_id)
+        assert (found.replicas, found.bytes, admin.progress.counts) == (1, size, [1])
         assert "in about 60 seconds at" in found.describe(config)
-        unchanged = await rebalancing(o.meta, config, [first, *others], [first, *others], counted.append)
+        unchanged = await rebalancing(admin, first, *others)
         assert unchanged.describe(config) == "no replicas are copied"
         added = [Disk(bytes([number]) * 16, f"m{number}", f"z{number}", 10**6) for number in range(100, 103)]
-        found = await rebalancing(o.meta, config, [first, *others], [first, *others, *added], counted.append)
+        found = await rebalancing(admin, *added)
         assert (found.replicas, found.bytes) == (3, 3 * size)
-        assert await copies_needed(o.meta, config) == (3, "bucket")
+        assert await copies_needed(admin) == (3, "bucket")
 
 
 async def test_an_empty_node_is_not_removed_while_its_copies_are_needed(tmp_path: Path) -> None:
@@ -145,10 +126,10 @@ async def test_an_empty_node_is_not_removed_while_its_copies_are_needed(tmp_path
         made = await removal(o)
         assert "no chunks left, but 2 other disks take chunks" in made.describe()
         with pytest.raises(Refused, match="n1 is needed: 2 other disks take chunks, and bucket bucket has 3 copies"):
-            made.refuse_loss(lose_chunks=False)
+            await apply_removal(admin_of(o), made)
         drain = ChangeDisk(o.disks.clients[0].disk_id, state="draining")
         await o.meta.commit(drain, deadline=trio.current_time() + 5)
-        (await removal(o)).refuse_loss(lose_chunks=False)
+        (await removal(o)).refuse_risk()
 
 
 async def test_a_node_is_needed_while_too_few_others_work(tmp_path: Path) -> None:
@@ -156,7 +137,7 @@ async def test_a_node_is_needed_while_too_few_others_work(tmp_path: Path) -> Non
         disks = {disk.node: disk for disk in await disks_of(o)}
 
         async def why(name: str) -> str | None:
-            return await why_needed(o.meta, o.disks.nodes, o.disks.config, disks[name], 0)
+            return await why_needed(admin_of(o), disks[name], 0)
 
         await o.disks.nodes.wait_answered()
         await stop_daemon(o, 3)
@@ -171,7 +152,7 @@ async def test_a_node_is_needed_as_the_third_zone_or_as_the_second_that_works(tm
         disks = {disk.node: disk for disk in await disks_of(o)}
 
         async def why(name: str) -> str:
-            return await why_needed(o.meta, o.disks.nodes, o.disks.config, disks[name], 0) or ""
+            return await why_needed(admin_of(o), disks[name], 0) or ""
 
         await o.disks.nodes.wait_answered()
         assert await why("n3") == ""
@@ -189,5 +170,5 @@ async def test_a_disk_returns_if_an_upload_that_ended_meanwhile_has_no_other_sec
         made = await removal(o, 2)
         o.meta.before = once(RemoveDisk, lambda: stored(o, "late"))
         with pytest.raises(Refused, match="an upload ended meanwhile"):
-            await made.run(lose_chunks=False)
+            await apply_removal(admin_of(o), without_risk(made))
         assert {disk.node for disk in await disks_of(o) if disk.state == "draining"} == {"n3"}

@@ -1,25 +1,18 @@
 """`trilith disk add` without a running cluster, and the nodes that interrupted commands left."""
 
-from contextlib import suppress
-from math import inf
 from pathlib import Path
 
 import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-from api.cli.disks.add import add, find_unfinished, register
-from api.cli.disks.change import warn_of_zones
+from api.cli.disks.add import add, find_unfinished
 from api.cli.local.up import _with_chunkds
 from cluster.config import FILE_NAME, Config, load
-from cluster.errors import Unavailable
 from cluster.local.create import Shape
 from cluster.local.sections import remove_section
-from metaraft.protocol.commands.disks import RegisterDisk, RemoveDisk
 from metaraft.protocol.model import Disk, SpaceInfo
-from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.cli.created import copy_of
-from tests.api.local_metadata import FakeMetadata
 
 
 @pytest.fixture
@@ -80,48 +73,3 @@ def test_an_interrupted_command_is_completed(config: Config) -> None:
     assert find_unfinished(config, SpaceInfo(1, 1, 0, (disks[0], replaced)), None) is None
     removed = msgspec.structs.replace(disks[1], state="removed")
     assert find_unfinished(config, SpaceInfo(1, 1, 0, (disks[0], removed)), None) is None
-
-
-@pytest.mark.parametrize("commands", [0, 1, 2])
-async def test_a_removed_disk_returns_even_if_the_command_is_interrupted(config: Config, commands: int) -> None:
-    """Interrupted after so many commands of the metadata, and repeated."""
-    meta, disk = FakeMetadata(), Disk(b"d" * 16, "chunk-1", "z", 1)
-
-    async def read() -> SpaceInfo:
-        return (await meta.read(GetSpace(), deadline=inf)).space
-
-    await meta.commit(RegisterDisk(disk), deadline=inf)
-    await meta.commit(RemoveDisk(disk.disk_id), deadline=inf)
-    wanted, info, before = msgspec.structs.replace(disk, zone="new", weight=5), await read(), len(meta.commits)
-
-    async def interrupt(_call: object) -> None:
-        meta.gone = len(meta.commits) - before >= commands
-
-    meta.before = interrupt
-    with suppress(Unavailable):
-        await register(meta, config, info, wanted)
-    meta.before, meta.gone = None, False
-    await register(meta, config, await read(), wanted)
-    assert (await read()).disks == (wanted,)
-
-
-@pytest.mark.parametrize(
-    ("number", "host", "zone", "warning"),
-    [
-        (7, 1, "z1", ""),
-        (7, 4, "rack-9", ""),
-        (7, 1, "rack-9", "warning: n7 is on the host of n1 but in another zone"),
-        (3, 3, "rack-9", ""),
-        (3, 3, "z2", "warning: this leaves fewer than 3 zones"),
-    ],
-)
-def test_a_zone_that_costs_protection_gets_a_warning(
-    config: Config, capsys: pytest.CaptureFixture[str], number: int, host: int, zone: str, warning: str
-) -> None:
-    def disk(number: int, host: int, zone: str) -> Disk:
-        return Disk(bytes([number]), f"n{number}", zone, 100, address=f"tcp:10.0.0.{host}:{9010 + number}")
-
-    capsys.readouterr()
-    warn_of_zones(config, [disk(each, each, f"z{each}") for each in (1, 2, 3)], disk(number, host, zone))
-    printed = capsys.readouterr().err
-    assert (warning in printed, printed.count("\n")) == (True, bool(warning))

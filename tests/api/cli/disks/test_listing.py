@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.cli.disks.change import find_disk
+from api.admin.disks.change import find_disk
 from api.cli.disks.listing import Listed, describe, listed
 from api.data.nodes import NodeState
 from chunkd.protocol.messages import DiskState, NodeStatus

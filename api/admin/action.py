@@ -1,0 +1,51 @@
+"""What all actions share: the connections to the cluster, and the risks of a plan.
+
+`plan_...` reads the cluster and changes nothing. `apply_...` carries out a plan, and refuses its risk unless the caller
+accepts it. A plan describes one moment, so plan again after a wait. Every function that takes an `Admin` also raises
+the errors of the metadata client.
+"""
+
+import msgspec
+import trio
+
+from api.client.progress import Meter
+from api.data.nodes import Nodes
+from cluster.config import Config
+from cluster.errors import Refused
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.model import SpaceInfo
+
+
+class Admin:
+    """Open connections to the metadata and the chunk daemons. Scans report to `progress`."""
+
+    def __init__(self, config: Config, meta: Metadata, nodes: Nodes, progress: Meter | None = None) -> None:
+        self.config = config
+        self.meta = MetaCalls(meta, config.timings)
+        self.nodes = nodes
+        self.progress = progress or Meter(None)
+
+    async def space(self) -> SpaceInfo:
+        """The current revision and disks."""
+        return await self.nodes.space.read(since=trio.current_time())
+
+
+class Risk(msgspec.Struct, frozen=True):
+    """Why an action is refused, with the code of the refusal and what to do instead."""
+
+    code: str
+    reason: str
+    advice: str
+
+
+class Plan(msgspec.Struct, frozen=True, kw_only=True):
+    """The base of plans. `warnings` name losses of protection that do not stop the action."""
+
+    risk: Risk | None = None
+    warnings: tuple[str, ...] = ()
+
+    def refuse_risk(self, *, accepted: bool = False) -> None:
+        """Raises Refused if there is a risk that is not accepted."""
+        if self.risk is not None and not accepted:
+            raise Refused(self.risk.code, f"{self.risk.reason}. {self.risk.advice}")
