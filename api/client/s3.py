@@ -17,6 +17,7 @@ from api.client.endpoint import Access
 from api.client.http import Client, Response
 from api.s3.auth.signer import DEFAULT_REGION, sign_headers
 from api.s3.protocol import xml
+from api.s3.protocol.errors import LOCKED
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 
 _ERROR_BYTES_MAX = 64 * 1024
@@ -71,7 +72,8 @@ class S3Client(Client):
         return {name: value.encode().decode("latin-1") for name, value in sent.items()}  # http.client writes Latin-1
 
     def error_of(self, method: str, target: str, response: Response) -> TrilithError:
-        """The error that an error response means. Its detail has the region and endpoint that the response names."""
+        """The error that an error response means. Its detail has the `method`, and the `reason`, `lock`, `region` and
+        `endpoint` that the response names."""
         raw = response.beginning(_ERROR_BYTES_MAX)
         try:
             node = xml.parse(raw, root_of(raw))
@@ -80,8 +82,11 @@ class S3Client(Client):
             node = xml.Node("Error")
         code = node.value("Code") or f"Http{response.status}"
         path = target.partition("?")[0]
-        message = f"{method} {path}: {node.value('Message') or f'status {response.status}'}"
-        detail = {"status": str(response.status)}
+        reason = node.value("Message") or f"status {response.status}"
+        message = f"{method} {path}: {reason}"
+        detail = {"status": str(response.status), "method": method, "reason": reason}
+        if code == "AccessDenied" and reason.startswith(LOCKED):  # S3 has no code for a lock
+            detail["lock"] = reason.removeprefix(LOCKED)
         if _REGION.fullmatch(region := response.headers.get("x-amz-bucket-region") or node.value("Region") or ""):
             detail["region"] = region
         location = response.headers.get("Location", "").partition("//")[2].partition("/")[0]
@@ -110,6 +115,11 @@ class S3Client(Client):
         """Send a small body, covered by the signature."""
         sent = {"x-amz-content-sha256": hashlib.sha256(body).hexdigest(), **(headers or {})}
         return self.call(method, path, query=query, headers=sent, body=lambda: io.BytesIO(body), size=len(body))
+
+
+def reason_of(error: TrilithError) -> str:
+    """The message of an error, without the request that it names."""
+    return (error.detail or {}).get("reason", error.message)
 
 
 def path_of(bucket: str, key: str = "") -> str:

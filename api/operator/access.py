@@ -179,7 +179,7 @@ async def _parse(meta: AccessMetadata, document: bytes, kind: Kind) -> Policy:
     try:
         return await parse_new(meta, document, kind)
     except Refused as error:
-        if kind == "trust" or "Principal: " not in error.message:
+        if kind == "trust" or (error.detail or {}).get("element") != "Principal":
             raise
         hint = "to check it as that of a bucket, name the bucket; as that of a role, the kind trust"
         raise Refused(error.code, f"{error.message}; {hint}") from None

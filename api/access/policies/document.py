@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from functools import cached_property
 
-from api.access.policies.faults import PolicyFault, shown
+from api.access.policies.faults import PolicyFault, PrincipalFault, shown
 from api.access.policies.json_text import Object, decode, members, read, text_of
 from api.access.policies.patterns import Context
 from api.access.policies.principals import EVERYBODY, Names, bound_name, is_reusable
@@ -125,7 +125,8 @@ def parse(document: bytes | str, kind: Kind, bucket: str = "", *, level: int = 3
         if kind != "bucket":  # IAM requires it, S3 does not
             _require_unique_sids(statements)
     except PolicyFault as fault:
-        raise Refused("MalformedPolicy", str(fault)) from None
+        detail = {"element": "Principal"} if isinstance(fault, PrincipalFault) else None
+        raise Refused("MalformedPolicy", str(fault), detail=detail) from None
     return Policy(text, statements)
 
 
@@ -134,7 +135,7 @@ def _statement(reader: StatementReader, number: int, value: object) -> Statement
         return reader.read(number, value)
     except PolicyFault as fault:
         sid = value.get("Sid") if isinstance(value, Object) else None
-        raise PolicyFault(f"{place_of(number, sid if isinstance(sid, str) else '')}: {fault}") from None
+        raise type(fault)(f"{place_of(number, sid if isinstance(sid, str) else '')}: {fault}") from None
 
 
 def place_of(number: int, sid: str) -> str:

@@ -5,6 +5,10 @@ class PolicyFault(ValueError):
     """The reason why an element is refused. `document.parse` adds the place and turns it into Refused."""
 
 
+class PrincipalFault(PolicyFault):
+    """A fault of `Principal` or `NotPrincipal`."""
+
+
 def shown(value: object) -> str:
     """A JSON value for a message. Strings are quoted and cut, because clients choose them."""
     match value:

@@ -22,7 +22,7 @@ from api.access.policies.actions import (
 )
 from api.access.policies.condition_keys import known_key, spelling_hint
 from api.access.policies.conditions import Condition
-from api.access.policies.faults import PolicyFault, shown
+from api.access.policies.faults import PolicyFault, PrincipalFault, shown
 from api.access.policies.json_text import Object, members, text_of, texts
 from api.access.policies.patterns import ArnPatterns, Context, PatternSet, Token, Variable, split_arn, tokens
 from api.access.policies.principals import Names, principal
@@ -123,7 +123,10 @@ class StatementReader:
         if effect not in ("Allow", "Deny"):
             raise PolicyFault(f"Effect: {shown(effect)} is neither Allow nor Deny" if effect else "Effect is missing")
         allows = effect == "Allow"
-        principals, except_principals = self._principals(given)
+        try:
+            principals, except_principals = self._principals(given)
+        except PolicyFault as fault:
+            raise PrincipalFault(str(fault)) from None
         names, except_actions = _either(given, "Action")
         if except_actions and self.kind == "trust":
             raise PolicyFault("NotAction: a trust policy names its actions")

@@ -35,7 +35,7 @@ from api.cli.users.keys import send
 from api.client.endpoint import Access, find
 from api.client.http import Client
 from api.client.progress import shown
-from api.client.s3 import S3Client, root_of
+from api.client.s3 import S3Client, reason_of, root_of
 from api.s3.protocol import xml
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
@@ -124,7 +124,7 @@ class Creation:
         except Refused as error:
             if error.code in ("AccessDenied", "InvalidClientTokenId", "SignatureDoesNotMatch"):
                 raise
-            self.left_out[what] = error.message.removeprefix("POST /: ")
+            self.left_out[what] = reason_of(error)
             self.is_incomplete = True
             return False
         return True

@@ -19,7 +19,6 @@ from api.cli.importing.source import is_from_source
 from api.cli.importing.transfer import Stores, Transfer
 from api.client.http import status_of
 from api.client.s3 import path_of
-from api.s3.protocol.errors import LOCKED
 from cluster.backoff import Backoff
 from cluster.errors import Corrupt, Refused, TrilithError
 
@@ -176,9 +175,9 @@ class KeyCopier:
                 try:
                     stores.target.call("DELETE", path, query=query, headers=headers).body()
                 except Refused as error:
-                    if LOCKED not in error.message:
+                    if (lock := (error.detail or {}).get("lock")) is None:
                         raise
-                    reason = f"ObjectLocked: it is gone at the source, but stays here{error.message.split(LOCKED)[-1]}"
+                    reason = f"ObjectLocked: it is gone at the source, but stays here{lock}"
                     self.report.add_failed(f"{bucket}/{key} version {version.version_id}", reason)
                     continue
                 self.report.add_deleted()

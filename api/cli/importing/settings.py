@@ -34,7 +34,7 @@ from api.cli.importing.source_settings import (
 )
 from api.client.http import decode, status_of
 from api.client.paths import bucket_path
-from api.client.s3 import S3Client, path_of, root_of
+from api.client.s3 import S3Client, path_of, reason_of, root_of
 from api.native.schema import QuotaList
 from api.s3.formats.headers import NEW_BUCKETS
 from api.s3.formats.locks import write_configuration
@@ -133,7 +133,7 @@ class Settings:
                     is_withdrawn = setting.withdrawn and setting.title not in found.unreadable
                     why = self._withdraw(bucket, name) if is_withdrawn else ""
             except Refused as error:
-                why = _reason(error)
+                why = reason_of(error)
             if why:
                 yield f"{bucket}: {setting.title}: {why}"
         if found.acl is not None:
@@ -217,11 +217,11 @@ class Settings:
             self._target.send("PUT", path_of(bucket), document, {name: ""}).body()
         except Refused as error:
             if name != "lifecycle" or error.code != "InvalidStorageClass":
-                self._refused[bucket, name] = document, _reason(error)
+                self._refused[bucket, name] = document, reason_of(error)
                 raise
             rest, _ = lifecycle.copyable(document, transitions=False)
             failed = self._set(bucket, name, rest, foreign_key) if rest else ""
-            self._refused[bucket, name] = document, failed or f"their transitions: {_reason(error)}"
+            self._refused[bucket, name] = document, failed or f"their transitions: {reason_of(error)}"
             return self._refused[bucket, name][1]
         self._record.set_setting(bucket, name, CopiedSetting(wanted, wanted))  # a policy may forbid the next read
         self._record.set_setting(bucket, name, CopiedSetting(wanted, self._present(bucket, name)))
@@ -253,7 +253,7 @@ class Settings:
         try:
             why = self._set_acl(bucket, to_groups, source_block, foreign_key)
         except Refused as error:
-            why = _reason(error)
+            why = reason_of(error)
         if why:
             yield f"{bucket}: its access control list: {why}"
 
@@ -316,10 +316,6 @@ def _left_out(bucket: str, found: SourceSettings) -> Iterator[str]:
     for code in sorted(set(found.unreadable.values())):
         titles = ", ".join(title for title, each in found.unreadable.items() if each == code)
         yield f"{bucket}: settings that cannot be read at the source ({code}): {titles}"
-
-
-def _reason(error: Refused) -> str:
-    return error.message.partition(": ")[2] or error.message
 
 
 def _would_expose(key: str) -> str:

@@ -117,7 +117,8 @@ class Transfer:
                 try:
                     return self._run()
                 except Refused as error:
-                    if "encryption needs feature level" in error.message and not self._stays_plain:
+                    is_of_target = (error.detail or {}).get("method") in ("PUT", "POST")
+                    if error.code == "NotImplemented" and is_of_target and not self._stays_plain:
                         self._stays_plain = True  # this cluster is at a feature level without encryption
                     elif error.code == "InvalidStorageClass" and not self._stays_standard:
                         self._stays_standard = True

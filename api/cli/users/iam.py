@@ -9,7 +9,7 @@ from api.cli.output import say
 from api.cli.users.keys import send
 from api.client.endpoint import find
 from api.client.progress import shown
-from api.client.s3 import S3Client, root_of
+from api.client.s3 import S3Client, reason_of, root_of
 from api.s3.protocol import xml
 from cluster.errors import Refused
 
@@ -43,7 +43,7 @@ class Iam:
         try:
             return call_iam(self._client, action, **parameters).find(f"{action}Result") or xml.Node("")
         except Refused as error:
-            raise Refused(error.code, error.message.removeprefix("POST /: "), detail=error.detail) from error
+            raise Refused(error.code, reason_of(error), detail=error.detail) from error
 
     def listed(self, action: str, field: str, **parameters: str) -> Iterator[xml.Node]:
         """The members of the list `field`, from all pages."""

@@ -116,6 +116,9 @@ async def test_a_policy_is_checked_as_if_it_were_set() -> None:
         assert (await cluster.get("/buckets/anns/policy")).status == 404
         own = {name: value for name, value in READ.items() if name != "Principal"}
         assert (await operator(cluster, "POST", "/access/check", policy(own))).json == {"statements": 1}
+        quoting = await operator(cluster, "POST", "/access/check", policy(own | {"Effect": "Principal: "}))
+        assert "Principal: " in quoting.json["message"]
+        assert "name the bucket" not in quoting.json["message"]
         for target, body, words in (
             ("?bucket=anns", policy(READ | {"Action": "s3:GetObjekt"}), ["statement 1 ('Read')", "s3:GetObject?"]),
             ("?bucket=anns", policy(READ | {"Principal": {"AWS": "1" * 12}}), ["111111111111"]),
