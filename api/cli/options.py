@@ -2,7 +2,7 @@
 
 import functools
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -12,7 +12,7 @@ from api.cli.grammar import Renamed
 from api.cli.shell.names import complete_folder
 from api.client.endpoint import existing_directory, find
 from api.client.http import Client
-from api.client.names import without_scheme
+from api.client.names import Name, parse, with_key, without_scheme
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
 from cluster.text import parse_seconds, parse_size
@@ -40,6 +40,25 @@ yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmati
 def version_option[F: Callable[..., Any]](text: str = "This version, not the current one.") -> Callable[[F], F]:
     """The option --version-id, for the parameter `version`."""
     return click.option("--version-id", "version", cls=Renamed, formerly="--version", metavar="ID", help=text)
+
+
+def with_options[F](function: F, options: Sequence[Callable[[F], F]]) -> F:
+    """Give a command these options, in the order of its help."""
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+def refuse_version_of_many(version: str | None, *, recursive: bool) -> None:
+    """Raises click.UsageError if both are given."""
+    if recursive and version is not None:
+        raise click.UsageError("--version-id selects one version of one key; leave out --recursive")
+
+
+def object_or_prefix(name: str, version: str | None, *, recursive: bool) -> Name:
+    """What a name means with --version-id and --recursive."""
+    refuse_version_of_many(version, recursive=recursive)
+    return parse(name) if recursive else with_key(name, version)
 
 
 def config_of(directory: str | None) -> Config:
@@ -193,13 +212,7 @@ def shape_options[**P, R](
         click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1)."),
         click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback."),
     )
-
-    def decorate(function: Callable[P, R]) -> Callable[P, R]:
-        for option in reversed(options):
-            function = option(function)
-        return function
-
-    return decorate
+    return lambda function: with_options(function, options)
 
 
 def shape_of(given: dict[str, Any], **defaults: int) -> "Shape":

@@ -17,7 +17,7 @@ import msgspec
 from api.client.progress import Meter, shown
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
-from cluster.text import human_bytes, printable_json
+from cluster.text import human_bytes, plural, printable_json
 from cluster.volumes import Capacity
 
 
@@ -208,5 +208,5 @@ def table(rows: Sequence[Sequence[str]]) -> str:
 
 def describe_space(space: Capacity) -> str:
     """The line with the space of all disks."""
-    where = f"{space.file_systems} file system{'s' if space.file_systems > 1 else ''}"
+    where = plural(space.file_systems, "file system")
     return f"space: {human_bytes(space.bytes_free)} free of {human_bytes(space.bytes_total)} on {where}"

@@ -159,11 +159,12 @@ class Client:
         self,
         method: str,
         path: str,
-        document: bytes,
+        value: object,
         query: dict[str, str] | None = None,
         headers: dict[str, str] | None = None,
     ) -> Response:
-        """Send a request whose body is a JSON document. Raises as `call`."""
+        """Send a request whose body is a value as JSON, or a document in bytes. Raises as `call`."""
+        document = value if isinstance(value, bytes) else msgspec.json.encode(value)
         sent = {"Content-Type": "application/json", **(headers or {})}
         return self.call(method, path, query=query, headers=sent, body=lambda: io.BytesIO(document), size=len(document))
 

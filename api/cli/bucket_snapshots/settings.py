@@ -5,7 +5,6 @@ from collections.abc import Callable
 from typing import Any
 
 import click
-import msgspec
 
 from api.cli.options import Duration
 from api.client.http import Client
@@ -52,9 +51,9 @@ def set_keeping(client: Client, bucket: str, history_s: int | None, schedules: l
     changes for `describe_changes`."""
     path = bucket_path(bucket)
     if schedules is not None:
-        client.send_json("PUT", f"{path}/schedules", msgspec.json.encode(NewSchedules(schedules))).body()
+        client.send_json("PUT", f"{path}/schedules", NewSchedules(schedules)).body()
     if history_s:
-        client.send_json("PUT", f"{path}/history", msgspec.json.encode(NewHistory(history_s))).body()
+        client.send_json("PUT", f"{path}/history", NewHistory(history_s)).body()
     elif history_s is not None:
         client.call("DELETE", f"{path}/history").body()
     given = {"history_s": history_s, "schedules": schedules}

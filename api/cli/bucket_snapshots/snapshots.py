@@ -44,7 +44,7 @@ def snapshot(name: str, label: str, remove: bool, directory: str | None, endpoin
             print_json({"bucket": name, "label": label, "removed": True}) if as_json else click.echo(removed)
             return
         try:
-            taken = decode(client.send_json("POST", path, msgspec.json.encode(NewSnapshot(label))), SnapshotEntry)
+            taken = decode(client.send_json("POST", path, NewSnapshot(label)), SnapshotEntry)
         except Refused as error:
             if error.code == "NoSuchBucket" and name in ("list", "ls", "show"):
                 raise click.UsageError("`trilith bucket snapshots NAME` lists the snapshots of a bucket") from None

@@ -3,7 +3,6 @@
 from urllib.parse import quote, urlsplit
 
 import click
-import msgspec
 
 from api.cli.options import TEXT, operator_client, reaches_operator
 from api.cli.output import command, print_json, say, table
@@ -33,7 +32,7 @@ def add(name: str, origins: tuple[str, ...], directory: str | None, endpoint: st
     The token has the addresses of the cluster, and is shown only once. Give it to `trilith edge run` on the other host.
     """
     with operator_client(directory, endpoint) as client:
-        added = decode(client.send_json("POST", "/edges", msgspec.json.encode(NewEdge(name, origins))), EdgeAdded)
+        added = decode(client.send_json("POST", "/edges", NewEdge(name, origins)), EdgeAdded)
     if as_json:
         print_json(added)
         return

@@ -20,7 +20,6 @@ from api.cli.events.targets import (
 from api.cli.grammar import Verbs, variant
 from api.cli.options import BUCKET, TEXT, operator_client, reaches_operator
 from api.cli.output import command, print_json, say
-from api.cli.users.keys import send
 from api.client.http import Client, decode
 from api.client.progress import shown
 from api.events.notifications.schema import RuleEntry, RuleList, TargetEntry
@@ -131,12 +130,12 @@ def _target(client: Client, place: str, credentials: dict[str, Any]) -> tuple[Ta
         raise Refused("NoSuchTarget", message, detail={"status": "404"})
     host = re.sub(r"[^A-Za-z0-9]+", "-", re.split("[/?]", url.partition("://")[2])[0]).strip("-")
     name = f"{host[:40] or 'target'}-{_digest(url)}"
-    return decode(send(client, "POST", "/targets", credentials | {"name": name, "url": place}), TargetEntry), True
+    return decode(client.send_json("POST", "/targets", credentials | {"name": name, "url": place}), TargetEntry), True
 
 
 def _add_rule(client: Client, path: str, rule: RuleEntry, *, is_new: bool) -> RuleList:
     try:
-        return decode(send(client, "POST", path, msgspec.structs.asdict(rule)), RuleList)
+        return decode(client.send_json("POST", path, msgspec.structs.asdict(rule)), RuleList)
     except Refused:
         if is_new:  # nobody has seen its signing secret
             with suppress(TrilithError):

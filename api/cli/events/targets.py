@@ -14,7 +14,6 @@ from api.cli.lag import describe_lag
 from api.cli.options import BUCKET, TEXT, Size, operator_client, reaches_operator, read_document
 from api.cli.output import command, print_json, say
 from api.cli.times import EXAMPLES, read_time
-from api.cli.users.keys import send
 from api.client.http import Client, decode
 from api.client.progress import shown
 from api.events.notifications.schema import WITHOUT_VERSIONING, Delivery, MovedList, TargetEntry, TargetList, Tested
@@ -111,7 +110,7 @@ def add(
     """
     body = _body(**options) | {"name": name, "url": url, "blocks": block_writes}
     with operator_client(directory, endpoint) as client:
-        entry = decode(send(client, "POST", "/targets", body), TargetEntry)
+        entry = decode(client.send_json("POST", "/targets", body), TargetEntry)
         _print_stored(entry, as_json=as_json)
         if entry.kind == "s3":
             _warn_of_versioning(client, name)
@@ -134,7 +133,7 @@ def change(
     if not body:
         raise click.UsageError("give at least one option to change")
     with operator_client(directory, endpoint) as client:
-        _print_stored(decode(send(client, "PUT", target_path(name), body), TargetEntry), as_json=as_json)
+        _print_stored(decode(client.send_json("PUT", target_path(name), body), TargetEntry), as_json=as_json)
 
 
 @target.command("list")
@@ -224,7 +223,7 @@ def replay(
     since = iso_time(since_ms)
     with operator_client(directory, endpoint) as client:
         body = {"since": since, "bucket": bucket or ""}
-        moved = decode(send(client, "POST", f"{target_path(name)}/replay", body), MovedList)
+        moved = decode(client.send_json("POST", f"{target_path(name)}/replay", body), MovedList)
     if as_json:
         print_json(moved)
         return
@@ -245,7 +244,7 @@ def skip(
     """Give up the oldest event that a target keeps rejecting, in each bucket."""
     with operator_client(directory, endpoint) as client:
         body = {"all": everything, "bucket": bucket or ""}
-        moved = decode(send(client, "POST", f"{target_path(name)}/skip", body), MovedList)
+        moved = decode(client.send_json("POST", f"{target_path(name)}/skip", body), MovedList)
     if as_json:
         print_json(moved)
         return
@@ -265,7 +264,7 @@ def list_targets(client: Client) -> TargetList:
 
 
 def try_target(client: Client, name: str) -> Tested:
-    return decode(send(client, "POST", f"{target_path(name)}/test", {}), Tested)
+    return decode(client.send_json("POST", f"{target_path(name)}/test", {}), Tested)
 
 
 def describe_delivery(delivery: Delivery) -> str:

@@ -42,7 +42,6 @@ from api.cli.options import directory_argument
 from api.cli.output import command, say
 from api.cli.session import operate
 from api.client.endpoint import directory_of
-from api.data.nodes import Nodes
 from chunkd.store.layout import require_empty
 from cluster.config import FILE_NAME, Config, MemberConfig, TcpAddress, load
 from cluster.disk import sync_directory, write_file
@@ -56,7 +55,6 @@ from cluster.local.supervisor import PID_FILE, RUN_NAME
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import host_ports, listen_address, require_reachable_name
 from cluster.process import read_pid
-from metaraft.protocol.client import MetaClient
 
 STATE_FILE = "joining.json"
 
@@ -265,10 +263,7 @@ def _remove(folder: Path, chunkd: str) -> None:
 
 
 def _read_members(config: Config) -> list[MemberPlace]:
-    async def read(meta: MetaClient, _nodes: Nodes) -> list[MemberPlace]:
-        return await read_members(meta, config)
-
-    return operate(config, read)
+    return operate(config, lambda meta, _nodes: read_members(meta, config))
 
 
 def _move_member(folder: Path, name: str, place: TcpAddress) -> None:

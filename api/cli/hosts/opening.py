@@ -13,11 +13,9 @@ The steward makes the disks one zone later (`api.steward.host_zones`).
 import socket
 import time
 
-import trio
-
+from api.admin.action import Admin
 from api.cli.output import say
-from api.cli.session import operate, operate_members
-from api.data.nodes import Nodes
+from api.cli.session import administer, operate_members
 from api.data.space import disks_in_use, host_of_disk
 from cluster.config import ChunkdConfig, Config, MemberConfig, TcpAddress, address, role_of
 from cluster.errors import Refused, Unavailable
@@ -37,7 +35,6 @@ from cluster.ports import (
 )
 from metaraft.members.operator import Operator
 from metaraft.members.resize import set_address
-from metaraft.protocol.client import MetaClient
 from metaraft.raft.membership import RESIZE_LEVEL
 
 LISTEN_S = 60.0
@@ -124,11 +121,8 @@ async def _publish_members(operator: Operator, members: list[MemberConfig]) -> N
 
 def other_hosts(config: Config) -> set[str]:
     """The addresses of the other hosts that have a disk. Raises Unavailable."""
-
-    async def read(_meta: MetaClient, nodes: Nodes) -> set[str]:
-        return {*map(host_of_disk, disks_in_use(await nodes.space.read(since=trio.current_time())))}
-
-    return operate(config, read) - {"", own_host(config)}
+    disks = disks_in_use(administer(config, Admin.space, quiet=True))
+    return {*map(host_of_disk, disks)} - {"", own_host(config)}
 
 
 def open_to_clients(config: Config, access: PublicAccess) -> Config:

@@ -31,7 +31,6 @@ from api.cli.importing.iam_export import (
 from api.cli.options import dir_option, json_option
 from api.cli.output import command, print_json
 from api.cli.users.iam import call_iam
-from api.cli.users.keys import send
 from api.client.endpoint import Access, find
 from api.client.http import Client
 from api.client.progress import shown
@@ -269,7 +268,7 @@ class Creation:
                 raise Refused("KeyExists", message) from None
 
     def _send(self, method: str, path: str, body: dict[str, Any]) -> None:
-        send(self._operator, method, path, body).body()
+        self._operator.send_json(method, path, body).body()
 
 
 def _expiry(text: str | None) -> datetime | None:

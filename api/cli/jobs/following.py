@@ -35,7 +35,7 @@ def plan_pages(client: Client, bucket: str, order: JobOrder) -> Iterator[PlanPag
     """What a job would do now."""
     query: dict[str, str] = {}
     while True:
-        response = client.send_json("POST", f"{bucket_path(bucket)}/jobs/plan", msgspec.json.encode(order), query)
+        response = client.send_json("POST", f"{bucket_path(bucket)}/jobs/plan", order, query)
         page = decode(response, PlanPage)
         yield page
         if page.next_cursor is None:
@@ -87,7 +87,7 @@ def describe_counts(counts: Counts) -> str:
 
 def start(client: Client, bucket: str, order: JobOrder) -> JobEntry:
     """Start a job."""
-    return decode(client.send_json("POST", f"{bucket_path(bucket)}/jobs", msgspec.json.encode(order)), JobEntry)
+    return decode(client.send_json("POST", f"{bucket_path(bucket)}/jobs", order), JobEntry)
 
 
 def follow(client: Client, job: JobEntry) -> JobEntry:

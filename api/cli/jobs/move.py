@@ -3,7 +3,6 @@
 from typing import Any
 
 import click
-import msgspec
 
 from api.cli.jobs.following import finish, no_wait_option, print_plan, start
 from api.cli.options import client_of, plan_option, reaches_cluster
@@ -76,7 +75,7 @@ def _move_object(client: Client, old: names.Name, new: names.Name, *, overwrite:
         source = {"bucket": old.bucket, "key": old.key}
         operations = [first | {"op": "copy", "source": source}, {"op": "delete", **source}]
     try:
-        client.send_json("POST", "/_trilith/transactions", msgspec.json.encode({"operations": operations})).body()
+        client.send_json("POST", "/_trilith/transactions", {"operations": operations}).body()
     except Refused as error:
         if error.code == "NoSuchKey":
             raise Refused(error.code, f"{error.message}; a folder needs --recursive", detail=error.detail) from None

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 import click
 
+from api.cli.options import with_options
 from api.client.endpoint import require_endpoint
 from cluster.config import Config
 from cluster.errors import Refused
@@ -47,9 +48,7 @@ def public_options[F: Callable[..., Any]](function: F) -> F:
         click.option("--tls-key", type=_FILE, help="The private key of that certificate."),
         click.option("--tls-name", multiple=True, metavar="NAME", help="A further name for an issued certificate."),
     )
-    for option in reversed(options):
-        function = option(function)
-    return function
+    return with_options(function, options)
 
 
 def take_public_access(given: dict[str, Any]) -> PublicAccess | None:

@@ -62,12 +62,7 @@ def plan_node(
         host=neighbours[0].host if neighbours else "localhost",
         weight=weight,
     )
-    if listen is not None:
-        own, dialled = listen, ""
-    elif neighbours:
-        own, dialled = _addresses(config, neighbours, name)
-    else:
-        raise Refused("BadAddress", "no member and no chunk daemon runs on this host yet; give --socket tcp:HOST:PORT")
+    own, dialled = free_addresses(config, name) if listen is None else (listen, "")
     node = msgspec.structs.replace(node, listen=own, dial=dialled)
     node = msgspec.structs.replace(node, zone=_zone(config, local, node, zones or {}) if zone is None else zone)
     reason = invalid(msgspec.structs.replace(config, chunkd=(*config.chunkd, node)))

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from typing import Any
 
 import click
-import msgspec
 
 from api.cli.options import TEXT
 from api.cli.output import say
@@ -26,7 +25,7 @@ def set_encryption(client: Client, bucket: str, *, encrypt: bool, key: str | Non
     path = f"{bucket_path(bucket)}/encryption"
     mode = None if not encrypt else "SSE-KMS" if key else "SSE-S3"
     body = decode(client.call("GET", path), dict[str, Any]) | {"mode": mode, "key": key}
-    found = decode(client.send_json("PUT", path, msgspec.json.encode(body)), dict[str, Any])
+    found = decode(client.send_json("PUT", path, body), dict[str, Any])
     if encrypt:
         say(f"warning: {KEEP_CLUSTER_KEY}")
     return found

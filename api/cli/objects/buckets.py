@@ -37,7 +37,7 @@ _takes_coding = click.option(
 
 def put_json(client: Client, path: str, query: dict[str, str] | None = None, /, **fields: object) -> Response:
     """PUT a JSON object."""
-    return client.send_json("PUT", path, msgspec.json.encode(fields), query)
+    return client.send_json("PUT", path, fields, query)
 
 
 @click.command()

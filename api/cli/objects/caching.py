@@ -3,7 +3,6 @@
 from collections.abc import Callable
 
 import click
-import msgspec
 
 from api.cli.options import TEXT
 from api.client.http import Client, decode
@@ -29,7 +28,7 @@ def set_caching(
     client: Client, bucket: str, cache_control: str | None = None, *, edge_responses: bool | None = None
 ) -> BucketCaching:
     """Change what is not None. Edges drop the responses of the bucket in any case."""
-    body = msgspec.json.encode({"cache_control": cache_control, "edge_responses": edge_responses})
+    body = {"cache_control": cache_control, "edge_responses": edge_responses}
     return decode(client.send_json("PUT", f"{bucket_path(bucket)}/caching", body), BucketCaching)
 
 

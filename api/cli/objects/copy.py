@@ -16,12 +16,11 @@ from api.cli.objects.objects import (
     access_of,
     class_option,
     download,
-    refuse_version_of_many,
     report,
     require_objects_below,
     upload,
 )
-from api.cli.options import reaches_cluster, version_option
+from api.cli.options import reaches_cluster, refuse_version_of_many, version_option
 from api.cli.output import command, print_json, say
 from api.cli.shell.names import complete_name_or_file
 from api.client import listings, multipart, names, objects, parts

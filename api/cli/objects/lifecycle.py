@@ -11,7 +11,7 @@ import click
 import msgspec
 
 from api.cli.grammar import Renamed, Verbs
-from api.cli.options import BUCKET, TEXT, Size, client_of, reaches_cluster, read_document, yes_option
+from api.cli.options import BUCKET, TEXT, Size, client_of, reaches_cluster, read_document, with_options, yes_option
 from api.cli.output import command, confirm, print_json, say
 from api.cli.shell.names import complete_bucket, complete_file
 from api.client.http import Client, Response
@@ -79,9 +79,7 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
             help="Name of the rule (default: made from its conditions).",
         ),
     )
-    for option in reversed(options):
-        function = option(function)
-    return function
+    return with_options(function, options)
 
 
 @click.group(cls=Verbs, former={"show": "list", "add": "set"})
@@ -254,7 +252,7 @@ def _send(
     query: dict[str, str] | None = None,
 ) -> Response:
     """Set, remove or (POST) plan rules. With `revision`, a concurrent change is refused instead of being lost."""
-    body = b"" if rules is None else msgspec.json.encode(rules)
+    body = b"" if rules is None else rules
     path = f"{bucket_path(bucket)}/lifecycle{'/plan' if method == 'POST' else ''}"
     headers = {} if revision is None else {"If-Match": str(revision)}
     return client.send_json(method, path, body, query, headers)

@@ -8,7 +8,15 @@ import click
 
 from api.cli.grammar import Verbs
 from api.cli.objects.buckets import describe_lock, put_json
-from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster, version_option, yes_option
+from api.cli.options import (
+    BUCKET,
+    bypass_option,
+    client_of,
+    object_or_prefix,
+    reaches_cluster,
+    version_option,
+    yes_option,
+)
 from api.cli.output import Skipped, command, confirm, print_json, say
 from api.cli.shell.names import complete_bucket, complete_name
 from api.cli.times import read_end
@@ -18,6 +26,7 @@ from api.client.paths import bucket_path, version_query
 from api.client.progress import shown
 from api.http.timestamps import iso_time
 from cluster.errors import Refused
+from cluster.text import plural
 from metaraft.protocol.locks import DAYS_MAX, YEARS_MAX, DefaultRetention, Mode
 
 _version = version_option()
@@ -130,7 +139,7 @@ def set_retention(
     """Set or extend the retention of an object. --days and --years count from now."""
     if sum(given is not None for given in (days, years, until)) != 1:
         raise click.UsageError("give one of --days, --years and --until")
-    where, mode = _target(name, version, recursive=recursive), _mode(compliance)
+    where, mode = object_or_prefix(name, version, recursive=recursive), _mode(compliance)
     period = DefaultRetention(mode, days or 0, years or 0)
     until_ms = period.starting(int(time.time()) * 1000).until_ms if until is None else read_end("--until", until)
     end = iso_time(until_ms)
@@ -172,7 +181,7 @@ def clear(
         raise click.UsageError("the key is missing; to remove the default retention, name the bucket without a slash")
     with client_of(directory, endpoint) as client:
         if recursive or version is not None or (where := names.parse(name)).key:
-            where = _target(name, version, recursive=recursive)
+            where = object_or_prefix(name, version, recursive=recursive)
             _change_each(client, where, change, "removed the retention of", recursive=recursive, as_json=as_json)
             return
         path = f"{bucket_path(where.bucket)}/lock"
@@ -195,7 +204,7 @@ def _hold_command(command_name: str, method: str, done: str, text: str) -> None:
         def change(client: Client, one: names.Name) -> None:
             client.call(method, f"{bucket_path(one.bucket)}/hold", query=_query(one, bypass=False)).body()
 
-        where = _target(name, version, recursive=recursive)
+        where = object_or_prefix(name, version, recursive=recursive)
         with client_of(directory, endpoint) as client:
             _change_each(client, where, change, done, recursive=recursive, as_json=as_json)
 
@@ -206,12 +215,6 @@ _hold_command("release", "DELETE", "lifted the legal hold of", "Lift the legal h
 
 def _mode(compliance: bool) -> Mode:
     return "COMPLIANCE" if compliance else "GOVERNANCE"
-
-
-def _target(name: str, version: str | None, *, recursive: bool) -> names.Name:
-    if recursive and version is not None:
-        raise click.UsageError("--version-id selects one version of one key; leave out --recursive")
-    return names.parse(name) if recursive else names.with_key(name, version)
 
 
 def _query(name: names.Name, *, bypass: bool) -> dict[str, str]:
@@ -240,8 +243,7 @@ def _change_each(
     if as_json:
         print_json({"changed": changed, "failed": skipped.as_json()})
     else:
-        versions = f"{changed} version{'' if changed == 1 else 's'}"
-        click.echo(f"{done} {versions if recursive else shown(str(where))}")
+        click.echo(f"{done} {plural(changed, 'version') if recursive else shown(str(where))}")
     skipped.finish()
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from api.cli.objects.encryption_options import encryption_options
-from api.cli.options import Size, bypass_option, client_of, reaches_cluster, version_option
+from api.cli.options import Size, bypass_option, client_of, reaches_cluster, refuse_version_of_many, version_option
 from api.cli.output import Skipped, command, meter, print_json, say
 from api.cli.shell.names import complete_file, complete_name
 from api.client import comparison, listings, multipart, names, objects, parts
@@ -314,12 +314,6 @@ def _single(name: names.Name, target: str) -> tuple[str, Path]:
 def _fetched_lines(files: list[dict[str, Any]]) -> Iterator[str]:
     for each in files:
         yield f"fetched {shown(each['file'])} {human_bytes(each['size'])}"
-
-
-def refuse_version_of_many(version: str | None, *, recursive: bool) -> None:
-    """Raises click.UsageError if both are given."""
-    if recursive and version is not None:
-        raise click.UsageError("--version-id selects one version of one key; leave out --recursive")
 
 
 @contextlib.contextmanager

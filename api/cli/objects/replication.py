@@ -3,7 +3,6 @@
 import time
 
 import click
-import msgspec
 from msgspec.structs import replace
 
 from api.cli.grammar import Verbs, variant
@@ -164,7 +163,7 @@ def _write(client: Client, bucket: str, present: BucketReplication, new: Configu
     """A concurrent change is refused instead of being lost."""
     path, headers = f"{bucket_path(bucket)}/replication", {"If-Match": f'"{present.tag}"'}
     if new.rules:
-        client.send_json("PUT", path, msgspec.json.encode(new), headers=headers).body()
+        client.send_json("PUT", path, new, headers=headers).body()
     else:
         client.call("DELETE", path, headers=headers).body()
 

@@ -3,7 +3,7 @@
 import click
 import msgspec
 
-from api.cli.options import client_of, reaches_cluster, version_option
+from api.cli.options import client_of, object_or_prefix, reaches_cluster, version_option
 from api.cli.output import command, print_json
 from api.cli.shell.names import complete_name
 from api.client import listings, names
@@ -34,9 +34,7 @@ def thaw(
     as_json: bool,
 ) -> None:
     """Make an object in an archive readable for some days."""
-    if recursive and version is not None:
-        raise click.UsageError("--version-id selects one version of one key; leave out --recursive")
-    where = names.parse(name) if recursive else names.with_key(name, version)
+    where = object_or_prefix(name, version, recursive=recursive)
     with client_of(directory, endpoint) as client:
         count, until = _restore_below(client, where, days) if recursive else (1, _restore(client, where, days))
     if as_json:

@@ -48,7 +48,7 @@ def watch(
 
 def switch_feed(client: Client, bucket: str, *, on: bool) -> BucketFeed:
     """Switch the feed of a bucket on or off."""
-    return decode(client.send_json("PUT", f"{bucket_path(bucket)}/feed", msgspec.json.encode({"feed": on})), BucketFeed)
+    return decode(client.send_json("PUT", f"{bucket_path(bucket)}/feed", {"feed": on}), BucketFeed)
 
 
 def describe_feed(found: BucketFeed) -> str:

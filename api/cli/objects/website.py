@@ -5,7 +5,6 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import click
-import msgspec
 
 from api.cli.objects.buckets import put_json
 from api.cli.objects.sync import Options, Result, upload
@@ -70,7 +69,7 @@ def website(
             if folder is not None:
                 with meter(quiet=as_json) as progress:
                     upload(access, client, folder, Name(bucket, ""), Options(False, delete, False), result, progress)
-            client.send_json("PUT", path, msgspec.json.encode(wanted)).body()
+            client.send_json("PUT", path, wanted).body()
         report = decode(client.call("DELETE" if off else "GET", path), WebsiteReport)
     base = urlsplit(access.endpoint)
     urls = [f"{base.scheme}://{host}{f':{base.port}' if base.port else ''}/" for host in report.hosts]

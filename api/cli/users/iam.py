@@ -6,7 +6,6 @@ from urllib.parse import quote, urlencode
 
 from api.cli.options import operator_client
 from api.cli.output import say
-from api.cli.users.keys import send
 from api.client.endpoint import find
 from api.client.progress import shown
 from api.client.s3 import S3Client, reason_of, root_of
@@ -73,7 +72,7 @@ class Iam:
                 advice = "if it has an account of its own, run this command with the root key on a host of the cluster"
                 raise Refused(error.code, f"this account has no user {user!r}; {advice}", detail=error.detail) from None
             with operator_client(str(self._folder), None) as operator:
-                response = send(operator, "PUT", f"/users/{quote(user, safe='')}", {"own_account": False})
+                response = operator.send_json("PUT", f"/users/{quote(user, safe='')}", {"own_account": False})
                 response.body()
                 if warning := response.headers.get("x-warning"):
                     say(f"warning: {shown(warning)}")

@@ -166,7 +166,7 @@ def change(
     if not body:
         raise click.UsageError("nothing to change; give --inactive, --active or --expires")
     with operator_client(directory, endpoint) as client:
-        send(client, "PUT", _path(access_key), body).body()
+        client.send_json("PUT", _path(access_key), body).body()
     print_json({"access_key": access_key, **body}) if as_json else click.echo(f"changed {shown(access_key)}")
 
 
@@ -242,14 +242,9 @@ def key_body(
     return body | granted
 
 
-def send(client: Client, method: str, path: str, body: dict[str, Any]) -> Any:
-    """Send a JSON object, and return the response."""
-    return client.send_json(method, path, msgspec.json.encode(body))
-
-
 def post(client: Client, path: str, body: dict[str, Any]) -> dict[str, Any]:
     """POST a JSON object, and return the decoded response."""
-    return decode(send(client, "POST", path, body), dict[str, Any])
+    return decode(client.send_json("POST", path, body), dict[str, Any])
 
 
 def print_created(made: dict[str, Any], body: dict[str, Any], secret_key_file: str | None, *, as_json: bool) -> None:

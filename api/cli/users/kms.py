@@ -9,9 +9,8 @@ from urllib.parse import quote
 import click
 
 from api.cli.grammar import Verbs
-from api.cli.options import TEXT, operator_client, reaches_operator, read_document, yes_option
+from api.cli.options import TEXT, operator_client, reaches_operator, read_document, with_options, yes_option
 from api.cli.output import command, confirm, meter, print_json, say
-from api.cli.users.keys import send
 from api.client.http import Client, decode
 from api.client.progress import shown
 from api.kms.schema import NamedKeyEntry, NamedKeyList
@@ -46,9 +45,7 @@ def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
         click.option("--vault-ca", "ca", metavar="FILE", help="Authorities to trust instead of the system's."),
         click.option("--vault-cert", "certificate", metavar="FILE", help="A client's certificate with its key."),
     )
-    for option in reversed(options):
-        function = option(function)
-    return function
+    return with_options(function, options)
 
 
 @kms.command()
@@ -64,7 +61,7 @@ def add(name: str, directory: str | None, endpoint: str | None, as_json: bool, *
     """
     body = {"name": name, **_body(**options)}
     with operator_client(directory, endpoint) as client:
-        _print_one(decode(send(client, "POST", "/kms", body), NamedKeyEntry), as_json=as_json)
+        _print_one(decode(client.send_json("POST", "/kms", body), NamedKeyEntry), as_json=as_json)
 
 
 @kms.command("set")
@@ -107,7 +104,7 @@ def rotate(name: str, no_wait: bool, directory: str | None, endpoint: str | None
     The steward does the work, and continues if this command is interrupted.
     """
     with operator_client(directory, endpoint) as client:
-        entry = decode(send(client, "POST", f"{_path(name)}/rotate", {}), NamedKeyEntry)
+        entry = decode(client.send_json("POST", f"{_path(name)}/rotate", {}), NamedKeyEntry)
         warning = entry.warning
         if not no_wait and not entry.problem:
             entry = _wait(client, entry)
@@ -165,7 +162,7 @@ def _remove(name: str, directory: str | None, endpoint: str | None, *, in_use: b
 
 def _change(name: str, body: dict[str, Any], directory: str | None, endpoint: str | None, *, as_json: bool) -> None:
     with operator_client(directory, endpoint) as client:
-        _print_one(decode(send(client, "PUT", _path(name), body), NamedKeyEntry), as_json=as_json)
+        _print_one(decode(client.send_json("PUT", _path(name), body), NamedKeyEntry), as_json=as_json)
 
 
 def _body(users: tuple[str, ...], **options: str | None) -> dict[str, Any]:

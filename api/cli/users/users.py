@@ -19,7 +19,6 @@ from api.cli.users.keys import (
     post,
     print_created,
     rights_body,
-    send,
     takes_key,
     takes_rights,
 )
@@ -110,9 +109,9 @@ def change(
     path = f"/users/{quote(name, safe='')}"
     with operator_client(directory, endpoint) as client:
         if limits:
-            body["quotas"] = decode(send(client, "PUT", f"{path}/quota", limits), QuotaList).quotas
+            body["quotas"] = decode(client.send_json("PUT", f"{path}/quota", limits), QuotaList).quotas
         else:
-            response = send(client, "PUT", path, body)
+            response = client.send_json("PUT", path, body)
             response.body()
             if warning := response.headers.get("x-warning"):
                 body["warning"] = warning
