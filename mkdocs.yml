@@ -80,6 +80,7 @@ nav:
   - Reference:
       - commands.md
       - configuration.md
+      - status.md
       - network.md
       - security.md
       - s3.md

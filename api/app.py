@@ -214,6 +214,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
 
     ids, counters, spans = request_ids(), RequestCounters(), open_exporter("api", name)
     audit = AuditLog(config.audit, config.path(config.audit.directory), name)
+    data.nodes.workers.states += audit.workers
     logins, proxies = FailedLogins(config.timings.failed_login_s), TrustedProxies(config.s3.trusted_proxies)
 
     def new_port(handler: Handler, errors: ErrorResponse, **options: Any) -> ObjectPort:

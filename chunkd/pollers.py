@@ -8,15 +8,17 @@ reports of its workers.
 
 from chunkd.protocol.failure_detector import DOWN_S
 from chunkd.protocol.messages import PollerReport, WorkerReport
-from cluster.config import Config
+from cluster.config import ChunkdConfig, Config
 from cluster.rpc.server import Peer
 
 
 class Pollers:
     """The time of the last poll on each open connection."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, own: ChunkdConfig) -> None:
         self._config = config
+        self._folders = {"": config.base, own.name: str(config.path(own.directory))}
+        self._folders |= {member.name: str(config.path(member.directory)) for member in config.member}
         self._polled_at: dict[Peer, float] = {}
         self._workers: dict[Peer, tuple[float, bytes]] = {}
         self._first_poll_at: float | None = None
@@ -42,4 +44,5 @@ class Pollers:
             stewards=tuple(node.name for node in self._config.steward),
             heard=tuple({other.name for other in self._polled_at}),
             is_complete=now - self._first_poll_at >= DOWN_S,
+            folders=self._folders,
         )

@@ -59,7 +59,7 @@ class ChunkServer:
         self._transfers = Transfers(store, node, config, self._threads)
         self._verifier = Verifier(store, config.path(node.directory), config, self._threads)
         self._short = ShortChunks()
-        self._pollers = Pollers(config)
+        self._pollers = Pollers(config, node)
         self._sources: dict[str, ChunkClient] = {}
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:

@@ -39,7 +39,7 @@ metaraft.query < metaraft.direct < metaraft.storage
 metaraft.storage < metaraft.members
 chunkd.protocol < chunkd.store < chunkd
 api.http < api.encryption < api.access, api.data
-api.http, api.outbound < api.server
+api.http, api.outbound, api.workers < api.server
 api.data.coding, api.workers < api.data
 api.operations < api.operations.transactions < api.native, api.s3.protocol
 api.data < api.host_sync < api.operator, api.steward

@@ -55,10 +55,13 @@ class WrongZone:
 
     def describe(self, folder: str) -> str:
         """The fault, and the command that corrects it in the cluster of `folder`."""
-        return (
-            f"{self.name} is on the {self.shared} of {self.beside} but in another zone, so both may get replicas of "
-            f"one chunk; {set_zone(self.name, self.zone, folder)} corrects that"
-        )
+        return f"{self.fault}; {set_zone(self.name, self.zone, folder)} corrects that"
+
+    @property
+    def fault(self) -> str:
+        """What is wrong."""
+        place = f"on the {self.shared} of {self.beside} but in another zone"
+        return f"{self.name} is {place}, so both may get replicas of one chunk"
 
 
 class Layout:

@@ -4,6 +4,10 @@ Counting is on the path of every request, so these are plain dictionaries and li
 """
 
 from bisect import bisect_left
+from collections.abc import Callable
+
+type Row[T] = tuple[str, str, Callable[[T], float | None]]
+"""The definition of a metric: its name, its help text, and a function that returns an item's value or None."""
 
 DURATIONS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0)
 """Upper bounds of a histogram's buckets, without the last, infinite one."""

@@ -37,9 +37,8 @@ def edges_blueprint(
     @described(action="trilith:ReadStatus", returns=EdgeList)
     async def list_edges() -> ResponseReturnValue:
         """All edges, with their last reports."""
-        return jsonify(
-            EdgeList(edge_facts(await read_edges(MetaCalls(meta, until=begin("admin:ListEdges").deadline))))
-        ), NO_STORE
+        found = await read_edges(MetaCalls(meta, until=begin("admin:ListEdges").deadline))
+        return jsonify(EdgeList(edge_facts(found))), NO_STORE
 
     @blueprint.post("/edges")
     @described(body=NewEdge, returns=EdgeAdded, status=201)

@@ -4,7 +4,7 @@ The command must start quickly, so this module imports nothing slower than msgsp
 send has a default. Fields are sent in the order in which they are declared.
 """
 
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -14,6 +14,37 @@ from api.operations.replication.states import LinkState
 from api.origin.schema import EdgeFacts
 from chunkd.protocol.messages import VerifierStatus
 from cluster.volumes import Capacity
+
+type Severity = Literal["unavailable", "degraded", "unknown", "advice", "fact"]
+"""The worst first. A subject that is `unknown` degrades the state. `advice` does not, and a `fact` needs no action."""
+
+
+class Finding(msgspec.Struct, frozen=True):
+    """Something that a `subject` of the status has found.
+
+    `host` and `folder` are those of the node at fault, or else of the responding process; empty means unknown, or the
+    only host. `command` runs on that host. It mends the fault, or examines one whose cause is outside the cluster.
+    `since` is the start, if the cluster has stored it. The responding process has `seen` it from that time on.
+    """
+
+    severity: Severity
+    text: str
+    subject: str = ""
+    host: str = ""
+    folder: str = ""
+    since: str | None = None
+    seen: str | None = None
+    command: str = ""
+
+    @property
+    def is_problem(self) -> bool:
+        """Whether it keeps the state from being `ok`."""
+        return self.severity not in ("advice", "fact")
+
+    @property
+    def line(self) -> str:
+        """The text with the command."""
+        return f"{self.text}; run `{self.command}`{self.host and ' on '}{self.host}" if self.command else self.text
 
 
 class MemberFacts(msgspec.Struct):
@@ -122,6 +153,18 @@ class ServiceFacts(msgspec.Struct):
     role: str
     state: str
     host: str
+
+
+class WorkerFacts(msgspec.Struct):
+    """A loop of background work in a `process`, with its last success and its last error (Unix time). `state` is
+    `starting`, `ok`, `retrying`, `failing` or `stuck`."""
+
+    name: str
+    process: str
+    state: str
+    succeeded_s: float | None
+    error: str
+    error_s: float | None
 
 
 class HostFacts(msgspec.Struct):
@@ -312,10 +355,9 @@ class StatusFacts(msgspec.Struct):
     `ready`: the default bucket exists and each configured disk is registered, except for new ones that an operator
     has yet to take into use.
 
-    `state`: `ok`; `degraded` if anything is down or refuses requests, if chunks are under-replicated or crowded, or
-    if a disk is in a wrong zone; `unavailable` without a leader with a quorum, or with fewer disks than a write needs;
-    `reasons` says why. `level` is the feature level, and `level_max` the level that it can be raised to; 0 means
-    unknown.
+    `state`: `ok`, `degraded` or `unavailable`, by the worst of the `findings`; `reasons` says why. The subjects in
+    `unknown` could not be read, and their fields are null or missing. `level` is the feature level, and `level_max` the
+    level that it can be raised to; 0 means unknown.
 
     `crowded` counts the chunks that are known to have several replicas on one host or drive. `wrong_zones` names the
     disks whose zones allow that. `capacity` is that of the disks that respond.
@@ -361,6 +403,9 @@ class StatusFacts(msgspec.Struct):
     jobs: list[JobFacts] | None = None
     hosts: list[HostFacts] = []
     edges: list[EdgeFacts] = []
+    workers: list[WorkerFacts] = []
+    findings: list[Finding] = []
+    unknown: list[str] = []
 
 
 class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -20,6 +20,7 @@ import trio
 from api.http.messages import Notes, Request
 from api.http.timestamps import iso_time
 from api.outbound.http import Service
+from api.workers.states import WorkerState
 from cluster.config import AuditConfig
 from cluster.limits import MIB
 from cluster.log import get_logger
@@ -100,6 +101,7 @@ class AuditLog:
             if config.webhook:
                 # A post has its own event loop in the thread, so that the end of `run` does not abort it.
                 self._destinations.append(_Destination("webhook", lambda lines: trio.run(_post, config.webhook, lines)))
+        self.workers = [destination.state for destination in self._destinations]
 
     def note(self, request: Request, status: int, code: str) -> None:
         """Queue the line of a request, if it needs one."""
@@ -124,6 +126,7 @@ class _Destination:
     def __init__(self, name: str, write: Callable[[bytes], None]) -> None:
         self._name = name
         self._write = write
+        self.state = WorkerState(f"audit_{name}")
         self._queue: deque[Line] = deque()
         self._queued = trio.Event()
         self._queued_objects = 0
@@ -165,8 +168,10 @@ class _Destination:
             if not self._failed:
                 _log.warning("audit_log_failed", destination=self._name, reason=str(error))
             self._failed = count
+            self.state.note_error(f"lines are lost: {error}")
         else:
             self._failed = 0
+            self.state.note_success()
 
 
 def _after_dropped(line: Line, count: int) -> Line:

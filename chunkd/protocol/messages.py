@@ -297,12 +297,14 @@ class CorruptReplica(msgspec.Struct, frozen=True, array_like=True):
 
 class PollerReport(msgspec.Struct, frozen=True, array_like=True):
     """The API processes and stewards in a daemon's configuration, and the names of all processes that poll the daemon.
-    `is_complete`: the daemon has run for so long that every running process must have polled it."""
+    `is_complete`: the daemon has run for so long that every running process must have polled it. `folders` has the
+    folders of the daemon and of the members by name, and the cluster's folder on this host under the empty name."""
 
     apis: tuple[str, ...] = ()
     stewards: tuple[str, ...] = ()
     heard: tuple[str, ...] = ()
     is_complete: bool = False
+    folders: dict[str, str] = {}
 
 
 class VerifierStatus(msgspec.Struct):

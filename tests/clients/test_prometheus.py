@@ -183,7 +183,7 @@ def test_a_chunk_without_a_good_replica_raises_alerts(cluster: LocalCluster, pro
                         opened.write(bytes(size))
         http("GET", "/objects/corrupt")
 
-    wait_firing(prometheus, "CorruptReplicas", "ChunksLost", "RepairStalls", cause=corrupt_and_read)
+    wait_firing(prometheus, "CorruptReplicas", "ChunksLost", "RepairStalls", "Degraded", cause=corrupt_and_read)
 
 
 def test_a_member_that_hangs_raises_alerts(cluster: LocalCluster, prometheus: Prometheus) -> None:
@@ -195,7 +195,7 @@ def test_a_member_that_hangs_raises_alerts(cluster: LocalCluster, prometheus: Pr
 
     cluster.signal("meta-1", signal.SIGSTOP)
     try:
-        wait_firing(prometheus, "MemberDown", "Unavailable", "Errors", "Slow", cause=read)
+        wait_firing(prometheus, "MemberDown", "Unavailable", "StatusUnknown", "Errors", "Slow", cause=read)
     finally:
         cluster.signal("meta-1", signal.SIGCONT)
 
@@ -260,6 +260,9 @@ HEALTHY = {
     'up{job="trilith"}': "1",
     'trilith_api_up{process="api-1"}': "1",
     'trilith_cluster_state{state="unavailable"}': "0",
+    'trilith_findings{subject="replication",severity="degraded"}': "0",
+    'trilith_findings{subject="quotas",severity="advice"}': "1",
+    'trilith_subject_known{subject="replicas"}': "1",
     "trilith_lost_chunks": "0",
     "trilith_crowded_chunks": "0",
     "trilith_wrong_zone_disks": "0",
@@ -288,6 +291,8 @@ HEALTHY = {
 
 CAUSES = {
     "TrilithUnavailable": {'trilith_cluster_state{state="unavailable"}': "1"},
+    "TrilithDegraded": {'trilith_findings{subject="replication",severity="degraded"}': "1"},
+    "TrilithStatusUnknown": {'trilith_subject_known{subject="replicas"}': "0"},
     "TrilithApiDown": {'trilith_api_up{process="api-1"}': "0"},
     "TrilithServiceDown": {'trilith_service_up{service="steward-1",role="steward"}': "0"},
     "TrilithChunksLost": {"trilith_lost_chunks": "2"},

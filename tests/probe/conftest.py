@@ -70,7 +70,7 @@ def status_text(cluster: LocalCluster) -> str:
     """The output of `trilith status`, which must succeed once it names a leader. It names none if the leader
     responds late."""
     done = block_until(
-        lambda: cluster.command("status", str(cluster.folder), check=False),
+        lambda: cluster.command("status", str(cluster.folder), "--all", check=False),
         lambda done: "  leader none  " not in done.stdout,
     )
     assert done.returncode == 0, done

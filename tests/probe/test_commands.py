@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import socket
 import subprocess
 import sys
@@ -47,7 +48,7 @@ def test_status_names_every_process_and_the_leader(cluster: LocalCluster) -> Non
     names = {process["name"] for process in facts["processes"] if process["state"] == "running"}
     assert names == {"supervisor", *(node.name for node in cluster.config.nodes)}
     assert len(names) == 9
-    shown = trilith(cluster, "status", str(cluster.folder))
+    shown = trilith(cluster, "status", str(cluster.folder), "--all")
     assert "leader meta-" in shown
     assert all(name in shown for name in names)
 
@@ -58,6 +59,9 @@ def test_single_nodes_are_restarted_while_the_cluster_serves(cluster: LocalClust
     assert "WouldStopWrites" in trilith(cluster, "node", "stop", "chunk-2", code=1)
     trilith(cluster, "put", "/etc/hostname", "default/meanwhile")
     trilith(cluster, "node", "start", "chunk-1")
+    trilith(cluster, "node", "stop", "chunk-1")
+    [command] = [one["command"] for one in cluster.status()["findings"] if one["subject"] == "disks"]
+    subprocess.run(shlex.split(command), check=True)
     for name in ("chunk-2", "meta-1", "meta-2", "steward-1", "api-1"):
         trilith(cluster, "node", "restart", name)
         trilith(cluster, "get", "default/meanwhile", "-")

@@ -70,7 +70,7 @@ def test_one_scrape_configuration_reads_all_hosts(hosts: Hosts) -> None:
 
 
 def test_the_status_names_the_host_of_each_process_and_what_the_layout_survives(hosts: Hosts) -> None:
-    cluster, _, here = hosts.run(2, "status").partition("processes of this host:")
+    cluster, _, here = hosts.run(2, "status", "--all").partition("processes of this host:")
     places = {line.split()[0]: line.split()[-1] for line in cluster.splitlines() if "  on " in line}
     for kind in ("meta", "chunk", "api", "steward"):
         assert sorted(places[f"{kind}-{number}"] for number in (1, 2, 3)) == [address_of(host) for host in (1, 2, 3)]
@@ -84,7 +84,9 @@ def test_a_stopped_api_or_steward_is_shown_on_the_other_hosts(hosts: Hosts) -> N
     assert len(names) == 2
     for name in reversed(names):  # the API last, because `process stop` asks it
         hosts.run(3, "node", "stop", name)
-    block_until(lambda: hosts.status(1), lambda found: found["reasons"] == [f"{name} is down" for name in names])
+    there = f"--dir {hosts.folders[3]}` on {address_of(3)}"
+    reasons = [f"{name} is down; run `trilith process restart {name} {there}" for name in names]
+    block_until(lambda: hosts.status(1), lambda found: found["reasons"] == reasons)
     for name in names:
         hosts.run(3, "node", "start", name)
     hosts.wait_ok(1)

@@ -83,7 +83,7 @@ def test_nothing_expires_and_no_retention_ends_under_a_clock_ten_years_ahead(tmp
             return http("GET", "/objects/logs/a").status, http("GET", f"/objects/locked?version={version}").status
 
         offset.set(TEN_YEARS_S)
-        block_until(lambda: status(roles)["clock_unconfirmed_s"] > TEN_YEARS_S / 2)
+        block_until(lambda: status(roles).get("clock_unconfirmed_s", 0) > TEN_YEARS_S / 2)
         for restarted in (False, True):
             for act in (roles.kill, roles.start) if restarted else ():
                 for name in wrapped:

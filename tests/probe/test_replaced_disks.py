@@ -140,7 +140,10 @@ def test_a_disk_with_the_last_valid_replicas_is_not_replaced(site: Site) -> None
         assert (back.returncode, "runs again, on the disk that it had" in back.stdout) == (0, True), back
         site.check()
         assert run_proposed(refused.stderr).returncode == 0
-        block_until(lambda: site.status()["reasons"], lambda reasons: reasons == ["steward-1 is down"])
+        block_until(
+            lambda: site.status()["reasons"],
+            lambda reasons: [one.partition(";")[0] for one in reasons] == ["steward-1 is down"],
+        )
     site.wait_for("ok")
 
 

@@ -74,7 +74,7 @@ def down(hosts, host):
 
 
 def notes(hosts, host):
-    return "\n".join(hosts.status(host).get("notes", ["no status"]))
+    return "\n".join(one["text"] for one in hosts.status(host).get("findings", [{"text": "no status"}]))
 
 
 def shared(folder):

@@ -8,7 +8,7 @@ from api.client.endpoint import find
 from api.client.http import Client, decode
 from api.client.progress import shown
 from api.operator.schema import HostFacts, StatusFacts
-from api.operator.status.hosts import host_reasons
+from api.operator.status.hosts import describe_down
 from cluster.errors import Refused
 from cluster.text import human_bytes
 
@@ -29,7 +29,7 @@ def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
         return
     rows = [("host", "state", "capacity", "free", "disks", "members"), *map(_cells, facts.hosts)]
     click.echo(table(rows))
-    for line in host_reasons(facts):
+    for line in (describe_down(host) for host in facts.hosts if host.state == "down"):
         click.echo(shown(line))
 
 

@@ -4,6 +4,7 @@ import contextlib
 import sys
 import time
 from collections.abc import Iterator
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,8 @@ from api.cli.options import json_option
 from api.cli.output import command, describe_space, print_json
 from api.client.endpoint import existing_directory, find
 from api.client.http import Client, decode
-from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
+from api.client.progress import shown
+from api.operator.schema import ChunkdFacts, Finding, MemberFacts, RepairFacts, StatusFacts, WorkerFacts
 from cluster.config import FILE_NAME, Address, ChunkdConfig, MemberConfig, address, load
 from cluster.errors import Unavailable
 from cluster.exit_codes import CommandExit
@@ -34,13 +36,14 @@ WATCH_S = 2.0
 @click.option("--dir", "dir_option", help="The same as DIRECTORY (or TRILITH_DIR; default ./data).")
 @click.option("--endpoint", help="URL of the operator port; keys from the usual AWS variables.")
 @json_option
+@click.option("--all", "in_full", is_flag=True, help="Also show what works, and facts that need no action.")
 @click.option("--watch", is_flag=True, help="Show it again every two seconds, until Ctrl-C.")
 @click.option("--strict", is_flag=True, help="Exit with 8 in every state but ok.")
 @command
 def status(
-    directory: str | None, dir_option: str | None, endpoint: str | None, as_json: bool, watch: bool, strict: bool
+    directory: str | None, dir_option: str | None, endpoint: str | None, watch: bool, strict: bool, **form: bool
 ) -> None:
-    """Show the health of the cluster, its processes, disks, and the progress of repairs.
+    """Show the state of the cluster, its problems, and the commands that mend them.
 
     \b
     Exit codes: 0 all chunks have their replicas; 5 no response;
@@ -53,14 +56,14 @@ def status(
         if sys.stdout.isatty():
             click.clear()
         with contextlib.suppress(Unavailable):
-            _show(folder, endpoint, as_json=as_json)
+            _show(folder, endpoint, **form)
         time.sleep(WATCH_S)
-    facts = _show(folder, endpoint, as_json=as_json)
+    facts = _show(folder, endpoint, **form)
     if facts.get("under_replicated") or facts["state"] == "unavailable" or (strict and facts["state"] != "ok"):
         sys.exit(CommandExit.INCOMPLETE)
 
 
-def _show(folder: str | None, endpoint: str | None, *, as_json: bool) -> dict[str, Any]:
+def _show(folder: str | None, endpoint: str | None, *, as_json: bool, in_full: bool) -> dict[str, Any]:
     """Print the status once, and return it. Raises Unavailable."""
     try:
         with Client(find(folder, endpoint, operator=True)) as client:
@@ -72,9 +75,11 @@ def _show(folder: str | None, endpoint: str | None, *, as_json: bool) -> dict[st
     if endpoint is None:
         facts["processes"] = list(processes(existing_directory(folder)))
     if as_json:
+        if "replicas" in facts.get("unknown", ()):  # the API sends the lower bound 0, since older commands refuse null
+            facts["under_replicated"] |= {"lost": None, "unreachable": None}
         print_json(facts)  # undecoded, so that fields of newer servers are printed too
     else:
-        _print_status(msgspec.convert(facts, StatusFacts), facts.get("processes", []))
+        _print_status(msgspec.convert(facts, StatusFacts), facts.get("processes", []), in_full=in_full)
     return facts
 
 
@@ -103,29 +108,71 @@ def _process(name: str, pid_file: Path, run: Path, place: Address | None) -> dic
     return {"name": name, "pid": pid, "state": state, "reason": why}
 
 
-def _print_status(facts: StatusFacts, local: list[dict[str, Any]]) -> None:
+def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: bool) -> None:
     """Print the state of the cluster, and of the `local` processes."""
     click.echo(f"cluster {facts.cluster_id}  {facts.state}  leader {facts.leader or 'none'}  term {facts.term}")
-    if facts.level_max > facts.level:
-        click.echo(f"  level {facts.level_max} is available: trilith level --raise (when all programs are upgraded)")
-    for line in (*facts.reasons, *facts.notes, *(_repair(facts.repair) if facts.repair else ())):
-        click.echo(f"  {line}")
+    findings = _findings(facts)
     stopped = {process["name"] for process in local if process["state"] == "stopped"}
+    sections = {
+        "problems:": [line for one in findings if one.is_problem for line in _finding(one)],
+        "advice:": [line for one in findings if one.severity == "advice" for line in _finding(one)],
+        "repair:": [*_repair(facts.repair)] if facts.repair else [],
+        "facts:": [one.text for one in findings if one.severity == "fact" and in_full],
+        "workers:": [_worker(one) for one in facts.workers if in_full],
+    }
+    for title, lines in sections.items():
+        if lines:
+            click.echo("\n  ".join((title, *map(shown, lines))))
+    for line in (*_nodes(facts, stopped, in_full=in_full), *_layout(facts)):
+        click.echo(line)
+    if local := [process for process in local if in_full or process["state"] != "running"]:
+        click.echo("processes of this host:")
+        _print_processes(local)
+    if not in_full:
+        count = sum(one.severity == "fact" for one in findings)
+        more = f", and {plural(count, 'fact that needs', 'facts that need')} no action" if count else ""
+        click.echo(f"--all shows every process and worker{more}")
+
+
+def _findings(facts: StatusFacts) -> list[Finding]:
+    """An API process of release 0.1.0 sends no findings. Its notes may be failures, so they count as advice."""
+    older = [*(Finding("degraded", text) for text in facts.reasons), *(Finding("advice", text) for text in facts.notes)]
+    found = [*(facts.findings or older)]
+    if facts.level_max > facts.level:
+        text = f"level {facts.level_max} is available: trilith level --raise (when all programs are upgraded)"
+        found.append(Finding("advice", text))
+    if facts.repair is not None and facts.repair.garbage_bytes:
+        found.append(Finding("fact", f"{human_bytes(facts.repair.garbage_bytes)} of deleted objects will be freed"))
+    return found
+
+
+def _finding(finding: Finding) -> Iterator[str]:
+    yield finding.text
+    if finding.is_problem and (start := finding.since or finding.seen):
+        local_time = f"{datetime.fromisoformat(start).astimezone():%Y-%m-%d %H:%M:%S %Z}"
+        yield f"  since  {local_time}{'' if finding.since else ' or earlier'}"
+    if place := ":".join(filter(None, (finding.host, finding.folder))):
+        yield f"  where  {place}"
+    if finding.command:
+        yield f"  run    {finding.command}"
+
+
+def _nodes(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iterator[str]:
+    """How many nodes are up, and a line for each one that is not simply working."""
+    ups = {"member": [one.up for one in facts.members], "disk": [one.up for one in facts.chunkds]}
+    yield "up: " + ", ".join(f"{sum(up)} of {plural(len(up), kind)}" for kind, up in ups.items())
     nodes: list[MemberFacts | ChunkdFacts] = [*facts.members, *facts.chunkds]
     is_spread = len({node.host for node in nodes} - {""}) > 1
+    notable = {one.name for one in facts.chunkds if one.state != "ok" or one.is_draining or one.errors or one.bad}
     for node in nodes:
         state = "stopped" if node.name in stopped else "down"
         if node.up:
             state = _member(node) if isinstance(node, MemberFacts) else _chunkd(node)
-        where = f"  on {node.host}" if is_spread and node.host else ""
-        click.echo(f"  {node.name:<10} {state}{where}")
-    for service in facts.services if is_spread or not local else ():
-        click.echo(f"  {service.name:<10} {service.state:<10}{f' on {service.host}' if service.host else ''}".rstrip())
-    for line in _layout(facts):
-        click.echo(line)
-    if local:
-        click.echo("processes of this host:")
-    _print_processes(local)
+        if in_full or not node.up or node.name in notable:
+            yield f"  {node.name:<10} {state}{f'  on {node.host}' if is_spread and node.host else ''}"
+    for service in facts.services:
+        if in_full or service.state != "up":
+            yield f"  {service.name:<10} {service.state:<10}{f' on {service.host}' if service.host else ''}".rstrip()
 
 
 def _layout(facts: StatusFacts) -> Iterator[str]:
@@ -142,8 +189,18 @@ def _layout(facts: StatusFacts) -> Iterator[str]:
     if len(facts.classes) > 1:
         yield from class_table(facts.classes)
     if facts.protection is not None:
-        yield "layout:" if facts.state == "ok" else "layout, once all nodes are up and all chunks have their replicas:"
+        is_whole = facts.hosts and all(host.state == "up" for host in facts.hosts) and not facts.under_replicated
+        holds = facts.state == "ok" or (is_whole and not facts.crowded)
+        yield "layout:" if holds else "layout, once all nodes are up and all chunks have their replicas:"
         yield from (f"  {line}" for line in facts.protection.summary)
+
+
+def _worker(worker: WorkerFacts) -> str:
+    times = {"success": worker.succeeded_s, "error": worker.error_s}
+    last = ", ".join(
+        f"last {name} {human_seconds(max(0, int(time.time() - at)))} ago" for name, at in times.items() if at
+    )
+    return f"{worker.process:<10} {worker.name:<16} {worker.state:<9} {last}{_because(worker.error)}".rstrip()
 
 
 def _member(member: MemberFacts) -> str:
@@ -170,8 +227,6 @@ def _repair(repair: RepairFacts) -> Iterator[str]:
         rate = f", {human_bytes(repair.bytes_per_s)}/s" if repair.bytes_per_s else ""
         time_left = f", about {human_seconds(repair.seconds_left)}" if repair.seconds_left else ""
         yield f"{repair.step} replicas: {repair.made} made, {left}{rate}{time_left}"
-    if repair.garbage_bytes:
-        yield f"{human_bytes(repair.garbage_bytes)} of deleted objects will be freed"
 
 
 def _scrub(member: MemberFacts) -> str:

@@ -9,6 +9,20 @@ groups:
         annotations:
           summary: The cluster serves no writes. Start the members or chunk daemons that `trilith status` names.
           runbook_url: docs/runbook.md#the-quorum-is-lost
+      - alert: TrilithDegraded
+        expr: max without (instance, severity) (trilith_findings{severity="degraded"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The status has a problem with {{ $labels.subject }}. `trilith status` says what, where, and which command mends it."
+          runbook_url: docs/status.md#findings
+      - alert: TrilithStatusUnknown
+        expr: min without (subject) (max without (instance) (trilith_subject_known)) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Parts of the status cannot be read, so their alerts cannot fire. `trilith status` names the parts and the cause.
+          runbook_url: docs/status.md#unknown
       - alert: TrilithApiDown
         expr: up{job=~"trilith.*"} == 0 or trilith_api_up == 0
         for: 2m

@@ -31,6 +31,7 @@ class Panel(NamedTuple):
 
 _NONE_EXPECTED = (("green", None), ("red", 1))
 _A_WEEK_EXPECTED = (("red", None), ("green", 7 * 86_400))
+_UNKNOWN = {"type": "special", "options": {"match": "null", "result": {"text": "unknown", "color": "gray"}}}
 _STATES = {"ok": "green", "degraded": "orange", "unavailable": "red"}
 
 
@@ -42,6 +43,7 @@ def _graph(title: str, unit: str, *queries: tuple[str, str]) -> Panel:
     return Panel(title, unit, queries)
 
 
+_PROBLEMS = 'sum by (subject) (max by (subject, severity) (trilith_findings{severity!="advice"}))'
 _RATE = "[$__rate_interval]"
 _READS = '{operation=~"(Get|Head)Object|rest:(GET|HEAD) object"}'
 _FIRST_BYTES = f"sum by (le) (rate(trilith_http_first_byte_seconds_bucket{_READS}{_RATE}))"
@@ -58,6 +60,14 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
             _number("Buckets", "max(trilith_buckets)"),
             _number("Objects", "max(trilith_objects)"),
             _number("Size of the objects", "max(trilith_object_bytes)", "bytes"),
+        ),
+    ),
+    (
+        "Findings",
+        (
+            _graph("Problems", "short", (_PROBLEMS, "{{subject}}")),
+            _graph("Unknown", "short", ("1 - max by (subject) (trilith_subject_known)", "{{subject}}")),
+            _graph("Failing workers", "short", ("max by (worker) (trilith_worker_failing)", "{{worker}}")),
         ),
     ),
     (
@@ -230,6 +240,8 @@ def _panel(panel: Panel) -> dict[str, Any]:
     defaults: dict[str, Any] = {"unit": panel.unit, "min": 0}
     if panel.kind == "stat":
         defaults |= {"color": {"mode": "thresholds"}, "thresholds": {"mode": "absolute", "steps": steps}}
+        defaults["mappings"] = [_UNKNOWN]
+    instant = {"instant": panel.kind == "stat"}  # over a range, a number that is unknown would show its last value
     return {
         "type": panel.kind,
         "title": panel.title,
@@ -237,7 +249,7 @@ def _panel(panel: Panel) -> dict[str, Any]:
         "fieldConfig": {"defaults": defaults, "overrides": overrides},
         "options": shown,
         "targets": [
-            {"refId": chr(ord("A") + number), "expr": of_job(expression), "legendFormat": legend}
+            {"refId": chr(ord("A") + number), "expr": of_job(expression), "legendFormat": legend} | instant
             for number, (expression, legend) in enumerate(panel.queries)
         ],
     }

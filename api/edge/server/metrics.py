@@ -9,8 +9,8 @@ from prometheus_client.core import CounterMetricFamily, Metric
 from api.edge.cache.cache import Cache
 from api.edge.cache.forwarder import Forwarder
 from api.edge.upstream.hosts import Host, Upstream
-from api.http.counters import RequestCounters
-from api.operator.metrics.families import Row, gauges, of_requests
+from api.http.counters import RequestCounters, Row
+from api.operator.metrics.families import gauges, of_requests
 from api.operator.metrics.process import Requests
 from api.server.connection_limits import Connections
 

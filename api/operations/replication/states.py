@@ -33,11 +33,12 @@ class LinkState(msgspec.Struct, frozen=True):
 
 def link_states(found: LinksFound) -> list[LinkState]:
     """The links that rules use, by bucket and target."""
-    states = [_state(link, since_ms) for link, since_ms in found.links if not link.removed]
+    states = [link_state(link, since_ms) for link, since_ms in found.links if not link.removed]
     return sorted(states, key=lambda state: (state.bucket, state.target))
 
 
-def _state(link: Link, since_ms: int | None) -> LinkState:
+def link_state(link: Link, since_ms: int | None) -> LinkState:
+    """The state of a link whose oldest version has waited since that date."""
     return LinkState(
         bucket=link.bucket,
         target=link.target,

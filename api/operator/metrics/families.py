@@ -4,19 +4,16 @@ Names follow https://prometheus.io/docs/practices/naming/. Labels contain names 
 never text that a client sent.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import accumulate
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
-from api.http.counters import DURATIONS_S
+from api.http.counters import DURATIONS_S, Row
 from api.operator.metrics.host import ProcessFacts
 from api.operator.metrics.process import Durations, Port, ProcessMetrics, Requests
 
 _BOUNDS = (*map(str, DURATIONS_S), "+Inf")
-
-type Row[T] = tuple[str, str, Callable[[T], float | None]]
-"""The definition of a metric: its name, its help text, and a function that returns an item's value or None."""
 
 _PORTS: tuple[Row[Port], ...] = (
     ("trilith_http_requests_in_progress", "Requests in progress.", lambda port: port.requests),
@@ -34,6 +31,7 @@ _BUFFERS: tuple[Row[ProcessMetrics], ...] = (
 
 _RESOURCES: tuple[Row[ProcessFacts], ...] = (
     ("trilith_process_resident_memory_bytes", "Resident memory.", lambda process: process.resident_bytes),
+    ("trilith_process_cpu_seconds_total", "CPU time of user and system.", lambda process: process.cpu_s),
     ("trilith_process_open_fds", "Open file descriptors.", lambda process: process.open_files),
     ("trilith_process_max_fds", "File descriptors that may be open.", lambda process: process.open_files_max),
     ("trilith_process_start_time_seconds", "Start of the process, Unix time.", lambda process: process.started_s),
@@ -54,56 +52,30 @@ def gauges[T](
         yield family
 
 
-def states(
-    name: str,
-    text: str,
-    labels: tuple[str, ...],
-    possible: Iterable[str],
-    present: Iterable[tuple[tuple[str, ...], str]],
-) -> Metric:
-    """A gauge that is 1 for an item's present state and 0 for the other possible states.
-
-    The state is the last label.
-    """
-    family = GaugeMetricFamily(name, text, labels=labels)
-    for item, state in present:
-        for one in dict.fromkeys((*possible, state)):
-            family.add_metric((*item, one), one == state)
-    return family
-
-
 def of_processes(found: Mapping[str, ProcessMetrics | None]) -> Iterator[Metric]:
     """The metrics of the API processes. `found` has None for a process that does not respond."""
-    responds: Row[ProcessMetrics | None] = (
-        "trilith_api_up",
-        "Whether the API process responds; without that its metrics are missing.",
-        lambda process: process is not None,
-    )
-    yield from gauges(("process",), (responds,), [((name,), process) for name, process in found.items()])
+    responds = {(name,): one is not None for name, one in found.items()}
+    yield from _series("trilith_api_up", "Whether it responds; otherwise its metrics are missing.", (), responds)
     processes = [process for process in found.values() if process is not None]
-    build = GaugeMetricFamily("trilith_build_info", "Version of the program.", labels=("process", "version"))
-    for process in processes:
-        build.add_metric((process.name, process.version), 1)
-    yield build
+    versions = {(one.name, one.version): 1 for one in processes}
+    yield from _series("trilith_build_info", "Version of the program.", ("version",), versions)
     yield from of_requests({process.name: process.requests for process in processes})
     ports = [((process.name, name), port) for process in processes for name, port in process.ports.items()]
     yield from gauges(("process", "port"), _PORTS, ports)
-    refused = CounterMetricFamily(
-        "trilith_http_refused", "Requests and connections refused unread.", labels=("process", "port", "error")
-    )
-    for labels, port in ports:
-        for error, count in port.refused.items():
-            refused.add_metric((*labels, error), count)
-    yield refused
+    refused = {(*labels, error): count for labels, port in ports for error, count in port.refused.items()}
+    yield from _series("trilith_http_refused_total", "Refused unread.", ("port", "error"), refused)
     yield from gauges(("process",), _BUFFERS, [((process.name,), process) for process in processes])
-    latency: Row[float] = ("trilith_disk_latency_seconds", "Average time to the first byte of recent reads.", float)
-    latencies = [((process.name, disk), value) for process in processes for disk, value in process.latencies_s.items()]
-    yield from gauges(("process", "disk"), (latency,), latencies)
-    events = CounterMetricFamily("trilith_events", "Cluster events that it has observed.", labels=("process", "kind"))
-    for process in processes:
-        for kind, count in process.events.items():
-            events.add_metric((process.name, kind), count)
-    yield events
+    latencies = {(one.name, disk): value for one in processes for disk, value in one.latencies_s.items()}
+    yield from _series("trilith_disk_latency_seconds", "Time to the first byte of recent reads.", ("disk",), latencies)
+    events = {(one.name, kind): count for one in processes for kind, count in one.events.items()}
+    yield from _series("trilith_events_total", "Cluster events that it has observed.", ("kind",), events)
+
+
+def _series[K: tuple[str, ...]](
+    name: str, text: str, labels: tuple[str, ...], values: Mapping[K, float]
+) -> Iterator[Metric]:
+    """One metric, whose first label is the process."""
+    return gauges(("process", *labels), [(name, text, float)], values.items())
 
 
 def of_requests(processes: Mapping[str, Requests]) -> Iterator[Metric]:
@@ -141,11 +113,6 @@ def _add_histograms(family: HistogramMetricFamily, process: str, found: Mapping[
 
 def of_host(processes: Iterable[ProcessFacts], certificates: Iterable[tuple[str, float]]) -> Iterator[Metric]:
     """The metrics of this host."""
-    by_name = [((process.name,), process) for process in processes]
-    yield from gauges(("process",), _RESOURCES, by_name)
-    cpu = CounterMetricFamily("trilith_process_cpu_seconds", "CPU time of user and system.", labels=("process",))
-    for labels, process in by_name:
-        cpu.add_metric(labels, process.cpu_s)
-    yield cpu
+    yield from gauges(("process",), _RESOURCES, [((process.name,), process) for process in processes])
     expiry: Row[float] = ("trilith_certificate_expiry_timestamp_seconds", "When it expires, Unix time.", float)
     yield from gauges(("certificate",), (expiry,), [((name,), at) for name, at in certificates])

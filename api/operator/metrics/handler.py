@@ -16,23 +16,31 @@ import trio
 from quart import Blueprint, ResponseReturnValue
 
 from api.access.bearer import pair
+from api.http.counters import Row
 from api.http.messages import Request
 from api.openapi.operations import described
-from api.operations.quotas import all_quotas
 from api.operator.adapter import NO_STORE, request
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import Siblings
 from api.operator.metrics.token import PREFIX, derived_tokens
-from api.operator.schema import StatusFacts
 from api.operator.status.handler import Status
+from api.operator.status.report import Table
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 from cluster.identity import read_token
 from cluster.log import get_logger
-from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.buckets import GetUsage, UsageFound
-from metaraft.protocol.quotas import Quota
+
+_USAGE: tuple[Row[UsageFound], ...] = (
+    ("trilith_buckets", "Buckets.", lambda found: found.buckets),
+    ("trilith_objects", "Objects, with all versions.", lambda found: found.usage.objects),
+    ("trilith_object_bytes", "Bytes of the objects, each counted once.", lambda found: found.usage.bytes),
+)
+_BUCKET_USAGE: tuple[Row[UsageFound], ...] = (
+    ("trilith_bucket_objects", "Objects of a bucket named in [metrics].", lambda found: found.usage.objects),
+    ("trilith_bucket_object_bytes", "Bytes of these objects.", lambda found: found.usage.bytes),
+)
 
 _log = get_logger("metrics")
 
@@ -101,11 +109,6 @@ class Metrics:
         """The metrics in the format that the request accepts, and the content type of that format."""
         processes: dict[str, ProcessMetrics | None] = {}
         usage: dict[str, UsageFound] = {}
-        quotas: list[Quota] = []
-
-        async def ask_quotas() -> None:
-            with contextlib.suppress(TrilithError):  # no leader
-                quotas.extend(await all_quotas(MetaCalls(self._meta, until=message.deadline)))
 
         async def ask_siblings() -> None:
             processes.update(await self._siblings.all())
@@ -117,35 +120,29 @@ class Metrics:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask_siblings)
-            nursery.start_soon(ask_quotas)
             for bucket in ("", *self._config.metrics.buckets):
                 nursery.start_soon(ask_usage, bucket)
-            facts = await self._status.read()
-        accept = message.headers.get("accept", "")
-        return await trio.to_thread.run_sync(self._rendered, accept, processes, facts, usage, quotas)
+            _, tables = await self._status.measure()
+        tables.append(((), _USAGE, [((), one) for name, one in usage.items() if not name]))
+        tables.append((("bucket",), _BUCKET_USAGE, [((name,), one) for name, one in usage.items() if name]))
+        return await trio.to_thread.run_sync(self._rendered, message.headers.get("accept", ""), processes, tables)
 
     def _rendered(
-        self,
-        accept: str,
-        processes: dict[str, ProcessMetrics | None],
-        facts: StatusFacts,
-        usage: dict[str, UsageFound],
-        quotas: list[Quota],
+        self, accept: str, processes: dict[str, ProcessMetrics | None], tables: list[Table]
     ) -> tuple[bytes, str]:
         # Imported at the first scrape, because the import takes a third as long as the start of this process.
         from prometheus_client.core import Metric
         from prometheus_client.exposition import choose_encoder
         from prometheus_client.registry import Collector
 
-        from api.operator.metrics import cluster, families, host
+        from api.operator.metrics import families, host
 
         class Found(Collector):
             def collect(_self) -> Iterator[Metric]:  # noqa: N805 - the handler is `self`
                 yield from families.of_processes(processes)
                 yield from families.of_host(host.processes(self._config, self._name), host.certificates(self._config))
-                yield from cluster.of_cluster(facts)
-                yield from cluster.of_usage(usage)
-                yield from cluster.of_quotas(quotas)
+                for table in tables:
+                    yield from families.gauges(*table)
 
         encode, content_type = choose_encoder(accept)
         return encode(Found()), content_type

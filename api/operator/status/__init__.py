@@ -1,1 +1,1 @@
-"""The status of the cluster: its nodes, the replicas of its chunks, and the losses that its layout survives."""
+"""The status of the cluster. Each subject has a module, whose `read` fills a `Report`; `handler` lists them."""

@@ -1,63 +1,63 @@
-"""Snapshots and histories in the status: what they keep, and whether the schedules are followed."""
+"""Snapshots and histories in the status: what they preserve, and whether the schedules are followed."""
 
 import time
 from collections.abc import Sequence
 
+from api.http.counters import Row
 from api.operator.schema import PastFacts
-from cluster.errors import TrilithError
+from api.operator.status.report import Report, Survey
 from cluster.limits import MIB
-from cluster.text import plural
-from metaraft.protocol.client import Metadata
+from cluster.text import human_seconds, plural
+from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries, SnapshotSummary
 
 LATE_S = 60
 """A schedule that is this late is stuck (chosen: a new steward takes over in seconds)."""
 
-
-async def read_past(meta: Metadata, deadline: float) -> PastFacts | None:
-    """The facts, or None if the metadata does not respond."""
-    pasts: list[SnapshotSummary] = []
-    after: int | None = 0
-    while after is not None:
-        try:
-            page = await meta.read(ListSnapshotSummaries(after), deadline=deadline)
-        except TrilithError:
-            return None
-        pasts += page.pasts
-        after = page.next_after
-    return past_facts(pasts, int(time.time() * 1000))
+_SNAPSHOTS: tuple[Row[PastFacts], ...] = (
+    ("trilith_snapshots", "Snapshots of all buckets.", lambda one: one.snapshots),
+    ("trilith_snapshots_late_seconds", "How long a scheduled snapshot has been due.", lambda one: one.late_s),
+    ("trilith_past_buckets", "Buckets with snapshots, a schedule or a history.", lambda one: one.buckets),
+    ("trilith_past_freeing_buckets", "Of these, those with former versions to be freed.", lambda one: one.freeing),
+    ("trilith_past_kept_objects", "Replaced and deleted versions that they preserve.", lambda one: one.kept_objects),
+    ("trilith_past_kept_bytes", "Bytes of these versions.", lambda one: one.kept_bytes),
+)
 
 
-def past_facts(pasts: Sequence[SnapshotSummary], now_ms: int) -> PastFacts:
+async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+    """Report each late schedule, and the sums over all buckets."""
+    buckets = [one for page in await survey.calls.all_pages(ListSnapshotSummaries(0)) for one in page.pasts]
+    now_ms = int(time.time() * 1000)
+    survey.facts.past = facts = snapshot_facts(buckets, now_ms)
+    for one in buckets:
+        if (late_s := _late_s(one, now_ms)) >= LATE_S:
+            report.add_stalled(
+                f"a scheduled snapshot of {one.bucket.name} is {human_seconds(late_s)} late", one.next_ms
+            )
+    if facts.buckets:
+        counts = f"{plural(facts.snapshots, 'snapshot')} and {plural(facts.histories, 'history', 'histories')}"
+        most = f", most of it in {facts.largest}" if facts.largest else ""
+        report.add("fact", f"{counts} preserve {facts.kept_bytes / MIB:,.1f} MiB of replaced and deleted objects{most}")
+    report.measure(_SNAPSHOTS, [facts])
+
+
+def snapshot_facts(buckets: Sequence[SnapshotSummary], now_ms: int) -> PastFacts:
     """The sums over all buckets."""
-    largest = max(pasts, key=lambda one: one.kept.bytes, default=None)
-    latest = max(pasts, key=lambda one: _late_s(one, now_ms), default=None)
+    largest = max(buckets, key=lambda one: one.kept.bytes, default=None)
+    latest = max(buckets, key=lambda one: _late_s(one, now_ms), default=None)
     late_s = 0 if latest is None else _late_s(latest, now_ms)
     return PastFacts(
-        buckets=len(pasts),
-        snapshots=sum(one.snapshots for one in pasts),
-        histories=sum(one.oldest_ms is not None for one in pasts),
-        kept_objects=sum(one.kept.objects for one in pasts),
-        kept_bytes=sum(one.kept.bytes for one in pasts),
+        buckets=len(buckets),
+        snapshots=sum(one.snapshots for one in buckets),
+        histories=sum(one.oldest_ms is not None for one in buckets),
+        kept_objects=sum(one.kept.objects for one in buckets),
+        kept_bytes=sum(one.kept.bytes for one in buckets),
         largest="" if largest is None or not largest.kept.bytes else largest.bucket.name,
-        freeing=sum(one.trimming for one in pasts),
+        freeing=sum(one.trimming for one in buckets),
         late_s=late_s,
         late_bucket=latest.bucket.name if latest and late_s else "",
     )
 
 
-def _late_s(past: SnapshotSummary, now_ms: int) -> int:
-    return 0 if past.next_ms is None else max(0, now_ms - past.next_ms) // 1000
-
-
-def past_notes(facts: PastFacts) -> list[str]:
-    """The lines of the status; none if no bucket keeps snapshots or a history."""
-    if not facts.buckets:
-        return []
-    keepers = f"{plural(facts.snapshots, 'snapshot')} and {plural(facts.histories, 'history', 'histories')}"
-    line = f"{keepers} keep {facts.kept_bytes / MIB:,.1f} MiB of replaced and deleted objects"
-    if facts.largest:
-        line += f": see `trilith bucket snapshots {facts.largest}`"
-    minutes = plural(facts.late_s // 60, "minute")
-    late = f"a scheduled snapshot of {facts.late_bucket} is {minutes} late: check that a steward runs, and read its log"
-    return [line, late] if facts.late_s >= LATE_S else [line]
+def _late_s(bucket: SnapshotSummary, now_ms: int) -> int:
+    return 0 if bucket.next_ms is None else max(0, now_ms - bucket.next_ms) // 1000

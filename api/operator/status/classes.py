@@ -1,28 +1,55 @@
-"""What the status says about each storage class. Pure."""
+"""The storage classes in the status: their content, their room, and whether they have enough disks."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 
 from api.data.layout import capacity, name_order, usable_bytes, usable_coded_bytes
 from api.data.write_targets import too_few
+from api.http.counters import Row
 from api.operator.schema import ClassFacts
+from api.operator.status.report import Report, Survey
 from chunkd.protocol.messages import NodeStatus
-from cluster.config import Config
+from cluster.errors import Refused
 from cluster.text import plural
 from metaraft.protocol.classes import STANDARD, pool_disks, shortage, taking_disks
-from metaraft.protocol.model import Coded, DefinedClass, Replicated, SpaceInfo, StorageClass, Usage, scheme_for
+from metaraft.protocol.model import Coded, DefinedClass, Replicated, SpaceInfo, StorageClass, scheme_for
+from metaraft.protocol.queries.buckets import GetUsage
 from metaraft.protocol.rewrites import file_bytes
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
+_CLASSES: tuple[Row[ClassFacts], ...] = (
+    ("trilith_class_objects", "Versions in this storage class.", lambda one: one.objects),
+    ("trilith_class_content_bytes", "The size of those versions.", lambda one: one.content_bytes),
+    ("trilith_class_used_bytes", "Space that is used on its disks.", lambda one: one.used_bytes),
+    ("trilith_class_usable_bytes", "Room for new objects in it.", lambda one: one.usable_bytes),
+    ("trilith_class_survives_disks", "How many of its disks may be lost.", lambda one: one.survives_disks),
+    ("trilith_class_carried", "Whether its disks and zones are enough for it.", lambda one: one.shortage is None),
+)
 
-def class_facts(space: SpaceInfo, total: Usage, statuses: Collection[NodeStatus], config: Config) -> list[ClassFacts]:
-    """STANDARD, then the other classes. `total` is the usage of all, and `statuses` are of the disks that serve."""
-    others = space.classes.values()
+
+async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+    """Report STANDARD and the other classes, with those that lack disks or take no writes."""
+    facts, statuses, others = survey.facts, survey.statuses, space.classes.values()
+    try:
+        total = (await survey.calls.read(GetUsage())).usage
+    except Refused:  # a leader of the first release has neither a total nor classes
+        return
     standard = DefinedClass(
-        StorageClass(STANDARD, Replicated(config.copies)),
+        StorageClass(STANDARD, Replicated(survey.config.copies)),
         max(0, total.bytes - sum(one.bytes for one in others)),
         max(0, total.objects - sum(one.objects for one in others)),
     )
-    return [_facts(one, space, statuses, config.limits.disk_reserve_bytes) for one in (standard, *others)]
+    reserve = survey.config.limits.disk_reserve_bytes
+    facts.classes = [_facts(one, space, statuses, reserve) for one in (standard, *others)]
+    facts.usable_bytes = facts.classes[0].usable_bytes
+    for name, defined in space.classes.items():
+        scheme, remedy = defined.storage_class.scheme, ("class", "set", name, "--disks", "NAMES")
+        if reason := shortage(scheme, space.disks):
+            report.add("degraded", f"too few disks for the class {name}: {reason}", *remedy)
+        taking = {one.disk_id for one in taking_disks(space.disks, scheme.pool)}
+        up = {one.disk_id: one.state for one in statuses if one.disk_id in taking}
+        if error := too_few(Zones.of(space.disks), scheme_for(scheme, 0), up):
+            report.add("degraded", f"the class {name} takes no writes: {error.message}")
+    report.measure(_CLASSES, facts.classes, **{"class": "name"})
 
 
 def _facts(defined: DefinedClass, space: SpaceInfo, statuses: Collection[NodeStatus], reserve: int) -> ClassFacts:
@@ -56,17 +83,3 @@ def _facts(defined: DefinedClass, space: SpaceInfo, statuses: Collection[NodeSta
         copies=scheme_for(scheme, 0).disks,
         coded=(scheme.k, scheme.m) if isinstance(scheme, Coded) else None,
     )
-
-
-def class_reasons(space: SpaceInfo, statuses: Collection[NodeStatus]) -> Iterator[str]:
-    """The classes that lack disks, and those that take no writes."""
-    states = {status.disk_id: status.state for status in statuses}
-    for name, defined in space.classes.items():
-        scheme = defined.storage_class.scheme
-        if reason := shortage(scheme, space.disks):
-            yield f"too few disks for the class {name}: {reason}"
-        up = {
-            one.disk_id: states[one.disk_id] for one in taking_disks(space.disks, scheme.pool) if one.disk_id in states
-        }
-        if error := too_few(Zones.of(space.disks), scheme_for(scheme, 0), up):
-            yield f"the class {name} takes no writes: {error.message}"

@@ -1,66 +1,58 @@
 """The state of named keys in the status, and whether the cluster key is kept apart from the data."""
 
-from collections.abc import Collection, Iterator
-from pathlib import Path
-
 import trio
 
-from api.kms.problems import KeyProblems
+from api.data.layout import Layout
+from api.http.counters import Row
 from api.kms.registry import read_keys
 from api.operator.schema import EncryptionFacts
-from cluster.errors import TrilithError
+from api.operator.status.report import Report, Survey
 from cluster.text import plural
 from cluster.volumes import volume_of
-from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.model import SpaceInfo
 
-_NAMED_MAX = 5
-
-
-class EncryptionStatus:
-    """Reads the facts of encryption, as this process sees them."""
-
-    def __init__(self, meta: Metadata, problems: KeyProblems, cluster_key: Path) -> None:
-        self._meta = meta
-        self._problems = problems
-        self._cluster_key = cluster_key
-
-    async def read(self, drives: Collection[str], deadline: float) -> EncryptionFacts | None:
-        """The facts, or None if the metadata does not respond. `drives` hold members and chunk daemons."""
-        try:
-            listed = await read_keys(MetaCalls(self._meta, until=deadline))
-        except TrilithError:
-            return None
-        keys = [one.key for one in listed if one.key is not None]
-        drive = (await trio.to_thread.run_sync(volume_of, self._cluster_key)).drive if keys else ""
-        unreadable = sum(one.unreadable for one in listed)
-        return EncryptionFacts(
-            keys=len(keys),
-            disabled=sum(not key.enabled for key in keys),
-            encrypted=sum(use.total for one in listed for use in one.uses) - unreadable,
-            outdated=sum(one.outdated for one in listed),
-            unreadable=unreadable,
-            problems=await self._problems.find(listed),
-            cluster_key_on_data_drive=bool(drive) and drive in drives,
-        )
+_ENCRYPTION: tuple[Row[EncryptionFacts], ...] = (
+    ("trilith_kms_keys", "Named keys.", lambda one: one.keys),
+    ("trilith_kms_disabled_keys", "Of these, the disabled ones.", lambda one: one.disabled),
+    ("trilith_kms_unusable_keys", "Enabled keys that this process cannot use.", lambda one: len(one.problems)),
+    ("trilith_kms_objects", "Versions and uploads under named keys.", lambda one: one.encrypted),
+    ("trilith_kms_outdated_objects", "Of these, those to be rewrapped after a rotation.", lambda one: one.outdated),
+    ("trilith_kms_unreadable_objects", "Versions and uploads whose key was removed.", lambda one: one.unreadable),
+)
 
 
-def encryption_reasons(facts: EncryptionFacts) -> Iterator[str]:
-    """Why the state is not `ok`."""
-    for name, problem in [*facts.problems.items()][:_NAMED_MAX]:
-        yield f"the key {name} cannot be used: {problem}"
-    if (more := len(facts.problems) - _NAMED_MAX) > 0:
-        yield f"{plural(more, 'more key')} cannot be used; `trilith kms list` says why"
+async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+    """Report the keys, as this process sees them."""
+    found, file = await read_keys(survey.calls), survey.config.path(survey.config.identity.cluster_key)
+    keys = [one.key for one in found if one.key is not None]
+    drive = (await trio.to_thread.run_sync(volume_of, file)).drive if keys else ""
+    drives = {*survey.memory.drives.values(), *(site.drive for site in Layout.of(space, survey.nodes).sites)}
+    unreadable = sum(one.unreadable for one in found)
+    survey.facts.encryption = facts = EncryptionFacts(
+        keys=len(keys),
+        disabled=sum(not key.enabled for key in keys),
+        encrypted=sum(use.total for one in found for use in one.uses) - unreadable,
+        outdated=sum(one.outdated for one in found),
+        unreadable=unreadable,
+        problems=await survey.keys.find(found),
+        cluster_key_on_data_drive=bool(drive) and drive in drives,
+    )
+    for name, problem in facts.problems.items():
+        report.add("degraded", f"the key {name} cannot be used: {problem}", "kms", "list")
+    if (due := sum(one.outdated for one in found if one.key and one.key.enabled)) and report.is_stalled(due):
+        report.add("degraded", f"rewrapping does not advance, with {plural(due, 'object')} left", "kms", "list")
+    _report_notes(facts, report)
+    report.measure(_ENCRYPTION, [facts])
 
 
-def encryption_notes(facts: EncryptionFacts) -> Iterator[str]:
-    """The lines of the status, if there are keys or there were some."""
+def _report_notes(facts: EncryptionFacts, report: Report) -> None:
     if facts.keys:
         disabled = f" ({facts.disabled} disabled)" if facts.disabled else ""
         outdated = f", {facts.outdated:,} to be rewrapped" if facts.outdated else ""
         counts = f"{plural(facts.keys, 'key')}{disabled} for {plural(facts.encrypted, 'object')}{outdated}"
-        yield f"encryption: {counts}; they are lost without cluster.key, so keep a copy of that file"
+        report.add("fact", f"encryption: {counts}; they are lost without cluster.key, so keep a copy of that file")
     if facts.cluster_key_on_data_drive:
-        yield "cluster.key is on a drive with data, so whoever gets that drive can decrypt it: see docs/encryption.md"
+        text = "cluster.key is on a drive with data, so whoever gets that drive can decrypt it: see docs/encryption.md"
+        report.add("advice", text)
     if facts.unreadable:
-        yield f"the key of {plural(facts.unreadable, 'object')} was removed; `trilith check` names the objects"
+        report.add("advice", f"the key of {plural(facts.unreadable, 'object')} was removed", "check")

@@ -1,35 +1,44 @@
 """The change feeds in the status: how much of their cap they take."""
 
-from collections.abc import Sequence
-
+from api.feed.watch import read_feeds
+from api.http.counters import Row
 from api.operator.schema import FeedFacts
+from api.operator.status.report import Report, Survey
 from cluster.limits import MIB
 from cluster.text import plural
+from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.feeds import FeedState
 
-_NAMED_MAX = 5
+_FEEDS: tuple[Row[FeedFacts], ...] = (
+    ("trilith_feed_buckets", "Buckets whose change feed is on.", lambda one: one.buckets),
+    ("trilith_feed_full_buckets", "Of these, those that refuse changes at the cap.", lambda one: len(one.full)),
+    ("trilith_feed_bytes", "Size of all change feeds.", lambda one: one.bytes),
+    ("trilith_feed_backlog_bytes", "Of that, the changes that a target still needs.", lambda one: one.backlog_bytes),
+    ("trilith_feed_cap_bytes", "The size at which the largest feeds are trimmed.", lambda one: one.bytes_max),
+)
 
 
-def feed_facts(feeds: Sequence[FeedState], cap_bytes: int) -> FeedFacts:
-    """The facts of all feeds."""
-    return FeedFacts(
+async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+    """Report the size of all feeds, and the buckets that refuse changes."""
+    feeds = await survey.shared(all_feeds)
+    survey.facts.feeds = facts = FeedFacts(
         buckets=sum(state.feed.state == "on" for state in feeds),
         bytes=sum(state.stored.bytes for state in feeds),
         backlog_bytes=sum(state.backlog_bytes for state in feeds),
-        bytes_max=cap_bytes,
+        bytes_max=survey.config.limits.feed_bytes_max,
         full=[state.feed.bucket for state in feeds if state.feed.full and state.feed.state == "on"],
     )
+    for name in facts.full:
+        text = f"the bucket {name} refuses changes: its feed is full, and a target lags"
+        report.add("degraded", text, "target", "list")
+    if (share := 100 * facts.backlog_bytes // max(1, facts.bytes_max)) >= 50:
+        report.add("advice", f"undelivered changes take {share} % of the cap of change feeds", "target", "list")
+    if facts.buckets or facts.bytes:
+        size = f"{facts.bytes / MIB:,.1f} of {facts.bytes_max / MIB:,.1f} MiB"
+        report.add("fact", f"change feeds: {plural(facts.buckets, 'bucket')}, {size}")
+    report.measure(_FEEDS, [facts])
 
 
-def feed_notes(facts: FeedFacts) -> list[str]:
-    """The lines of the status; none without a feed."""
-    if not (facts.buckets or facts.bytes):
-        return []
-    line = (
-        f"change feeds: {plural(facts.buckets, 'bucket')}, {facts.bytes / MIB:,.1f} of {facts.bytes_max / MIB:,.1f} MiB"
-    )
-    if 2 * facts.backlog_bytes >= facts.bytes_max:
-        share = 100 * facts.backlog_bytes // max(1, facts.bytes_max)
-        line += f"; undelivered changes take {share} % of that cap: see `trilith target list`"
-    full = [f"the bucket {name} refuses changes: its feed is full, and a target lags" for name in facts.full]
-    return [line, *full[:_NAMED_MAX]]
+async def all_feeds(survey: Survey) -> list[FeedState]:
+    """The feeds with their subscriptions."""
+    return await read_feeds(survey.calls)

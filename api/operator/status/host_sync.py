@@ -1,42 +1,51 @@
-"""The notes on the registry of keys and on the files that all hosts share. Pure."""
+"""The registry of node keys, and the files that all hosts share, in the status."""
 
 from collections.abc import Collection
+from functools import partial
 
-from api.host_sync.registration import SyncState
+from api.host_sync.registration import SyncState, own_gate, read_sync_state
 from api.host_sync.sharing import APPLIED_FILE, late_hosts
-from metaraft.protocol.node_keys import NODE_KEYS_LEVEL
+from api.operator.schema import Severity
+from api.operator.status.report import Report, Survey
+from cluster.node_keys.host_keys import reloaded
+from metaraft.protocol.model import SpaceInfo
+from metaraft.protocol.node_keys import NODE_KEYS_LEVEL, HostState
 
 _NOT_LOCKED_OUT = "a host that is removed is not locked out"
 
 
-def trust_notes(synced: SyncState | None, nodes: Collection[str]) -> list[str]:
-    """The notes for a cluster of several hosts. `nodes` names its processes. `synced` is None below level 3."""
+async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+    """Report on a cluster of several hosts."""
+    facts = survey.facts
+    if len(facts.hosts) > 1 or len(own_gate(survey.config).current().recipients) > 1:
+        names = [node.name for nodes in (facts.members, facts.chunkds, facts.services) for node in nodes]
+        report_hosts(await read_sync_state(reloaded(survey.config), survey.meta), names, report)
+
+
+def report_hosts(synced: SyncState | None, nodes: Collection[str], report: Report) -> None:
+    """Report what each host lacks. `nodes` names the processes of the cluster. `synced` is None below level 3."""
     if synced is None:
-        return [f"{_NOT_LOCKED_OUT} below feature level {NODE_KEYS_LEVEL}; `trilith level --raise` raises the level"]
-    notes = []
+        report.add("advice", f"{_NOT_LOCKED_OUT} below feature level {NODE_KEYS_LEVEL}", "level", "--raise")
+        return
     if not synced.registry.enforced:
         missing = sorted({*nodes} - {entry.key.name for entry in synced.registry.entries})
         waits = f"the keys of {', '.join(missing)} are registered" if missing else "all members and disks respond"
-        notes.append(f"{_NOT_LOCKED_OUT} until {waits}; each host must run this release")
+        report.add("advice", f"{_NOT_LOCKED_OUT} until {waits}; each host must run this release")
     states = {state.recipient: state for state in synced.hosts}
     late = {name: late_hosts(synced, {name: version}) for name, version in synced.files.versions.items()}
     for entry in synced.registry.recipients:
-        host, state = entry.host, states.get(entry.key.public)
-        if state is not None and state.problem:
-            notes.append(f"{host} cannot apply the {state.problem}")
-        elif lacking := sorted(name for name, hosts in late.items() if host in hosts):
-            notes.append(f"{host} has not received the present {', '.join(lacking)}; it gets that when it runs")
-        if state is not None and state.differing:
-            notes.append(
-                f"{host} differs from the other hosts in the {', '.join(state.differing)}; to undo its own change, "
-                f"delete {APPLIED_FILE} in its cluster folder"
-            )
-        if state is not None and state.foreign_keys:
-            names = ", ".join(state.foreign_keys)
-            notes.append(
-                f"{host} has the private keys of {names}, which belong to other hosts; delete them, or run "
-                "`trilith process cert NAME --renew` there if the process has moved to it"
-            )
-        if state is not None and state.needs_restart:
-            notes.append(f"{host} needs a restart to use the present settings: `trilith down`, then `trilith up`")
-    return notes
+        host, state = entry.host, states.get(entry.key.public, HostState(entry.key.public))
+        add = partial(report.add, host=host)
+        if state.problem:
+            add("degraded", f"{host} cannot apply the {state.problem}", "settings", "list")
+        elif lacking := ", ".join(sorted(name for name, hosts in late.items() if host in hosts)):
+            severity: Severity = "degraded" if report.is_failing(host, lacking, age_s=0) else "advice"
+            add(severity, f"{host} has not received the present {lacking}; it gets that when it runs")
+        if state.differing:
+            remedy = f"to undo its own change, delete {APPLIED_FILE} in its cluster folder"
+            add("advice", f"{host} differs from the other hosts in the {', '.join(state.differing)}; {remedy}")
+        if names := ", ".join(state.foreign_keys):
+            remedy = "delete them, or run `trilith process cert NAME --renew` there if the process has moved to it"
+            add("advice", f"{host} has the private keys of {names}, which belong to other hosts; {remedy}")
+        if state.needs_restart:
+            add("advice", f"{host} needs a restart to use the present settings: `trilith down`, then `trilith up`")

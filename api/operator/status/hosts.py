@@ -1,13 +1,41 @@
-"""The nodes of the status by host, and the sentences about hosts and the number of voters. Pure."""
+"""The nodes of the status by host, and the hosts that are down. Pure."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 from api.data.layout import name_order
 from api.operator.schema import HostFacts, StatusFacts
+from api.operator.status.report import Report, Survey
+from cluster.config import Address, TcpAddress
 from cluster.local.hints import replace_host, status
 from cluster.volumes import Capacity
 
 type _CapacityOf = Callable[[list[bytes]], Capacity]
+
+
+def read(survey: Survey, report: Report) -> None:
+    """Report each host that is down. The other subjects leave out its nodes."""
+    for host in survey.facts.hosts:
+        if host.state == "down":
+            times = [one.down_since_ms for one in survey.facts.chunkds if one.name in host.disks]
+            since_ms = max(filter(None, times), default=None) if all(times) else None
+            report.add("degraded", describe_down(host), "up", "--detach", host=host.name, since_ms=since_ms)
+
+
+def describe_down(host: HostFacts) -> str:
+    """What to do about a host that is down."""
+    if_lost = f", or if it is lost, run `{host.remedy}`" if host.remedy else ""
+    return f"the host {host.name} is down: start it{if_lost}"
+
+
+def nodes_of_down_hosts(facts: StatusFacts) -> set[str]:
+    """The names of the nodes whose whole host is down."""
+    down = [host for host in facts.hosts if host.state == "down"]
+    return {name for host in down for name in (*host.members, *host.disks, *host.services)}
+
+
+def tcp_host(place: Address) -> str:
+    """The host in an address; empty for a Unix socket."""
+    return place.host if isinstance(place, TcpAddress) else ""
 
 
 def host_facts(facts: StatusFacts, folder: str, capacity_of: _CapacityOf) -> list[HostFacts]:
@@ -43,32 +71,3 @@ def _host(name: str, facts: StatusFacts, folder: str, capacity_of: _CapacityOf, 
         free_bytes=capacity.bytes_free,
         remedy=remedy.strip("`"),
     )
-
-
-def nodes_of_down_hosts(facts: StatusFacts) -> set[str]:
-    """The names of the nodes that `host_reasons` speaks for."""
-    down = [host for host in facts.hosts if host.state == "down"]
-    return {name for host in down for name in (*host.members, *host.disks, *host.services)}
-
-
-def host_reasons(facts: StatusFacts) -> Iterator[str]:
-    """One line for each host that is down."""
-    for host in facts.hosts:
-        if host.state == "down":
-            if_lost = f", or if it is lost, run `{host.remedy}`" if host.remedy else ""
-            yield f"the host {host.name} is down: start it{if_lost}"
-
-
-def voter_notes(facts: StatusFacts) -> Iterator[str]:
-    """What to know while the number of members is changing."""
-    joining = [member.name for member in facts.members if member.joining]
-    count = len(facts.members) - len(joining)
-    if joining and (count + len(joining)) % 2:
-        yield f"{', '.join(joining)}: no vote yet; if the command that adds members has ended, run it again"
-    elif joining:
-        yield f"{', '.join(joining)} will vote together with the next member that is added"
-    elif count % 2 == 0:
-        yield (
-            f"{count} members vote, which survive no more failures than {count - 1}: run `trilith member add` on a "
-            "host without a member, or `trilith member remove NAME`"
-        )

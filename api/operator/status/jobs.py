@@ -1,54 +1,44 @@
 """The running restores, clones and renames in the status."""
 
 import time
-from collections.abc import Sequence
 
+from api.http.counters import Row
 from api.operations.jobs.running import running_jobs
-from api.operator.schema import JobFacts
-from cluster.errors import TrilithError
+from api.operator.schema import JobFacts, Severity
+from api.operator.status.report import FAILING_S, Report, Survey
 from cluster.text import plural
-from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.model import SpaceInfo
 
 STALLED_S = 60
 """A job that has not advanced for this long is stuck (chosen: a new steward takes over in seconds)."""
 
-_NAMED_MAX = 5
+_JOBS: tuple[Row[list[JobFacts]], ...] = (
+    ("trilith_jobs", "Running restores, clones and renames.", len),
+    ("trilith_jobs_changed_keys", "Keys that they have changed.", lambda jobs: sum(one.changed for one in jobs)),
+    ("trilith_jobs_skipped_keys", "Keys that they have skipped.", lambda jobs: sum(one.skipped for one in jobs)),
+    (
+        "trilith_jobs_stalled_seconds",
+        "The longest time that one of them has not advanced.",
+        lambda jobs: max((one.stalled_s for one in jobs), default=0),
+    ),
+)
 
 
-async def read_jobs(meta: Metadata, deadline: float) -> list[JobFacts] | None:
-    """The facts of each running job, or None if the metadata does not respond."""
-    try:
-        jobs = await running_jobs(MetaCalls(meta, until=deadline))
-    except TrilithError:
-        return None
-    now_ms = int(time.time() * 1000)
-    return [
-        JobFacts(
-            id=job.job_id,
-            kind=job.scope.kind,
-            bucket=job.scope.bucket,
-            changed=job.counts.changed,
-            skipped=job.counts.skipped,
-            stalled_s=max(0, now_ms - job.changed_ms) // 1000,
-            obstacle=job.error,
-        )
-        for job in jobs
-    ]
-
-
-def job_notes(jobs: Sequence[JobFacts]) -> list[str]:
-    """A line for each of the first jobs; those that are stuck come first."""
-    notes = [_note(one) for one in sorted(jobs, key=lambda one: -one.stalled_s)[:_NAMED_MAX]]
-    more = len(jobs) - len(notes)
-    return [*notes, f"{plural(more, 'more job is', 'more jobs are')} running"] if more else notes
-
-
-def _note(facts: JobFacts) -> str:
-    note = f"job {facts.id}, a {facts.kind} of the bucket {facts.bucket}: {plural(facts.changed, 'key')} done"
-    note += f", {facts.skipped:,} skipped" if facts.skipped else ""
-    if facts.obstacle:
-        return f"{note}; it waits: {facts.obstacle!r}"
-    if facts.stalled_s >= STALLED_S:
-        return f"{note}; it has not advanced for {facts.stalled_s:,} s: see the steward's log"
-    return note
+async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+    """Report each running job."""
+    found = []
+    for job in await running_jobs(survey.calls):
+        scope, counts, idle_s = job.scope, job.counts, max(0, int(time.time() - job.changed_ms / 1000))
+        found.append(JobFacts(job.job_id, scope.kind, scope.bucket, counts.changed, counts.skipped, idle_s, job.error))
+        text = f"job {job.job_id}, a {scope.kind} of the bucket {scope.bucket}: {plural(counts.changed, 'key')} done"
+        text += f", {counts.skipped:,} skipped" if counts.skipped else ""
+        if job.error:
+            severity: Severity = "degraded" if idle_s >= FAILING_S else "advice"
+            words = ("job", "show", scope.bucket, str(job.job_id))
+            report.add(severity, f"{text}; it waits: {job.error!r}", *words, since_ms=job.changed_ms)
+        elif idle_s >= STALLED_S:
+            report.add_stalled(f"{text}; it does not advance", job.changed_ms)
+        else:
+            report.add("fact", text)
+    survey.facts.jobs = found
+    report.measure(_JOBS, [found])

@@ -1,23 +1,40 @@
-"""The state of lifecycle in the status: how far the scans are behind, and what they have done."""
+"""The state of lifecycle in the status: how far the scans are behind, and whether the clock delays expiry."""
 
+from api.http.counters import Row
 from api.operations.lifecycle.stored import due_scans
 from api.operator.schema import LifecycleFacts
-from cluster.errors import TrilithError
-from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.client import Metadata
+from api.operator.status.report import STALLED_S, Report, Survey
+from cluster.text import plural
+from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.lifecycle import ScansFound
 
-STALLED_S = 900
-"""A backlog on which no scan has advanced for this long is stuck (chosen: a new steward takes over in seconds)."""
+_LIFECYCLE: tuple[Row[LifecycleFacts], ...] = (
+    ("trilith_lifecycle_buckets", "Buckets with lifecycle rules.", lambda one: one.buckets),
+    ("trilith_lifecycle_backlog_buckets", "Of these, those whose scan is due or in progress.", lambda one: one.backlog),
+    ("trilith_lifecycle_backlog_seconds", "How long the oldest such scan has been due.", lambda one: one.backlog_s),
+    ("trilith_lifecycle_stalled_seconds", "How long none of them has advanced.", lambda one: one.stalled_s),
+    ("trilith_lifecycle_examined_total", "Versions and uploads that scans have examined.", lambda one: one.examined),
+    ("trilith_lifecycle_expired_total", "Of these, the expired ones.", lambda one: one.expired),
+    ("trilith_lifecycle_moved_total", "Of these, those moved to another storage class.", lambda one: one.moved),
+    ("trilith_lifecycle_skipped_total", "Due, but locked or changed meanwhile.", lambda one: one.skipped),
+)
+_CLOCK: Row[int] = ("trilith_clock_unconfirmed_seconds", "The leader's clock minus the counted time, or 0.", float)
 
 
-async def read_lifecycle(meta: Metadata, day_s: float, deadline: float) -> LifecycleFacts | None:
-    """The facts, or None if the metadata does not respond."""
-    day_ms = round(day_s * 1000)
-    try:
-        return lifecycle_facts(await due_scans(MetaCalls(meta, until=deadline), day_ms), day_ms)
-    except TrilithError:
-        return None
+async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+    """Report the scans and the clock."""
+    day_s = survey.config.timings.lifecycle_day_s
+    found = await due_scans(survey.calls, round(day_s * 1000))
+    survey.facts.lifecycle = facts = lifecycle_facts(found, round(day_s * 1000))
+    if facts.backlog and facts.stalled_s >= STALLED_S:
+        report.add_stalled(lifecycle_note(facts, day_s), found.passed_ms - 1000 * facts.stalled_s)
+    elif facts.buckets:
+        report.add("fact", lifecycle_note(facts, day_s))
+    if space.clock is not None and space.clock.unconfirmed_ms:
+        survey.facts.clock_unconfirmed_s = space.clock.unconfirmed_ms // 1000
+        report.add("advice", space.clock.advice)
+    report.measure(_LIFECYCLE, [facts])
+    report.measure([_CLOCK], [survey.facts.clock_unconfirmed_s])
 
 
 def lifecycle_facts(found: ScansFound, day_ms: int) -> LifecycleFacts:
@@ -44,10 +61,10 @@ def lifecycle_note(facts: LifecycleFacts, day_s: float) -> str:
     state = "all scans are done"
     if facts.stalled_s >= STALLED_S:
         minutes = facts.stalled_s // 60
-        state = f"{facts.backlog} due, but no scan has advanced for {minutes:,} minutes: see the steward's log"
+        state = f"{facts.backlog} due, but no scan has advanced for {minutes:,} minutes"
     elif facts.backlog:
         state = f"{facts.backlog} being scanned"
     short = "" if day_s == 86400 else f"; a day has only {day_s:g} s (lifecycle_day_s)"
-    buckets = f"{facts.buckets} bucket{'' if facts.buckets == 1 else 's'} with rules"
     moved = f" and {facts.moved:,} moved" if facts.moved else ""
-    return f"lifecycle: {buckets}, {state}; {facts.expired:,} expired{moved} so far{short}"
+    buckets = plural(facts.buckets, "bucket")
+    return f"lifecycle: {buckets} with rules, {state}; {facts.expired:,} expired{moved} so far{short}"

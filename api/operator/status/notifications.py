@@ -1,23 +1,54 @@
 """The state of notifications in the status: the lag and the last error of each target."""
 
-from collections.abc import Iterable, Iterator
-
 from api.events.notifications.lag import by_target, deliveries
 from api.events.notifications.schema import Delivery
+from api.http.counters import Row
 from api.operator.schema import NotificationFacts
+from api.operator.status.feeds import all_feeds
+from api.operator.status.report import Report, Survey
 from cluster.text import plural
-from metaraft.protocol.queries.feeds import FeedState
+from metaraft.protocol.model import SpaceInfo
+from metaraft.protocol.queries.feeds import SubscriptionState
 
 LATE_S = 10
-"""A target gets a line of its own if an event has waited this long (chosen: a cursor is stored each second)."""
+"""A target gets a finding of its own if an event has waited this long (chosen: a cursor is stored each second)."""
 
-TARGETS_NAMED = 5
+_NOTIFICATIONS: tuple[Row[NotificationFacts], ...] = (
+    ("trilith_notification_lag_changes", "Changes that still wait for the target.", lambda one: one.lag),
+    ("trilith_notification_lag_seconds", "How long the oldest of them has waited.", lambda one: one.lag_s),
+    ("trilith_notification_failing_keys", "Keys whose event waits for another attempt.", lambda one: one.failing),
+    ("trilith_notification_delivered_total", "Events that the target has acknowledged.", lambda one: one.delivered),
+    ("trilith_notification_failures_total", "Failed attempts.", lambda one: one.failures),
+    ("trilith_notification_missed_total", "Changes that were skipped, or dropped at the cap.", lambda one: one.missed),
+)
 
 
-def notification_facts(feeds: Iterable[FeedState]) -> list[NotificationFacts]:
-    """The facts of each target that has a bucket."""
-    found = by_target(feeds)
-    return [_summed(name, deliveries(found[name])) for name in sorted(found)]
+async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+    """Report each target that is behind, and the sums over all."""
+    found = by_target(await survey.shared(all_feeds))
+    survey.facts.notifications = targets = [_summed(name, deliveries(found[name])) for name in sorted(found)]
+    late = sorted((one for one in targets if one.failing or one.lag_s >= LATE_S), key=lambda one: -one.lag_s)
+    for one in late:
+        stuck = [state for _, state in found[one.target] if _is_stuck(state, report)]
+        text = f"the target {one.target} is {plural(one.lag, 'change')} and {one.lag_s:,.0f} s behind"
+        text += f"; last error: {one.error}" if one.failing else ", and nothing is delivered" if stuck else ""
+        since_ms = min((state.backlog.oldest.time_ms for state in stuck if state.backlog.oldest), default=None)
+        report.add("degraded" if stuck else "advice", text, "target", "test", one.target, since_ms=since_ms)
+    if targets:
+        behind = f"{len(late)} behind" if late else "up to date"
+        missed = f", {count:,} skipped or dropped" if (count := sum(one.missed for one in targets)) else ""
+        delivered = f"{sum(one.delivered for one in targets):,} delivered{missed}"
+        report.add("fact", f"notifications: {plural(len(targets), 'target')}, {behind}; {delivered}")
+    report.measure(_NOTIFICATIONS, targets, target="target")
+
+
+def _is_stuck(state: SubscriptionState, report: Report) -> bool:
+    """The cursor stays before the oldest change that is not delivered."""
+    one, progress = state.subscription, state.subscription.progress
+    if progress.failing:
+        marks = ("cursor", progress.cursor), ("delivered", progress.delivered)  # trimming at the cap moves the cursor
+        return max(report.is_failing(one.id, mark, age_s=state.lag_s) for mark in marks)
+    return state.lag > 0 and report.is_stalled(one.id, progress.cursor, progress.ahead)
 
 
 def _summed(target: str, buckets: list[Delivery]) -> NotificationFacts:
@@ -34,16 +65,3 @@ def _summed(target: str, buckets: list[Delivery]) -> NotificationFacts:
         error=latest.error,
         error_time=latest.error_time,
     )
-
-
-def notification_notes(targets: list[NotificationFacts]) -> Iterator[str]:
-    """One line for all targets, and one for each of those that are furthest behind."""
-    late = sorted((one for one in targets if one.failing or one.lag_s >= LATE_S), key=lambda one: -one.lag_s)
-    if targets:
-        state = f"{len(late)} behind" if late else "up to date"
-        missed = f", {count:,} skipped or dropped" if (count := sum(one.missed for one in targets)) else ""
-        delivered = sum(one.delivered for one in targets)
-        yield f"notifications: {plural(len(targets), 'target')}, {state}; {delivered:,} delivered{missed}"
-    for one in late[:TARGETS_NAMED]:
-        cause = f"; last error: {one.error}" if one.failing else ""
-        yield f"the target {one.target} is {plural(one.lag, 'change')} and {one.lag_s:,.0f} s behind{cause}"

@@ -8,30 +8,62 @@ The cluster survives the loss of a host, a drive or a zone if all of these hold:
 * The lost disks have at most m fragments of any stripe.
 """
 
-import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 
-import trio
-
-from api.data.coding.bucket_schemes import schemes_in_use
-from api.data.layout import Site, grouped
-from api.operator.schema import ProtectionFacts
-from cluster.errors import TrilithError
-from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.client import Metadata
-from metaraft.protocol.model import Coded, Replicated, Scheme, scheme_for
+from api.data.coding.placement import not_carried
+from api.data.layout import Layout, Site, grouped
+from api.http.counters import Row
+from api.operator.schema import ProtectionFacts, StatusFacts
+from api.operator.status.codings import read_codings, read_schemes
+from api.operator.status.replicas import chunks_have, read_sample
+from api.operator.status.report import NAMES_MAX, Report, Survey, listed
+from api.operator.status.rewrites import read_rewrites
+from cluster.ports import host_of
+from metaraft.protocol.model import Coded, Replicated, Scheme, SpaceInfo, scheme_for
 from metaraft.protocol.zones import ZONES_LEVEL, Zones
 
-NAMES_MAX = 5
-"""Names in one sentence."""
-
-FRESH_S_PER_BUCKET = 0.01
-"""How long the list of buckets is reused, for each bucket in it. Reading the list then takes a fixed share of the time,
-however many buckets there are."""
-
 _NUMBERS = ("one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
+
+_PROTECTION: tuple[Row[ProtectionFacts], ...] = (
+    ("trilith_survives_host_loss", "Whether the layout survives the loss of any host.", lambda one: one.survives_host),
+    ("trilith_survives_drive_loss", "Whether it survives the loss of any drive.", lambda one: one.survives_drive),
+    ("trilith_single_copy_buckets", "Buckets that survive no loss.", lambda one: one.single_copy_buckets),
+)
+_CROWDING: tuple[Row[StatusFacts], ...] = (
+    ("trilith_crowded_chunks", "Chunks with several replicas on one host or drive.", lambda facts: facts.crowded),
+    ("trilith_wrong_zone_disks", "Disks whose zones allow crowded chunks.", lambda facts: len(facts.wrong_zones)),
+)
+
+
+async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+    """Report what the layout survives, and the chunks and zones that weaken it."""
+    facts, copies, layout = survey.facts, survey.config.copies, Layout.of(space, survey.nodes)
+    members = [
+        Site(one.name, b"", "", host_of(survey.meta.channel(one.slot).dial), survey.memory.drives.get(one.slot, ""))
+        for one in facts.members
+        if not one.joining and any(one.slot == member.slot for member in survey.meta.config.member)
+    ]
+    coded, rewrites = await read_codings(survey), await survey.shared(read_rewrites)
+    single = sorted(one for by, names in (await survey.shared(read_schemes)).items() if by.disks == 1 for one in names)
+    if layout.may_crowd:
+        page = await survey.shared(read_sample)
+        counted = 0 if page.cursor is None or space.repair is None else space.repair.crowded
+        facts.crowded = max(layout.count_crowded(page.chunks), counted)
+        if facts.crowded:
+            about, files = "" if page.cursor is None else "at least ", "replicas or fragments" if coded else "replicas"
+            report.add("degraded", f"{about}{chunks_have(facts.crowded)} several {files} on one host or drive", "check")
+    for wrong in layout.wrong_zones(copies):
+        facts.wrong_zones.append(wrong.name)
+        report.add("degraded", wrong.fault, "disk", "set", wrong.name, "--zone", wrong.zone)
+    carried = {scheme: names for scheme, names in coded.items() if not_carried(scheme, space.disks) is None}
+    classes = {name: one.storage_class.scheme for name, one in space.classes.items()}
+    cluster = Cluster(members, layout.sites, copies, max(facts.level, facts.level_max), carried, classes)
+    facts.protection = protection(cluster, single, is_spread=not facts.crowded)
+    if names := listed([one.bucket for one in rewrites]):
+        facts.protection.summary.append(f"objects keep their former protection until they are rewritten: {names}")
+    report.measure(_PROTECTION, [facts.protection])
+    report.measure(_CROWDING, [facts])
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,26 +176,3 @@ def _coding_verdict(cluster: Cluster) -> Iterator[str]:
         disks = "any one disk" if scheme.m == 1 else f"any {scheme.m} disks"
         verdict = f"coded {scheme.k}+{scheme.m} survive the loss of {disks}"
         yield (f"buckets {verdict}: {listed(names)}" if names else f"objects that are still {verdict}") + shared
-
-
-def listed(names: Sequence[str]) -> str:
-    """The first names, and how many more there are."""
-    more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
-    return ", ".join(names[:NAMES_MAX]) + more
-
-
-class BucketSchemes:
-    """The names of the buckets of each scheme."""
-
-    def __init__(self, meta: Metadata) -> None:
-        self._meta = meta
-        self._names: dict[Scheme, list[str]] = {}
-        self._fresh_until = -math.inf
-
-    async def read(self, deadline: float) -> Mapping[Scheme, Sequence[str]]:
-        """The names; those of the last reading if the metadata does not respond."""
-        if trio.current_time() >= self._fresh_until:
-            with suppress(TrilithError):
-                self._names = await schemes_in_use(MetaCalls(self._meta, until=deadline))
-                self._fresh_until = trio.current_time() + FRESH_S_PER_BUCKET * sum(map(len, self._names.values()))
-        return self._names

@@ -1,4 +1,4 @@
-"""Finds out whether chunks lack replicas or are crowded, at a cost that does not grow with the number of chunks.
+"""Finds out whether chunks lack replicas, at a cost that does not grow with the number of chunks.
 
 The steward's count of all chunks is exact but late. It takes time, and it counts the replicas of a disk that is down
 until that disk is absent. So the status adds what can be known at once:
@@ -13,60 +13,91 @@ If replicas are in doubt and the sample is incomplete, the number of chunks with
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Set
-from contextlib import suppress
-from dataclasses import dataclass
 from itertools import islice
 
 from api.data.chunk_rows import read_named
 from api.data.layout import Layout
 from api.data.space import disks_in_use, is_absent
-from api.operator.schema import UnderReplicatedFacts
-from chunkd.protocol.messages import NodeStatus
-from cluster.errors import TrilithError
-from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.client import Metadata
-from metaraft.protocol.model import SpaceInfo, UnderReplicated
-from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
+from api.http.counters import Row
+from api.operator.schema import RepairFacts, UnderReplicatedFacts
+from api.operator.status.codings import read_codings
+from api.operator.status.report import Report, Survey
+from cluster.text import plural
+from metaraft.protocol.model import RepairProgress, SpaceInfo, UnderReplicated
+from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListedChunk
 from metaraft.protocol.redundancy import redundancy
 
 SAMPLE_MAX = 1000
 """Chunk rows in the sample, and reported chunks whose rows are read: one page each."""
 
+_SHORT: tuple[Row[UnderReplicatedFacts], ...] = (
+    ("trilith_under_replicated_chunks", "Chunks with too few reachable replicas.", lambda one: one.chunks),
+    ("trilith_lost_chunks", "Chunks without any replica.", lambda one: None if one.chunks is None else one.lost),
+)
+_REPAIR: tuple[Row[RepairFacts], ...] = (
+    ("trilith_repair_active", "Whether replicas are being counted, restored or moved.", lambda one: one.step != "done"),
+    ("trilith_repair_made_replicas", "Replicas made since the repair began.", lambda repair: repair.made),
+    ("trilith_repair_made_bytes", "Bytes of these replicas.", lambda repair: repair.made_bytes),
+    ("trilith_repair_left_replicas", "Replicas still to be made.", lambda repair: repair.left),
+    ("trilith_repair_left_bytes", "Bytes of these replicas.", lambda repair: repair.left_bytes),
+    ("trilith_fragile_stripes", "Coded chunks that would not survive the loss of a zone.", lambda one: one.fragile),
+    ("trilith_garbage_bytes", "Chunks of deleted objects, which will be freed.", lambda repair: repair.garbage_bytes),
+)
 
-@dataclass(frozen=True, slots=True)
-class Replication:
-    """What is known about the replicas. `crowded` is a lower bound unless all chunks were examined."""
 
-    under_replicated: UnderReplicatedFacts | None = None
-    crowded: int = 0
-    is_complete: bool = False
+async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+    """Report the chunks that lack replicas, and the steward's repair."""
+    facts, has_codings = survey.facts, bool(await read_codings(survey))
+    facts.under_replicated = short = await _read_short(survey, space)
+    if short is not None:
+        _report_short(short, report, has_codings=has_codings, are_disks_up=len(survey.serving) == len(survey.daemons))
+    facts.repair = repair = None if space.repair is None else _repair(space.repair)
+    if repair and repair.left and repair.step != "done" and report.is_stalled(repair.made, repair.checked):
+        left = plural(repair.left, "replica")
+        report.add("degraded", f"the repair does not advance, with {left} left to make or move", "check", "--repair")
+    report.measure(_SHORT, [short or UnderReplicatedFacts(0, 0)])
+    report.measure(_REPAIR, [repair] if repair else [])
 
 
-async def read_replication(
-    meta: Metadata,
-    space: SpaceInfo,
-    layout: Layout,
-    reachable: Mapping[bytes, NodeStatus | None],
-    *,
-    absent_after_s: float,
-    deadline: float,
-) -> Replication:
-    """Examine the replicas. `reachable` has the disks that serve their replicas, with their last status."""
-    statuses = {disk_id: status for disk_id, status in reachable.items() if status is not None}
+async def read_sample(survey: Survey) -> ChunksFound:
+    """The first page of chunk rows."""
+    return await survey.calls.read(ListChunks(limit=SAMPLE_MAX))
+
+
+def chunks_have(count: int) -> str:
+    """The start of a sentence about so many chunks."""
+    return plural(count, "chunk has", "chunks have")
+
+
+def _report_short(short: UnderReplicatedFacts, report: Report, *, has_codings: bool, are_disks_up: bool) -> None:
+    files, about = "replicas or fragments" if has_codings else "replicas", "at least " if short.at_least else ""
+    repair = ("check", "--repair") if are_disks_up else ()  # otherwise the finding of the disk has the remedy
+    if short.lost:
+        lack = "no replica, or too few fragments to be read" if has_codings else "no replica"
+        report.add("degraded", f"{chunks_have(short.lost)} {lack}; a check names the affected objects", "check")
+    if short.unreachable:
+        chunks, which = plural(short.unreachable, "chunk"), "it" if short.unreachable == 1 else "them"
+        report.add("degraded", f"{about}{chunks} cannot be read until a disk that has {which} is back")
+    if short.chunks is None:
+        report.add("degraded", f"chunks may have too few {files}; the steward has not counted them yet", *repair)
+    elif short.chunks > short.lost:
+        report.add("degraded", f"{about}{chunks_have(short.chunks - short.lost)} too few {files}", *repair)
+
+
+async def _read_short(survey: Survey, space: SpaceInfo) -> UnderReplicatedFacts | None:
+    reachable, absent_after_s = survey.serving, survey.config.timings.absent_after_s
     away = [disk for disk in disks_in_use(space) if disk.disk_id not in reachable]
     damaged = defaultdict[bytes, set[bytes]](set)
-    for disk_id, status in statuses.items():
+    for status in survey.statuses:
         for replica in (*status.bad, *status.missing):
-            damaged[replica.chunk_id].add(disk_id)
-    has_reports = any(status.short for status in statuses.values())
-    reported: list[ListedChunk] = []
+            damaged[replica.chunk_id].add(status.disk_id)
+    has_reports = any(status.short for status in survey.statuses)
+    reported = await read_named(survey.calls, tuple(islice(damaged, SAMPLE_MAX)))
     sample: tuple[ListedChunk, ...] = ()
     is_complete = False
-    with suppress(TrilithError):  # the result then rests on the steward's count
-        reported = await read_named(MetaCalls(meta, until=deadline), tuple(islice(damaged, SAMPLE_MAX)))
-        if away or has_reports or layout.may_crowd:
-            page = await meta.read(ListChunks(limit=SAMPLE_MAX), deadline=deadline)
-            sample, is_complete = page.chunks, page.cursor is None
+    if away or has_reports or Layout.of(space, survey.nodes).may_crowd:
+        page = await survey.shared(read_sample)
+        sample, is_complete = page.chunks, page.cursor is None
 
     def is_suspect(chunk: ListedChunk) -> bool:
         """Any other row with few holders is that of a new chunk whose last replica is on its way."""
@@ -80,13 +111,7 @@ async def read_replication(
     stored = space.under_replicated or UnderReplicated(0, chunks=0)
     short, lost = max(short, stored.chunks or 0), max(lost, stored.lost)
     is_unknown = stored.chunks is None or (is_uncounted and not is_complete)
-    under_replicated = None
-    if short or is_unknown:
-        under_replicated = UnderReplicatedFacts(short or None, lost, unreachable, at_least=is_unknown)
-    crowded = layout.count_crowded(sample)
-    if layout.may_crowd and not is_complete and repair is not None:
-        crowded = max(crowded, repair.crowded)
-    return Replication(under_replicated, crowded, is_complete)
+    return UnderReplicatedFacts(short or None, lost, unreachable, is_unknown) if short or is_unknown else None
 
 
 def _count(
@@ -103,3 +128,21 @@ def _count(
         lost += is_lost
         unreachable += served == "lost" and not is_lost
     return short, lost, unreachable
+
+
+def _repair(progress: RepairProgress) -> RepairFacts:
+    seconds = (progress.changed_ms - progress.started_ms) / 1000
+    rate = progress.made_bytes / seconds if seconds > 0 else 0.0
+    return RepairFacts(
+        step=progress.step,
+        chunks=progress.chunks,
+        checked=progress.checked,
+        made=progress.made,
+        made_bytes=progress.made_bytes,
+        left=progress.left,
+        left_bytes=progress.left_bytes,
+        bytes_per_s=int(rate),
+        seconds_left=0 if not progress.left else int(progress.left_bytes / rate) if rate else None,
+        garbage_bytes=progress.garbage_bytes,
+        fragile=progress.fragile,
+    )

@@ -1,38 +1,66 @@
 """The replication of buckets to other stores in the status."""
 
-from api.operations.replication.states import LinkState, link_states, read_links
-from cluster.errors import TrilithError
+import math
+
+from api.http.counters import Row
+from api.operations.replication.states import LinkState, link_state, link_states, read_links
+from api.operator.schema import Severity
+from api.operator.status.report import Report, Survey
 from cluster.text import plural
-from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.model import SpaceInfo
+from metaraft.protocol.queries.replication import ListBacklog
+from metaraft.protocol.replication import Link
 
-LINKS_NAMED = 5
+KEYS_EXAMINED = 100
+"""The first keys of a backlog, in which the status looks for an error (chosen)."""
 
+BYTES_PER_S_MIN = 100_000
+"""A version that is being sent shows no progress, so it gets the time that it would take at this rate (chosen)."""
 
-async def read_link_states(meta: Metadata, deadline: float) -> list[LinkState] | None:
-    """The links, or None if the metadata does not respond."""
-    try:
-        return link_states(await read_links(MetaCalls(meta, until=deadline)))
-    except TrilithError:
-        return None
-
-
-def replication_notes(links: list[LinkState]) -> list[str]:
-    """A line for each of the links that are furthest behind, and one for the others."""
-    links = sorted(links, key=lambda link: (not (link.error or link.failed), -link.lag_s))
-    notes = [f"replication of {link.bucket} to {link.target}: {_state(link)}" for link in links[:LINKS_NAMED]]
-    if more := links[LINKS_NAMED:]:
-        behind = plural(sum(link.waiting for link in more), "version")
-        notes.append(f"replication of {plural(len(more), 'more bucket')}: {behind} behind")
-    return notes
+_REPLICATION: tuple[Row[LinkState], ...] = (
+    ("trilith_replication_lag_versions", "Versions that the target does not have yet.", lambda one: one.waiting),
+    ("trilith_replication_lag_bytes", "Bytes of these versions.", lambda one: one.waiting_bytes),
+    ("trilith_replication_lag_seconds", "How long the oldest of them has waited.", lambda one: one.lag_s),
+    ("trilith_replication_failed_versions", "Of these, the failed ones, which are retried.", lambda one: one.failed),
+    ("trilith_replication_target_up", "Whether the target was usable when last needed.", lambda one: not one.error),
+    ("trilith_replication_sent_versions_total", "Versions that have been replicated.", lambda one: one.sent),
+    ("trilith_replication_sent_bytes_total", "Bytes of these versions.", lambda one: one.sent_bytes),
+    ("trilith_replication_unsendable_versions_total", "Left out: encrypted by SSE-C.", lambda one: one.unsendable),
+)
 
 
-def _state(link: LinkState) -> str:
+async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+    """Report each link, those that are furthest behind first."""
+    found = await read_links(survey.calls)
+    for link, since_ms in sorted(found.links, key=lambda pair: pair[1] or math.inf):
+        if not link.removed:
+            await _report_link(survey, link, since_ms, report)
+    survey.facts.replication = link_states(found)
+    report.measure(_REPLICATION, survey.facts.replication, bucket="bucket", target="target")
+
+
+async def _report_link(survey: Survey, link: Link, since_ms: int | None, report: Report) -> None:
+    state, key, error = link_state(link, since_ms), "", link.error
+    if link.waiting and not error:  # the link counts only the versions that the target has refused
+        page = await survey.calls.read(ListBacklog(link.link_id, "", KEYS_EXAMINED))
+        key, error = next(((one.key, one.error) for one in page.waiting if one.error), ("", ""))
+    severity: Severity = "degraded" if link.failed else "advice" if error else "fact"
+    version_s = link.waiting_bytes / max(1, link.waiting) / BYTES_PER_S_MIN
+    if error and report.is_failing(link.link_id, key, age_s=state.lag_s):
+        severity = "degraded"
+    if (link.waiting or state.searching) and report.is_stalled(link.link_id, link.sent, link.scan, extra_s=version_s):
+        severity, error = "degraded", error or "it does not advance"
+    words = ("target", "test", link.target) if link.error else ("replication", "list", link.bucket)
+    text = f"replication of {link.bucket} to {link.target}: {_describe(state, error)}"
+    report.add(severity, text, *(() if severity == "fact" else words), since_ms=since_ms)
+
+
+def _describe(link: LinkState, error: str) -> str:
     states = ["searching for existing versions"] if link.searching else []
     if link.waiting:
         states.append(f"{plural(link.waiting, 'version')} and {link.lag_s:,.0f} s behind")
     if link.failed:
-        states.append(f"{link.failed:,} failed: see `trilith replication list {link.bucket}`")
+        states.append(f"{link.failed:,} failed")
     if link.unsendable:
         states.append(f"{link.unsendable:,} with a client's key left out")
-    return "; ".join([*states, link.error] if link.error else states) or "up to date"
+    return "; ".join([*states, error] if error else states) or "up to date"

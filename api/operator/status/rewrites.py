@@ -1,36 +1,48 @@
 """The rewrites of existing objects in the status: how far they are, and what stops them."""
 
-from collections.abc import Sequence
-
 from msgspec.structs import asdict
 
-from api.operator.schema import RewriteFacts
-from cluster.errors import TrilithError
+from api.http.counters import Row
+from api.operator.schema import RewriteFacts, Severity
+from api.operator.status.report import Report, Survey
 from cluster.text import plural
-from metaraft.protocol.client import Metadata
-from metaraft.protocol.queries.rewrites import ListRewrites
+from metaraft.protocol.model import SpaceInfo
+from metaraft.protocol.queries.rewrites import ListRewrites, RewritesFound
 
-_NAMED_MAX = 5
+_BUCKETS: Row[int] = ("trilith_rewrite_buckets", "Buckets with versions that must be stored anew.", float)
+_SUMS: tuple[Row[RewriteFacts], ...] = (
+    ("trilith_rewrite_waiting_buckets", "Those that wait for a key, disks or space.", lambda one: bool(one.obstacle)),
+    ("trilith_rewrite_left_versions", "Versions to be stored anew.", lambda one: one.left),
+    ("trilith_rewrite_left_bytes", "Their content that is left.", lambda one: one.left_bytes - one.staged_bytes),
+    ("trilith_rewrite_failed_versions", "Versions whose last attempt failed.", lambda one: one.failed),
+)
 
 
-async def read_rewrites(meta: Metadata, deadline: float) -> list[RewriteFacts] | None:
-    """The facts of each bucket that has versions to rewrite, or None if the metadata does not respond."""
-    try:
-        found = await meta.read(ListRewrites(), deadline=deadline)
-    except TrilithError:
-        return None
+async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+    """Report each bucket that has versions to rewrite. A conversion that fails is a finding of its worker."""
+    survey.facts.rewrites = rewrites = await survey.shared(read_rewrites)
+    for one in rewrites:
+        if one.obstacle or one.failed:
+            severity: Severity = "degraded" if report.is_failing(one.bucket) else "advice"
+            report.add(severity, _describe(one), "bucket", "show", one.bucket)
+        elif report.is_stalled(one.bucket, one.done, one.staged_bytes):
+            report.add_stalled(f"{_describe(one)}; it does not advance")
+        else:
+            report.add("fact", _describe(one))
+    if space.converting:
+        report.add("fact", "objects are being converted to the new scheme or encryption of their bucket")
+    report.measure([_BUCKETS], [len(rewrites)])
+    for name, text, value_of in _SUMS:
+        report.measure([(name, text, float)], [sum(value_of(one) or 0 for one in rewrites)])
+
+
+async def read_rewrites(survey: Survey) -> list[RewriteFacts]:
+    """The facts of each bucket that has versions to rewrite."""
+    found = await survey.calls.read_or(ListRewrites(), RewritesFound({}))
     return [RewriteFacts(bucket=name, **asdict(progress)) for name, progress in sorted(found.buckets.items())]
 
 
-def rewrite_notes(rewrites: Sequence[RewriteFacts]) -> list[str]:
-    """A line for each of the first buckets; those with a problem come first."""
-    ordered = sorted(rewrites, key=lambda one: not (one.obstacle or one.failed))
-    notes = [_note(one) for one in ordered[:_NAMED_MAX]]
-    more = len(ordered) - len(notes)
-    return [*notes, f"{plural(more, 'more bucket is', 'more buckets are')} being rewritten"] if more else notes
-
-
-def _note(facts: RewriteFacts) -> str:
+def _describe(facts: RewriteFacts) -> str:
     percent = 100 * (facts.done_bytes + facts.staged_bytes) // max(1, facts.done_bytes + facts.left_bytes)
     note = f"rewriting the bucket {facts.bucket}: {min(percent, 99)} % done, {plural(facts.left, 'version')} left"
     if facts.obstacle:

@@ -4,9 +4,23 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from api.data.layout import name_order
+from api.http.counters import Row
 from api.operator.schema import ChunkdFacts, ServiceFacts
+from api.operator.status.hosts import nodes_of_down_hosts
+from api.operator.status.report import Report, Survey
 from chunkd.protocol.messages import PollerReport
 from cluster.config import Config
+
+_UP: Row[ServiceFacts] = ("trilith_service_up", "Whether it runs, on whichever host.", lambda one: one.state == "up")
+
+
+def read(survey: Survey, report: Report) -> None:
+    """Report the processes that are down."""
+    known, covered = [one for one in survey.facts.services if one.state != "unknown"], nodes_of_down_hosts(survey.facts)
+    for one in known:
+        if one.state == "down" and one.name not in covered:
+            report.add("degraded", f"{one.name} is down", "process", "restart", one.name, host=one.host)
+    report.measure([_UP], known, service="name", role="role")
 
 
 def services(config: Config, own_name: str, reports: Sequence[tuple[ChunkdFacts, PollerReport]]) -> list[ServiceFacts]:

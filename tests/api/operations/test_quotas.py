@@ -53,7 +53,9 @@ async def test_only_root_sets_quotas_and_status_and_metrics_show_them():
             refused(await operator(cluster, "PUT", "/users/ann/quota", {"bytes_max": wrong}), 400, "MalformedJSON")
         assert (await operator(cluster, "GET", "/users?details=true")).json["users"][0]["quota"] == quota
         status = (await operator(cluster, "GET", "/status")).json
-        assert status["notes"] == ["the quota of user ann is 95 % full"]
+        [finding] = status["findings"]
+        assert finding["text"] == "the quota of user ann is 95 % full"
+        assert " user set ann --quota LIMIT " in finding["command"]
         metrics = (await operator(cluster, "GET", "/metrics")).body
         assert b'trilith_quota_used_bytes{kind="user",name="ann"} 95.0' in metrics
 

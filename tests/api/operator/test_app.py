@@ -64,7 +64,7 @@ async def test_a_bug_in_a_view_is_an_internal_error_in_json(monkeypatch: pytest.
     async with running_cluster() as cluster:
         browser = Browser(cluster)
         await browser.sign_in()
-        monkeypatch.setattr(Status, "read", fail)
+        monkeypatch.setattr(Status, "measure", fail)
         for path in ("/status", "/metrics"):  # the view of the metrics raises a group
             refused(await cluster.call("GET", path, app=cluster.apps.operator), 500, "InternalError")
             refused(await browser.call("GET", f"/operator{path}"), 500, "InternalError")

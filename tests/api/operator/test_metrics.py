@@ -100,8 +100,8 @@ async def test_the_cluster_its_objects_and_this_host_are_described() -> None:
         assert value(found, "trilith_cluster_state", state="degraded") == 1
 
 
-async def test_the_page_on_monitoring_has_every_metric_and_no_other() -> None:
-    page = (Path(__file__).parents[3] / "docs" / "monitoring.md").read_text("utf-8")
+async def test_the_reference_has_every_metric_and_no_other() -> None:
+    page = (Path(__file__).parents[3] / "docs" / "status.md").read_text("utf-8")
     table = page.partition("## Metrics\n")[2].partition("\n## ")[0]
     rows = re.findall(r"^\| (`.+?`) \| (.*?) \|", table, re.MULTILINE)
     described = {
@@ -128,7 +128,7 @@ async def test_the_page_on_monitoring_has_every_metric_and_no_other() -> None:
         await cluster.start("steward-1")
         found: dict[str, set[str]] = {}
         with trio.fail_after(60):
-            while "trilith_repair_active" not in found:
+            while not {"trilith_repair_active", "trilith_worker_success_timestamp_seconds"} <= found.keys():
                 text = (await operator(cluster, "GET", "/metrics")).body.decode()
                 found = {}
                 for family in parse_text(text):
@@ -136,6 +136,7 @@ async def test_the_page_on_monitoring_has_every_metric_and_no_other() -> None:
                     for sample in family.samples:
                         found.setdefault(name, set()).update(sample.labels.keys() - {"le"})
     unseen = {"trilith_http_refused_total", "trilith_disk_scrubbed_timestamp_seconds"}  # there was nothing to count
+    unseen |= {"trilith_worker_error_timestamp_seconds"}
     assert found.keys() | unseen == described.keys()
     assert {name: labels for name, labels in found.items() if labels - {"version"} != described[name]} == {}
 

@@ -30,8 +30,10 @@ def watch_cluster(visitor: Visitor) -> None:
     page = visitor.page
     visitor.go("overview")
     page.reload()  # otherwise it shows the former status until the new one is there
-    visitor.see("Everything works")
     status = visitor.call("GET", "operator/status")
+    visitor.see(
+        "The cluster works" if any(one["severity"] == "advice" for one in status["findings"]) else "Everything works"
+    )
     stored, objects, usable, lost = page.locator(".figures strong").all_inner_texts()
     assert (stored[-2:], usable[-2:], lost) == ("iB", "iB", "No disk")
     assert objects == f"{sum(one['objects'] for one in status['classes']):,}"
@@ -62,18 +64,18 @@ def lose_a_host(visitor: Visitor) -> None:
     page.reload()
     visitor.see("Without losing data or stopping")
     status["hosts"][2] |= {"state": "down", "remedy": "trilith host replace 10.0.0.3"}
-    status |= {
-        "state": "degraded",
-        "reasons": ["the host 10.0.0.3 is down: start it", "meta-3 does not respond", "2 chunks are lost"],
-    }
+    down = {"text": "the host 10.0.0.3 is down: run `trilith host replace 10.0.0.3`", "since": "2026-03-01T09:30:12Z"}
+    down |= {"host": "10.0.0.3", "folder": "/srv/trilith", "command": "trilith up --detach --dir /srv/trilith"}
+    problems = [one | {"severity": "degraded"} for one in (down, {"text": "2 chunks are lost"})]
+    status |= {"state": "degraded", "findings": [*problems, {"severity": "fact", "text": "1 edge, 1 up"}]}
     page.reload()
-    for text in (
-        "The host 10.0.0.3 is down.",
-        "trilith host replace 10.0.0.3",
-        "2 chunks are lost.",
-        "Less than usual",
-    ):
+    for text in ("The host 10.0.0.3 is down", "trilith host replace 10.0.0.3", "2 chunks are lost.", "Less than usual"):
         visitor.see(text)
+    for text in ("Since ", "Host 10.0.0.3 · Folder /srv/trilith", down["command"]):
+        assert text in page.locator(".state li").first.inner_text()
+    assert page.get_by_text("1 edge, 1 up").is_hidden()
+    page.get_by_text("1 fact that needs no action").click()
+    visitor.see("1 edge, 1 up")
     assert not JARGON.search(page.locator("main").inner_text())
     visitor.audit()
     page.unroute("**/operator/status")

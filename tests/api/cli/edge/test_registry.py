@@ -7,7 +7,7 @@ import trio
 from msgspec.structs import replace
 
 from api.origin.addresses import Listener, default_origins, own_certificates, own_listener, token_origins
-from api.origin.facts import SILENT_S, edge_facts, edge_notes
+from api.origin.facts import SILENT_S, edge_facts
 from api.origin.registry import Registry
 from api.origin.token import parse_token
 from cluster.config import FILE_NAME, S3Config, dump
@@ -55,9 +55,9 @@ async def test_a_token_works_until_its_edge_is_removed():
             parse_token(text)
 
 
-def test_a_silent_edge_is_named_with_the_remedy():
+def test_an_edge_without_recent_reports_is_silent():
     facts = edge_facts(EdgesFound((Edge("a", b"", 0, 0, EdgeReport()),), 1, int(SILENT_S * 1000)))
-    assert "`trilith edge remove a`" in [*edge_notes(facts)][1]
+    assert [one.state for one in facts] == ["silent"]
 
 
 def test_the_origins_are_the_hosts_or_the_names_of_the_certificate(tmp_path):

@@ -13,7 +13,6 @@ from api.cli.local.status import processes
 from api.cli.main import main
 from api.client.endpoint import Access, how_to_start
 from api.operator.schema import ChunkdFacts, MemberFacts, StatusFacts
-from api.operator.status.reasons import next_steps
 from cluster.config import FILE_NAME, dump
 from cluster.errors import Refused
 from cluster.local.supervisor import locked
@@ -134,10 +133,6 @@ def test_the_host_of_another_node_is_named(tmp_path: Path, monkeypatch: pytest.M
     (tmp_path / FILE_NAME).write_text(dump(config(tmp_path)))
     monkeypatch.setattr(nodes, "_status", lambda _: three_hosts(5))
     assert "chunk-5 is a node of the host 10.0.0.2; run this command there" in node(tmp_path, "start", "chunk-5").stderr
-    assert [*next_steps(three_hosts(5))] == [
-        "look for chunk-5 on the host 10.0.0.2: there `trilith status` shows the cause, and "
-        "`trilith process start chunk-5` starts a stopped node"
-    ]
 
 
 def test_up_is_advised_only_if_no_supervisor_runs(tmp_path: Path) -> None:

@@ -90,7 +90,7 @@ async def test_a_failing_target_delays_no_other_and_loses_nothing_when_it_moves(
         await site.delivery(lambda one: one["lag"] == 4 and one["failing"], target=1)
 
         app = site.cluster.apps.operator
-        notes = (await site.cluster.call("GET", "/status", app=app)).json["notes"]
+        notes = [one["text"] for one in (await site.cluster.call("GET", "/status", app=app)).json["findings"]]
         assert any(re.match(r"the target a-dead is 4 changes and .* behind; last error: 127", one) for one in notes)
         metrics = (await site.cluster.call("GET", "/metrics", app=app)).body.decode()
         assert 'trilith_notification_lag_changes{target="a-dead"} 4.0' in metrics

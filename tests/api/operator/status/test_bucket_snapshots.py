@@ -4,7 +4,7 @@ import time
 
 import trio
 
-from api.operator.status.bucket_snapshots import past_facts, past_notes
+from api.operator.status.bucket_snapshots import snapshot_facts
 from metaraft.protocol.commands.bucket_snapshots import TendSnapshots
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries
 from tests.api.native.bucket_snapshots.snapshot_calls import B, send, take
@@ -24,8 +24,9 @@ async def test_the_status_and_the_metrics_have_what_the_past_keeps_and_a_late_sc
         await cluster.call("PUT", "/buckets/default/history", b'{"window_s": 60}')
 
         notes = (await cluster.call("GET", "/status", app=cluster.apps.operator)).json["notes"]
-        advice = "see `trilith bucket snapshots photos`"
-        assert f"1 snapshot and 1 history keep 0.2 MiB of replaced and deleted objects: {advice}" in notes
+        assert notes == [
+            "1 snapshot and 1 history preserve 0.2 MiB of replaced and deleted objects, most of it in photos"
+        ]
         metrics = (await cluster.call("GET", "/metrics", app=cluster.apps.operator)).body.decode().splitlines()
         assert {"trilith_snapshots 1.0", "trilith_past_kept_bytes 200000.0", "trilith_past_buckets 2.0"} <= {*metrics}
 
@@ -35,12 +36,12 @@ async def test_the_status_and_the_metrics_have_what_the_past_keeps_and_a_late_sc
             ).pasts
 
         waiting, now_ms = await pasts(), int(time.time() * 1000)
-        late = past_notes(past_facts(waiting, waiting[-1].next_ms + HOUR_MS))[1]
-        assert late.startswith("a scheduled snapshot of photos is 60 minutes late"), "the first snapshot counts too"
+        late = snapshot_facts(waiting, waiting[-1].next_ms + HOUR_MS)
+        assert (late.late_bucket, late.late_s) == ("photos", 3600), "the first snapshot counts too"
         assert abs(waiting[-1].next_ms - now_ms) < HOUR_MS / 2
         await cluster.apps.meta.commit(TendSnapshots("photos"), deadline=trio.current_time() + PATIENCE_S)
         taken = await pasts()
     next_ms = taken[-1].next_ms
     assert (next_ms % HOUR_MS, next_ms > waiting[-1].next_ms) == (0, True)
-    assert [past_facts(taken, next_ms + hours * HOUR_MS).late_s for hours in (-1, 0, 1)] == [0, 0, 3600]
-    assert len(past_notes(past_facts(taken, next_ms))) == 1
+    assert [snapshot_facts(taken, next_ms + hours * HOUR_MS).late_s for hours in (-1, 0, 1)] == [0, 0, 3600]
+    assert snapshot_facts(taken, next_ms).late_bucket == ""

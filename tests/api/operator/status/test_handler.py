@@ -6,8 +6,7 @@ import pytest
 
 from api.data.nodes import NodeState
 from api.operator.schema import ChunkdFacts
-from api.operator.status.handler import _chunkd
-from api.operator.status.reasons import too_few_disks
+from api.operator.status.disks import chunkd_facts, too_few_disks
 from chunkd.protocol import failure_detector
 from chunkd.protocol.messages import NodeStatus
 from cluster.errors import Unavailable
@@ -29,7 +28,7 @@ def test_a_daemon_on_another_disk_is_not_ok_before_the_metadata_was_asked_for_it
     config = make_config(tmp_path)
 
     def state(disk_id: bytes, *, unused: bool = False) -> str:
-        return _chunkd(NodeState(disk_id=disk_id, unused=unused, **known), None, config, 0).state
+        return chunkd_facts(NodeState(disk_id=disk_id, unused=unused, **known), None, config, 0).state
 
     assert [state(OLD), state(OLD, unused=True), state(NEW)] == ["starting", "new_disk", "ok"]
 
@@ -37,12 +36,12 @@ def test_a_daemon_on_another_disk_is_not_ok_before_the_metadata_was_asked_for_it
 def test_disks_of_a_single_zone_accept_no_writes() -> None:
     disks = [Disk(bytes([number]), f"n{number}", zone, 1) for number, zone in enumerate("aabc")]
 
-    def blocked(*up: int) -> list[str]:
+    def blocked(*up: int):
         found = [facts_of(ChunkdFacts, up=True, disk_id=f"{n:02x}", zone=disks[n].zone, state="ok") for n in up]
-        return too_few_disks(found, SpaceInfo(1, 1, 0, tuple(disks)), 3)[0]
+        return too_few_disks(found, SpaceInfo(1, 1, 0, tuple(disks)), 3)
 
-    assert blocked(0, 1) == ["only disks of the zone a take new chunks; a write needs two zones"]
-    assert blocked(0, 2) == []
+    assert blocked(0, 1) == ("unavailable", "only disks of the zone a take new chunks; a write needs two zones")
+    assert blocked(0, 2) is None
 
 
 async def test_a_daemon_with_a_failed_disk_is_up_and_keeps_its_reason(
@@ -61,7 +60,7 @@ async def test_a_daemon_with_a_failed_disk_is_up_and_keeps_its_reason(
                 )
             )
         )
-        found = [_chunkd(node, None, w.config, 0) for node in w.nodes.status()]
+        found = [chunkd_facts(node, None, w.config, 0) for node in w.nodes.status()]
         assert (found[0].up, found[0].state, found[0].errors) == (True, "failed", 1)
         assert "the disk is broken" in found[0].reason
-        assert too_few_disks(found, None, 3) == (["1 chunk daemon has a working disk; a write needs 2"], [])
+        assert too_few_disks(found, None, 3) == ("unavailable", "1 chunk daemon has a working disk; a write needs 2")

@@ -47,13 +47,13 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
     async with watched(4) as w:
         await w.shows("ok", 0, "one disk: no protection against its loss", "on 1 file system\nusable: about ")
         await w.cluster.stop("chunk-2")
-        await w.shows("degraded", 8, "  chunk-2 is down\n  4 chunks have too few replicas\n", "chunk-2    down")
+        await w.shows("degraded", 8, "  chunk-2 is down\n", "  4 chunks have too few replicas\n", "chunk-2    down")
         assert value(await scrape(w.cluster), "trilith_under_replicated_chunks") == 4
         await w.cluster.start("chunk-2")
         await w.shows("ok", 0)
         shutil.rmtree(Path(w.cluster.config.base, "chunk-3"))
         await w.cluster.stop("chunk-3")  # as the daemon does within a second
-        await w.shows("degraded", 8, "  chunk-3 is down\n  4 chunks have too few replicas\n")
+        await w.shows("degraded", 8, "  chunk-3 is down\n", "  4 chunks have too few replicas\n")
 
 
 @state("A disk is lost, and cannot be replaced in place")
@@ -83,12 +83,14 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
         texts = ("  the host 10.0.0.3 is down: start it, or if it is lost, run `", " host replace 10.0.0.3 --dir ")
         layout = "layout, once all nodes are up and all chunks have their replicas:\n"
         shown = await w.shows("degraded", 8, *texts, "2 chunks have too few replicas", layout)
-        assert not re.search("does not respond|chunk-3 is down|look for", shown)
+        assert not re.search("does not respond|chunk-3 is down|process restart", shown)
         _, *rows, remedy = (await w.run("host", "list"))[1].splitlines()
         assert [row.split()[:2] for row in rows] == [["10.0.0.1", "up"], ["10.0.0.2", "up"], ["10.0.0.3", "down"]]
         assert (rows[2].split()[2:], f"  {remedy}\n" in shown) == (["-", "-", "chunk-3", "meta-3"], True)
         await w.cluster.start("meta-3")
-        await w.shows("degraded", 8, "  chunk-3 is down\n", "look for chunk-3 on the host 10.0.0.3")
+        await w.shows(
+            "degraded", 8, "  chunk-3 is down\n", "where  10.0.0.3:/", "trilith process restart chunk-3 --dir /"
+        )
 
 
 @state("A member is corrupt, or its disk is lost")
@@ -144,7 +146,8 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
         nodes = w.cluster.apps.nodes
         with nodes.reading(nodes.node(disk_id(2))) as latency:
             latency.add(5.0)
-        assert re.search(r"chunk-2    ok .* \d[\d.]* ms", await w.shows("ok", 0))
+        assert "chunk-2" not in await w.shows("ok", 0, "up: 1 of 1 member, 4 of 4 disks\n")
+        assert re.search(r"chunk-2    ok .* \d[\d.]* ms", (await w.status("--all"))[1])
         await w.commit(ChangeDisk(disk_id(2), state="draining"))
         await w.shows("ok", 0, "  draining")
 
@@ -169,7 +172,7 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
         await w.shows(
             "degraded",
             0,
-            f"  {crowded} chunks have several replicas on one host or drive; ",
+            f"  {crowded} chunks have several replicas on one host or drive\n",
             "chunk-4 is on the host of chunk-2 but in another zone",
             " disk set chunk-4 --zone z2 --dir ",
             "no protection against the loss of host 10.0.0.2: a write may be acknowledged by chunk-2, chunk-4 alone",
@@ -187,7 +190,10 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pollers, "DOWN_S", 1.0)
     async with watched(stewards=1, apis=2) as w:
         await w.cluster.start("steward-1")
-        await w.shows("degraded", 0, "  api-2 is down\n", "api-1      up", "api-2      down", "steward-1  up")
+        await w.shows("degraded", 0, "  api-2 is down\n", "api-2      down")
+        await until(
+            lambda: w.status("--all"), lambda shown: "api-1      up" in shown[1] and "steward-1  up" in shown[1]
+        )
         await w.cluster.stop("steward-1")
         await w.shows("degraded", 0, "  steward-1 is down\n", "steward-1  down")
         assert value(await scrape(w.cluster), "trilith_service_up", service="steward-1") == 0
@@ -195,7 +201,7 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def replication_note(site) -> str:
     status = (await site.cluster.call("GET", "/status", app=site.cluster.apps.operator)).json
-    return next(note for note in status["notes"] if note.startswith("replication of data to far"))
+    return next(one["text"] for one in status["findings"] if one["subject"] == "replication")
 
 
 @state("Switch to the second site")

@@ -27,7 +27,8 @@ def test_a_process_that_only_another_host_knows_is_down_when_no_daemon_hears_it(
 
 
 def test_a_daemon_forgets_a_process_that_hangs_with_an_open_connection(tmp_path: Path) -> None:
-    pollers = Pollers(make_config(tmp_path))
+    config = make_config(tmp_path)
+    pollers = Pollers(config, config.chunkd[0])
     api, steward = Peer("api-1", UnixAddress("")), Peer("steward-1", UnixAddress(""))
     pollers.note_poll(steward, 0)
     early, late = pollers.note_poll(api, DOWN_S - 1), pollers.note_poll(api, DOWN_S)

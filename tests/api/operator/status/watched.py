@@ -1,17 +1,19 @@
 """A whole cluster in one process, watched by the real `trilith status`, on hosts and drives that a test invents."""
 
+import shlex
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+import click
 import pytest
 import trio
 from click.testing import CliRunner
 
 from api.cli.main import main
 from api.data import layout
-from api.operator.status import handler
+from api.operator.status import disks, members, protection
 from tests.api.cli.served import NO_KEYS
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster, running_cluster
@@ -29,6 +31,10 @@ class Watched:
     async def status(self, *options: str) -> tuple[int, str]:
         """The exit code and the output of `trilith status`."""
         return await self.run("status", *options)
+
+    async def facts(self) -> dict:
+        """The response to `GET /status`."""
+        return (await self.cluster.call("GET", "/status", app=self.cluster.apps.operator)).json
 
     async def run(self, *command: str) -> tuple[int, str]:
         """The exit code and the output of a command that uses the operator port."""
@@ -67,11 +73,25 @@ def disk_id(number: int) -> bytes:
 @asynccontextmanager
 async def watched(objects: int = 0, **options: object) -> AsyncIterator[Watched]:
     """A cluster with some objects, once all its daemons have reported."""
-    async with running_cluster(**options) as cluster, served(cluster, operator=True) as access:
+    async with running_cluster(**options) as cluster, watching(cluster) as found:
         await cluster.apps.nodes.wait_answered()
-        found = Watched(cluster, access.endpoint)
         await found.fill(objects)
         yield found
+
+
+@asynccontextmanager
+async def watching(cluster: WholeCluster, *, operator: bool = True) -> AsyncIterator[Watched]:
+    async with served(cluster, operator=operator) as access:
+        yield Watched(cluster, access.endpoint)
+
+
+def parse_command(line: str) -> None:
+    """Raises unless the command exists, and takes these options and arguments."""
+    command, words = main, shlex.split(line.replace("LIMIT", "1").replace("NEW_FOLDER", "./new"))[1:]
+    while isinstance(command, click.Group):
+        command = command.get_command(click.Context(command), words.pop(0))
+    assert not command.hidden
+    command.make_context(line, words)
 
 
 def spread(monkeypatch: pytest.MonkeyPatch, moved: Mapping[int, int]) -> None:
@@ -81,7 +101,7 @@ def spread(monkeypatch: pytest.MonkeyPatch, moved: Mapping[int, int]) -> None:
         number = int(str(place)[-1])
         return f"10.0.0.{moved.get(number, number)}"
 
-    for module in (layout, handler):
+    for module in (layout, protection):
         monkeypatch.setattr(module, "host_of", host_of)
-    monkeypatch.setattr(handler, "_host", host_of)
-    monkeypatch.setattr(handler, "_chunkd_host", lambda name, *_: host_of(name))
+    monkeypatch.setattr(members, "tcp_host", host_of)
+    monkeypatch.setattr(disks, "_chunkd_host", lambda name, *_: host_of(name))

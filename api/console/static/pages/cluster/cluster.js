@@ -1,11 +1,12 @@
-// The cluster in detail: storage classes, disks, what the layout survives, processes, and events.
+// The cluster in detail: storage classes, disks, what the layout survives, processes, workers, and events.
 
 import { html } from "../../vendor/preact.js";
 import { Badge, Waiting } from "../../parts/fields.js";
 import { ago, count, milliseconds, plural, sentence, size } from "../../parts/format.js";
 import { Classes } from "./classes.js";
 import { Events } from "./events.js";
-import { Attention, DiskState, Space, freeOf } from "./hosts.js";
+import { Attention } from "./findings.js";
+import { DiskState, Space, freeOf } from "./hosts.js";
 
 function scrubbed({ scrubbed_ms: ended, scrub_percent: percent }) {
   if (!(percent > 0 && percent < 100)) return ended ? ago(ended) : "not yet";
@@ -18,20 +19,20 @@ const Disk = ({ disk }) => html`
     <th scope="row"><span>${disk.name}</span><small>${disk.host}</small></th>
     <td data-name="State"><span><${DiskState} disk=${disk} /></span></td>
     <td data-name="Space" class="space-used"><${Space} disk=${disk} /><span>${freeOf(disk)}</span></td>
-    <td data-name="Chunks" class="number">${count(disk.chunks)}</td>
+    <td data-name="Chunks" class="number">${disk.up ? count(disk.chunks) : "unknown"}</td>
     <td data-name="Response" class="number">${disk.latency_ms ? milliseconds(disk.latency_ms) : "–"}</td>
-    <td data-name="Verified">${scrubbed(disk)}</td>
+    <td data-name="Verified">${disk.up ? scrubbed(disk) : "unknown"}</td>
   </tr>
 `;
 
-const Layout = ({ status: { state, capacity, protection, copies, usable_bytes: usable, codings } }) => html`
+const Layout = ({ status: { state, capacity, protection, copies, usable_bytes: usable, codings = [] } }) => html`
   <section class="card">
     <h2>Layout</h2>
     ${capacity?.file_systems > 0 && html`<p>${size(capacity.bytes_free)} free of ${size(capacity.bytes_total)} on ${plural(capacity.file_systems, "file system")}.</p>`}
     ${usable !== null && html`<p>About ${size(usable)} usable for new objects with ${copies === 1 ? "1 copy" : `${copies} copies`}.</p>`}
     ${codings.map(({ k, m, usable_bytes: room }) => room !== null && html`<p>About ${size(room)} usable for new objects coded ${k}+${m}.</p>`)}
     ${protection && state !== "ok" && html`<p class="soft">Once all nodes are up and all chunks have their replicas:</p>`}
-    ${protection?.summary.map((line) => html`<p>${sentence(line)}</p>`)}
+    ${protection?.summary.map((line) => html`<p>${sentence(line)}</p>`) ?? html`<p class="soft">What the layout survives is not known at present.</p>`}
   </section>
 `;
 
@@ -50,6 +51,28 @@ const Services = ({ services }) => html`
         </tr>
       `)}</tbody>
     </table>
+  </section>
+`;
+
+const WORKER_KINDS = { ok: "good", retrying: "warn", failing: "bad", stuck: "bad" };
+
+const Workers = ({ workers }) => html`
+  <section class="card">
+    <h2>Background work</h2>
+    <details>
+      <summary>${plural(workers.length, "worker reports", "workers report")}</summary>
+      <table class="stacked">
+        <thead><tr><th scope="col">Worker</th><th scope="col">State</th><th scope="col">Last success</th><th scope="col">Last error</th></tr></thead>
+        <tbody>${workers.map((worker) => html`
+          <tr>
+            <th scope="row"><span>${worker.name}</span><small>${worker.process}</small></th>
+            <td data-name="State"><${Badge} kind=${WORKER_KINDS[worker.state]}>${worker.state}<//></td>
+            <td data-name="Last success">${worker.succeeded_s ? ago(1000 * worker.succeeded_s) : "none yet"}</td>
+            <td data-name="Last error" class="break">${worker.error_s ? `${ago(1000 * worker.error_s)}: ${worker.error}` : "none"}</td>
+          </tr>
+        `)}</tbody>
+      </table>
+    </details>
   </section>
 `;
 
@@ -74,7 +97,7 @@ const Members = ({ members }) => html`
           <td data-name="State"><${Badge} kind=${member.up && !member.error && !member.refusal ? "good" : "bad"}>${member.up ? member.role : "down"}<//></td>
           <td data-name="Rows" class="number">${member.up && count(member.rows)}</td>
           <td data-name="Free space" class="number">${member.up && size(member.bytes_free)}</td>
-          <td data-name="Verified">${member.walked_ms ? ago(member.walked_ms) : "not yet"}</td>
+          <td data-name="Verified">${member.walked_ms ? ago(member.walked_ms) : member.up ? "not yet" : "unknown"}</td>
         </tr>
       `)}</tbody>
     </table>
@@ -87,10 +110,11 @@ export const Cluster = ({ session, status }) => html`
     <${Waiting} loaded=${status}>${(found) => html`
       ${(status.error || found.state !== "ok") && html`<${Attention} loaded=${status} />`}
       <${Disks} disks=${found.chunkds} />
-      <${Classes} status=${found} mayChange=${session.root} onChange=${status.reload} />
+      ${found.classes && html`<${Classes} status=${found} mayChange=${session.root} onChange=${status.reload} />`}
       <${Layout} status=${found} />
       <${Members} members=${found.members} />
       <${Services} services=${found.services} />
+      <${Workers} workers=${found.workers ?? []} />
       <${Events} />
     `}<//>
   </main>

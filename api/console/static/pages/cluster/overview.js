@@ -3,10 +3,11 @@
 import { html, useEffect } from "../../vendor/preact.js";
 import { Connect } from "../../parts/connect.js";
 import { Waiting } from "../../parts/fields.js";
-import { count, plural, sentence, size } from "../../parts/format.js";
+import { count, plural, size } from "../../parts/format.js";
 import { to } from "../../parts/route.js";
 import { Charts } from "./charts.js";
-import { Attention, Hosts } from "./hosts.js";
+import { Attention } from "./findings.js";
+import { Hosts } from "./hosts.js";
 
 const UNKNOWN = ["–", "Not known at present"];
 
@@ -22,7 +23,7 @@ function mayBeLost({ protection, hosts = [], under_replicated: short, crowded })
 }
 
 function Figures({ status }) {
-  const { classes, copies, usable_bytes: usable } = status;
+  const { classes = [], copies, usable_bytes: usable } = status;
   const sum = (field) => classes.reduce((total, one) => total + one[field], 0);
   const figures = {
     Stored: classes.length ? [size(sum("content_bytes")), "Content, without its copies"] : UNKNOWN,
@@ -45,10 +46,6 @@ export function Overview({ status }) {
       <${Waiting} loaded=${status}>${(found) => html`
         <${Attention} loaded=${status} />
         ${!status.error && html`<${Figures} status=${found} /><${Hosts} status=${found} />`}
-        ${!status.error && found.notes.length > 0 && html`
-          <h2 class="heading">Notes</h2>
-          <section class="card">${found.notes.map((note) => html`<p class="break">${sentence(note)}</p>`)}</section>
-        `}
         <h2 class="heading">Connect a client</h2>
         <div class="card"><${Connect} /></div>
         <${Charts} />

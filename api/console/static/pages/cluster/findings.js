@@ -1,0 +1,53 @@
+// The state of the cluster with its findings: problems first, then advice. Facts that need no action are folded away.
+
+import { html } from "../../vendor/preact.js";
+import { CopyButton } from "../../parts/fields.js";
+import { duration, fullTime, plural, sentence, size } from "../../parts/format.js";
+import { Icon } from "../../parts/icons.js";
+
+const STATES = {
+  ok: ["good", "check", "Everything works"],
+  degraded: ["warn", "alert", "Something needs attention"],
+  unavailable: ["bad", "alert", "The cluster is unavailable"],
+};
+
+// An API process of release 0.1.0 on the same port sends only sentences.
+const findingsOf = ({ findings, reasons, notes = [] }) =>
+  findings ?? [...reasons.map((text) => ({ severity: "degraded", text })), ...notes.map((text) => ({ severity: "advice", text }))];
+
+const isProblem = ({ severity }) => severity !== "advice" && severity !== "fact";
+
+function Finding({ finding }) {
+  const { text, host, folder, since, seen, command } = finding;
+  const start = isProblem(finding) && (since || seen) && `Since ${fullTime(since ?? seen)}${since ? "" : " or earlier"}`;
+  const details = [start, host && `Host ${host}`, folder && `Folder ${folder}`].filter(Boolean);
+  return html`
+    <li>
+      <span>${sentence(text).split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part))}</span>
+      ${details.length > 0 && html`<small>${details.join(" · ")}</small>`}
+      ${command && html`<div class="snippet"><pre class="code">${command}</pre><${CopyButton} quiet text=${command} /></div>`}
+    </li>
+  `;
+}
+
+const Findings = ({ list }) => list.length > 0 && html`<ul>${list.map((finding) => html`<${Finding} finding=${finding} />`)}</ul>`;
+
+export function Attention({ loaded: { data, error } }) {
+  const status = error ? { state: "unavailable", reasons: [error.message] } : data;
+  const { state, repair } = status;
+  const findings = findingsOf(status);
+  const [advice, facts] = ["advice", "fact"].map((wanted) => findings.filter(({ severity }) => severity === wanted));
+  const [kind, icon, title] = STATES[state] ?? STATES.degraded;
+  return html`
+    <section class="state ${kind}">
+      <h2><${Icon} name=${icon} /> ${state === "ok" && advice.length > 0 ? "The cluster works" : title}</h2>
+      <${Findings} list=${findings.filter(isProblem)} />
+      ${repair?.left > 0 && html`
+        <p>${repair.step === "moving" ? "Moving" : "Restoring"} ${plural(repair.left, "copy", "copies")}, ${size(repair.left_bytes)}${repair.seconds_left === null ? "" : `: about ${duration(repair.seconds_left)} left`}
+          <progress aria-label="Repair" value=${repair.made} max=${repair.made + repair.left} /></p>
+      `}
+      ${advice.length > 0 && html`<h3>Advice</h3><${Findings} list=${advice} />`}
+      ${facts.length > 0 && html`<details><summary>${plural(facts.length, "fact that needs", "facts that need")} no action</summary><${Findings} list=${facts} /></details>`}
+    </section>
+  `;
+}

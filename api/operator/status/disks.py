@@ -1,0 +1,171 @@
+"""The chunk daemons and their disks in the status, and whether they are enough for a write."""
+
+from api.data.layout import name_order
+from api.data.nodes import Nodes, NodeState
+from api.data.space import disks_in_use, host_of_disk, is_absent
+from api.http.counters import Row
+from api.operator.schema import ChunkdFacts, Severity
+from api.operator.status.hosts import nodes_of_down_hosts, tcp_host
+from api.operator.status.report import Report, Survey
+from chunkd.protocol.messages import NodeStatus, VerifierStatus
+from cluster.config import Config, address
+from cluster.local.hints import replace_disk
+from cluster.ports import host_of
+from cluster.text import plural
+from cluster.volumes import Capacity
+from metaraft.protocol.model import Disk, Replicated, SpaceInfo
+from metaraft.protocol.zones import Zones
+
+_STATES = ("ok", "starting", "down", "new_disk", "full", "failed", "read_only")
+
+_CAPACITY: tuple[Row[Capacity], ...] = (
+    ("trilith_size_bytes", "Size of all disks that respond, each file system once.", lambda one: one.bytes_total),
+    ("trilith_free_bytes", "Free space on these disks.", lambda one: one.bytes_free),
+)
+_UP: Row[ChunkdFacts] = ("trilith_disk_up", "Whether the chunk daemon responds.", lambda disk: disk.up)
+_DRAINING: Row[ChunkdFacts] = ("trilith_disk_draining", "Whether it is being emptied.", lambda disk: disk.is_draining)
+_RUNNING_DISKS: tuple[Row[ChunkdFacts], ...] = (
+    ("trilith_disk_size_bytes", "Size of the disk.", lambda disk: disk.bytes_total),
+    ("trilith_disk_free_bytes", "Free space on the disk.", lambda disk: disk.bytes_free),
+    ("trilith_disk_chunks", "Replicas on the disk.", lambda disk: disk.chunks),
+    ("trilith_disk_corrupt_replicas", "Corrupt replicas that are not restored yet.", lambda disk: disk.bad),
+    ("trilith_disk_scrub_progress_ratio", "Share of the present scrub.", lambda disk: disk.scrub_percent / 100),
+    (
+        "trilith_disk_scrubbed_timestamp_seconds",
+        "End of the last complete scrub, Unix time.",
+        lambda disk: disk.scrubbed_ms / 1000 or None,
+    ),
+)
+_VERIFIER: tuple[Row[VerifierStatus], ...] = (
+    ("trilith_disk_verified_replicas_total", "Verified by scrub, check or after a read.", lambda one: one.verified),
+    ("trilith_disk_verified_corrupt_replicas_total", "Of these, the corrupt ones.", lambda one: one.corrupt),
+    ("trilith_disk_read_verified_replicas_total", "Verified after a read of the chunk.", lambda one: one.after_read),
+    ("trilith_disk_read_waiting_replicas", "To be verified after a read of the chunk.", lambda one: one.waiting),
+    ("trilith_disk_read_skipped_replicas_total", "Not verified: over the daily limit.", lambda one: one.skipped),
+)
+
+
+def read(survey: Survey, report: Report) -> None:
+    """Report the disks."""
+    facts, space, disks = survey.facts, survey.space, survey.facts.chunkds
+    of_classes = {disk.disk_id.hex() for disk in (() if space is None else space.disks) if disk.pool}
+    if lack := too_few_disks([one for one in disks if one.disk_id not in of_classes], space, survey.config.copies):
+        report.add(*lack)
+    covered = nodes_of_down_hosts(facts)
+    for disk in disks:
+        if disk.state != "ok" and disk.name not in covered:
+            elsewhere = "; its replicas are made on other disks" if disk.absent else ""
+            text = f"{disk.name} is {disk.state.replace('_', ' ')}{disk.reason and ': '}{disk.reason}{elsewhere}"
+            report.add("degraded", text, *_remedy(disk), host=disk.host, node=disk.name, since_ms=disk.down_since_ms)
+    present = [(disk.name, disk.state) for disk in disks]
+    report.measure_states(
+        "trilith_disk_state", "State of the daemon and its disk.", ("disk", "state"), _STATES, present
+    )
+    report.measure(_CAPACITY, [facts.capacity] if facts.capacity and facts.capacity.file_systems else [])
+    report.measure([_UP] if space is None else [_UP, _DRAINING], disks, disk="name")
+    report.measure(_RUNNING_DISKS, [disk for disk in disks if disk.bytes_total], disk="name")
+    report.tables.append((("disk",), _VERIFIER, [((disk.name,), disk.verifier) for disk in disks if disk.verifier]))
+
+
+def _remedy(disk: ChunkdFacts) -> tuple[str, ...]:
+    if disk.state in ("down", "read_only"):
+        return "process", "restart", disk.name
+    if disk.state in ("failed", "new_disk"):
+        return "disk", "replace", disk.name
+    return ("disk", "add", "NEW_FOLDER") if disk.state == "full" else ()
+
+
+def too_few_disks(chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: int) -> tuple[Severity, str] | None:
+    """Why writes fail for lack of disks, or why they get too few replicas."""
+    scheme = Replicated(copies)
+    up, needed = sum(chunkd.up for chunkd in chunkds), scheme.write_quorum
+    if up < needed:
+        return "unavailable", f"{plural(up, 'chunk daemon is', 'chunk daemons are')} up; a write needs {needed}"
+    working = [chunkd for chunkd in chunkds if chunkd.up and chunkd.state not in ("failed", "new_disk")]
+    if len(working) < needed:
+        have = plural(len(working), "chunk daemon has", "chunk daemons have")
+        return "unavailable", f"{have} a working disk; a write needs {needed}"
+    disks = () if space is None else disks_in_use(space)
+    closed = {disk.disk_id.hex() for disk in disks if not disk.pool and (disk.state == "draining" or not disk.weight)}
+    taking = [chunkd for chunkd in working if chunkd.disk_id not in closed]
+    are_closed = plural(len(closed), "is draining or has", "are draining or have")
+    text = f"{plural(len(taking), 'disk takes', 'disks take')} new chunks, and {are_closed} weight 0"
+    if len(taking) < needed:
+        return "unavailable", f"{text}; a write needs {needed}"
+    writable = [chunkd for chunkd in taking if chunkd.state not in ("full", "read_only")]
+    if len(writable) < needed:
+        are = plural(len(writable), "disk is", "disks are")
+        return "unavailable", f"{are} neither full nor read-only; a write needs {needed}"
+    zones, ids = Zones.of(disks), {bytes.fromhex(chunkd.disk_id) for chunkd in writable}
+    if ids <= zones.by_disk.keys() and not zones.is_durable(scheme, ids):
+        return "unavailable", f"only disks of the zone {writable[0].zone} take new chunks; a write needs two zones"
+    return ("degraded", f"{text}; chunks need {copies} replicas") if closed and len(taking) < copies else None
+
+
+def daemons(nodes: Nodes, space: SpaceInfo | None) -> list[NodeState]:
+    """The daemons by name. A disk in use whose daemon this process does not know counts as down."""
+    found = nodes.status()
+    known = {node.name for node in found} | {node.disk_id for node in found}
+    found += [
+        NodeState(disk.node, disk.disk_id, disk.zone, connected=False, registered=True, unused=False, status=None)
+        for disk in (() if space is None else disks_in_use(space))
+        if known.isdisjoint((disk.node, disk.disk_id))
+    ]
+    return sorted(found, key=lambda node: name_order(node.name))
+
+
+def chunkd_facts(node: NodeState, space: SpaceInfo | None, config: Config, now_ms: int) -> ChunkdFacts:
+    """A daemon's own status, with what the metadata knows about its disk."""
+    up = node.connected and not node.silent  # a stopped (SIGSTOP) process keeps its connection
+    status = node.status if up else None
+    state, reason = _state(node, status, config.base, up=up)
+    disk = None if space is None else next((disk for disk in space.disks if disk.disk_id == node.disk_id), None)
+    repair = None if space is None else space.repair
+    return ChunkdFacts(
+        name=node.name,
+        up=up,
+        disk_id=node.disk_id.hex(),
+        zone=node.zone,
+        registered=node.registered,
+        state=state,
+        reason=reason,
+        chunks=0 if status is None else status.chunks,
+        bytes_total=0 if status is None else status.bytes_total,
+        bytes_free=0 if status is None else status.bytes_free,
+        bad=0 if status is None else status.bad_count,
+        weight=0 if disk is None else disk.weight,
+        down_since_ms=None if disk is None else disk.down_since_ms,
+        absent=disk is not None and is_absent(disk, now_ms, config.timings.absent_after_s),
+        is_draining=disk is not None and disk.state == "draining",
+        draining=None if repair is None else repair.draining.get(node.disk_id),
+        latency_ms=round(1000 * node.latency_s, 2),
+        scrubbed_ms=0 if status is None else status.scrubbed_ms,
+        scrub_percent=0.0 if status is None else round(100 * status.scrub_share, 1),
+        scrub_seconds_left=int((1 - status.scrub_share) * config.timings.chunk_scrub_s)
+        if status and status.chunks
+        else 0,
+        bad_bytes=0 if status is None else status.bad_bytes,
+        errors=0 if status is None else status.errors,
+        verifier=None if status is None else status.verifier,
+        host=_chunkd_host(node.name, disk, config),
+    )
+
+
+def _chunkd_host(name: str, disk: Disk | None, config: Config) -> str:
+    configured = next((node.dial or node.listen for node in config.chunkd if node.name == name), "")
+    if disk is not None and host_of_disk(disk) and not (configured and host_of(address(configured, config.base))):
+        return host_of_disk(disk)  # the cluster may have opened to other hosts since this process started
+    place = configured or ("" if disk is None else disk.address)
+    return tcp_host(address(place)) if place.startswith("tcp:") else ""
+
+
+def _state(node: NodeState, status: NodeStatus | None, folder: str, *, up: bool) -> tuple[str, str]:
+    """The state of a daemon, and the reason."""
+    if status is None:
+        return ("starting" if up else "down"), ""
+    if not node.unused:
+        if status.disk_id != node.disk_id:  # the daemon has another disk, not yet looked up in the metadata
+            return "starting", ""
+        return status.state, status.reason
+    command = replace_disk(node.name, folder)
+    return "new_disk", f"it has the new disk {status.disk_id.hex()}; {command} replaces the old one by it"

@@ -1,0 +1,100 @@
+"""The metadata members in the status: the quorum, each member's state, and the number of voters."""
+
+from functools import partial
+from typing import get_args
+
+import msgspec
+
+from api.http.counters import Row
+from api.operator.schema import MemberFacts, StatusFacts
+from api.operator.status.hosts import nodes_of_down_hosts, tcp_host
+from api.operator.status.report import Report, Survey
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.messages import MemberStatus, Role
+
+_LEVELS: tuple[Row[StatusFacts], ...] = (
+    ("trilith_feature_level", "Feature level.", lambda facts: facts.level or None),
+    ("trilith_feature_level_max", "Feature level that it can be raised to.", lambda facts: facts.level_max or None),
+)
+_TERM: Row[MemberFacts] = ("trilith_leader_term", "Each new leader has a higher term.", lambda leader: leader.term)
+_MEMBERS: tuple[Row[MemberFacts], ...] = (
+    ("trilith_member_up", "Whether the member responds.", lambda member: member.up),
+    (
+        "trilith_member_healthy",
+        "Whether it responds, its rows are equal to the others', and it refuses no commands.",
+        lambda member: member.up and not member.error and not member.refusal,
+    ),
+)
+_RUNNING_MEMBERS: tuple[Row[MemberFacts], ...] = (
+    ("trilith_member_term", "Raft term.", lambda member: member.term),
+    ("trilith_member_commit_index", "Newest committed log index.", lambda member: member.commit),
+    ("trilith_member_applied_index", "Newest applied log index.", lambda member: member.applied),
+    ("trilith_member_log_bytes", "Size of the log.", lambda member: member.log_bytes),
+    ("trilith_member_free_bytes", "Free space on its disk.", lambda member: member.bytes_free),
+    ("trilith_member_rows", "Rows in the database.", lambda member: member.rows),
+    (
+        "trilith_member_clock_skew_seconds",
+        "At the leader: the largest difference between its wall clock and another member's; negative if that is late.",
+        lambda member: member.skew_ms / 1000 if member.role == "leader" else None,
+    ),
+)
+
+
+def read(survey: Survey, report: Report) -> None:
+    """Report the quorum and the members."""
+    facts = survey.facts
+    leaders = [one for one in facts.members if one.name == facts.leader]
+    if survey.space is None:
+        report.add("unavailable", "no leader has a majority of the members")
+    elif any(one.refusal for one in leaders):
+        report.add("unavailable", "the leader refuses changes that need space")
+    differing = {slot for one in survey.members for slot in one.differing}
+    covered = nodes_of_down_hosts(facts)
+    for member, own in zip(facts.members, survey.members, strict=True):
+        if member.name not in covered:
+            _report_member(member, report, differs=member.slot in differing, is_learner=own.is_learner)
+    _report_voters(facts.members, report)
+    report.measure(_LEVELS, [facts])
+    report.measure([_TERM], leaders)
+    report.measure(_MEMBERS, facts.members, member="name")
+    report.measure(_RUNNING_MEMBERS, [one for one in facts.members if one.up], member="name")
+    roles = [(one.name, one.role) for one in facts.members]
+    report.measure_states("trilith_member_role", "Role in Raft.", ("member", "role"), get_args(Role.__value__), roles)
+
+
+def _report_member(member: MemberFacts, report: Report, *, differs: bool, is_learner: bool) -> None:
+    name, add = member.name, partial(report.add, "degraded", host=member.host, node=member.name)
+    if not member.up:
+        words = ("member", "replace", name) if differs else ("process", "restart", name)
+        add(f"{name} does not respond{member.error and ': '}{member.error}", *words)
+    elif member.error:
+        add(f"{name}: {member.error}", "member", "replace", name)
+    elif member.refusal:
+        add(f"{name}: {member.refusal}")
+    if is_learner and not member.joining:
+        add(f"{name} does not vote yet; if the command that replaces or moves it has ended, run it again")
+
+
+def _report_voters(members: list[MemberFacts], report: Report) -> None:
+    joining = ", ".join(member.name for member in members if member.joining)
+    if joining and len(members) % 2:
+        report.add("advice", f"{joining}: no vote yet; if the command that adds members has ended, run it again")
+    elif joining:
+        report.add("advice", f"{joining} will vote together with the next member that is added")
+    elif (count := len(members)) % 2 == 0:
+        remedy = "run `trilith member add` on a host without a member, or `trilith member remove NAME`"
+        report.add("advice", f"{count} members vote, which survive no more failures than {count - 1}: {remedy}")
+
+
+def member_facts(status: MemberStatus, leader: MemberStatus | None, meta: MetaClient) -> MemberFacts:
+    """A member's own status, with what the leader and this process know about it."""
+    channel, up = meta.channel(status.slot), status.role != "unreachable"
+    error = status.error if up or channel.connected else channel.failure or "not connected yet"
+    facts = msgspec.structs.asdict(status) | {
+        "up": up,
+        "bytes_free": status.free_bytes,
+        "error": error if leader is None else leader.differing.get(status.slot, error),
+        "host": tcp_host(channel.dial),
+        "joining": status.slot in meta.membership.assignments.keys() - meta.membership.counted,
+    }
+    return msgspec.convert(facts, MemberFacts)

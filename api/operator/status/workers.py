@@ -1,0 +1,42 @@
+"""The background work of all API processes and stewards in the status (`api.data.worker_reports`)."""
+
+from api.http.counters import Row
+from api.operator.schema import ServiceFacts, Severity, WorkerFacts
+from api.operator.status.report import Report, Survey, listed
+from api.workers.states import WorkerState
+from cluster.text import plural
+
+_WORKERS: tuple[Row[WorkerFacts], ...] = (
+    ("trilith_worker_failing", "Whether it keeps failing or hangs.", lambda one: one.state in ("failing", "stuck")),
+    ("trilith_worker_success_timestamp_seconds", "Its last success, Unix time.", lambda one: one.succeeded_s),
+    ("trilith_worker_error_timestamp_seconds", "Its last error, Unix time.", lambda one: one.error_s),
+)
+
+
+def read(survey: Survey, report: Report) -> None:
+    """Report each worker, and the processes that report none."""
+    facts, by_process = survey.facts, survey.workers.by_process
+    running = [service for service in facts.services if service.state == "up"]
+    for service in running:
+        for one in by_process.get(service.name, ()):
+            last = (one.succeeded_at, one.error, one.error_at)
+            facts.workers.append(WorkerFacts(one.name, service.name, one.condition, *last))
+            if survey.space is not None:  # without a quorum most workers fail, which would bury the cause
+                _report_worker(one, service, report)
+    if silent := [service.name for service in running if service.name not in by_process]:
+        # This is normal during a rolling upgrade, which waits for the state `ok` before each step.
+        report.add("advice", f"not known: the workers of {listed(silent)} (just started, or an earlier release)")
+    elif survey.workers.steward is None and any(one.role == "steward" for one in running) and report.is_stalled():
+        report.add_stalled("no steward holds the lease, so no background work is done")
+    report.measure(_WORKERS, facts.workers, service="process", worker="name")
+
+
+def _report_worker(state: WorkerState, service: ServiceFacts, report: Report) -> None:
+    since_s, fault = state.failing_since, f"has failed {plural(state.failures, 'time')}: {state.error}"
+    if state.condition == "stuck":
+        since_s, fault = state.stuck_since, "hangs"
+    if since_s is not None:
+        severity: Severity = "advice" if state.condition == "retrying" else "degraded"
+        words = ("process", "restart", service.name) if severity == "degraded" else ()
+        text = f"the worker {state.name} of {service.name} {fault}"
+        report.add(severity, text, *words, host=service.host, since_ms=int(1000 * since_s))

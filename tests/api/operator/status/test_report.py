@@ -1,0 +1,61 @@
+"""When work counts as stuck, and the commands that findings name."""
+
+import ast
+import re
+from pathlib import Path
+
+import msgspec
+import pytest
+import trio
+
+from api.cli.commands import SECTIONS
+from api.cli.local.status import _print_status
+from api.operator.schema import StatusFacts
+from api.operator.status import report
+from api.operator.status.report import FAILING_S, STALLED_S, Report
+from tests.api.cli.status_facts import status_of
+from tests.api.operator.status.watched import parse_command
+
+
+@pytest.mark.parametrize(("judge", "limit_s"), [(Report.is_failing, FAILING_S), (Report.is_stalled, STALLED_S)])
+async def test_work_is_stuck_only_while_every_reading_finds_it_unchanged(judge, limit_s, autojump_clock):
+    seen, stuck = {}, []
+    for progress in ("a", "a", "a", None, "a", "b", "b", "b"):
+        reading = Report("jobs", None, seen)
+        stuck.append(progress is not None and judge(reading, progress))
+        seen = reading.seen
+        await trio.sleep(limit_s / 2)
+    assert stuck == [False, False, True, False, False, False, False, True]
+
+
+async def test_a_process_that_has_just_started_judges_a_failure_by_the_age_of_the_work():
+    assert [Report("jobs", None, None).is_failing("a", age_s=age_s) for age_s in (1, 2 * FAILING_S)] == [False, True]
+
+
+def commands_in(source):
+    """The commands in texts, in tuples and in the arguments of `add`. What is not a constant becomes `1`."""
+    names = {name for section in SECTIONS.values() for name in section}
+    yield from re.findall(r"`(trilith [^`]+)`", source)
+    for node in ast.walk(ast.parse(source)):
+        is_add = isinstance(node, ast.Call) and ast.unparse(node.func).endswith("add")
+        parts = node.args[1:] if is_add else node.elts if isinstance(node, ast.Tuple) else []
+        words = [one.value if isinstance(one, ast.Constant) else "1" for one in parts]
+        starts = [at for at, word in enumerate(words) if word in names]
+        if starts and (is_add or (starts[0] == 0 and "1" in words) or "add" in words):  # else states or labels
+            yield " ".join(["trilith", *words[starts[0] :], "--dir", "data"])
+
+
+def test_each_command_in_a_subject_exists():
+    files = [file for file in Path(report.__file__).parent.glob("*.py") if file.stem != "handler"]
+    commands = {command for file in files for command in commands_in(file.read_text())}
+    assert {"trilith disk replace 1 --dir data", "trilith level --raise --dir data", "trilith down"} <= commands
+    for command in commands:
+        parse_command(command.replace("class set 1", "class set GLACIER"))
+
+
+def test_the_command_shows_the_sentences_of_an_api_process_without_findings(capsys):
+    sent = msgspec.to_builtins(status_of([], [])) | {"reasons": ["chunk-2 is down"], "notes": ["a target\x1b fails"]}
+    for field in ("findings", "unknown", "workers"):
+        del sent[field]
+    _print_status(msgspec.convert(sent, StatusFacts), [], in_full=False)
+    assert "\nproblems:\n  chunk-2 is down\nadvice:\n  a target\\x1b fails\n" in capsys.readouterr().out

@@ -1,0 +1,369 @@
+"""Each subject of the status is broken, and its finding appears in the command, the console's data and the metrics."""
+
+import json
+import socket
+import time
+from contextlib import asynccontextmanager
+
+import msgspec
+import pytest
+import trio
+
+from api.app import compose
+from api.host_sync.items import SETTING
+from api.http.timestamps import iso_time, parse_iso_ms
+from api.kms.registry import reseal_named_keys
+from api.operator.status import bucket_snapshots, jobs, lifecycle, report
+from api.operator.status.handler import FINDINGS_MAX, OF_METADATA, SUBJECTS
+from api.origin import facts as edge_facts
+from api.server import audit_log
+from api.workers import states
+from chunkd import pollers
+from cluster.errors import Unavailable
+from cluster.identity import Credentials
+from cluster.limits import Limits
+from cluster.sealing import Sealer
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.commands.buckets import SetScheme
+from metaraft.protocol.commands.disks import ChangeDisk
+from metaraft.protocol.commands.edges import EdgeReport
+from metaraft.protocol.commands.lifecycle import SetLifecycle
+from metaraft.protocol.model import Coded
+from metaraft.protocol.queries.edges import ListEdges
+from metaraft.protocol.queries.replication import ListLinks
+from tests.api.console.signed_in import Browser
+from tests.api.host_sync.hosts import settle, three_hosts
+from tests.api.operator.scraping import scrape, value
+from tests.api.operator.status.watched import disk_id, parse_command, spread, watched, watching
+from tests.api.replication.sites import document, rule, two_sites
+from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, WholeCluster
+from tests.folders import short_folder
+from tests.polling import PATIENCE_S, until
+from tests.steady import skip_idle_time
+
+CASES = []
+
+
+def breaks(subject, text, command, severity="degraded", *, is_dated=False):
+    """Register a scenario, which yields the broken cluster. `is_dated`: the cluster stores when the fault began."""
+
+    def register(scenario):
+        expected = (subject, text, command, severity, is_dated)
+        CASES.append(pytest.param(*expected, asynccontextmanager(scenario), id=scenario.__name__))
+
+    return register
+
+
+async def send(w, method, path, body):
+    app = w.cluster.apps.object if path.startswith("/buckets") else w.cluster.apps.operator
+    response = await w.cluster.call(method, path, msgspec.json.encode(body), app=app)
+    assert response.status < 300, response.body
+
+
+@asynccontextmanager
+async def dead_webhook(*, blocks=False, **options):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        async with watched(stewards=1, **options) as w:
+            url = f"http://127.0.0.1:{closed.getsockname()[1]}"
+            await send(w, "POST", "/targets", {"name": "hook", "url": url, "blocks": blocks})
+            await send(
+                w, "POST", "/notifications/default", {"id": "a", "target": "hook", "events": ["s3:ObjectCreated:*"]}
+            )
+            for number in range(20):
+                await w.cluster.put(f"/objects/{number}")
+            await w.cluster.start("steward-1")
+            yield w
+
+
+@breaks("hosts", "the host 10.0.0.3 is down", "up --detach")
+async def a_host_stops(patch):
+    spread(patch, {})
+    async with watched() as w:
+        await w.facts()
+        await w.cluster.stop("chunk-3")
+        yield w
+
+
+@breaks("members", "meta-1 does not respond", "process restart meta-1")
+async def a_member_stops(_patch):
+    async with watched() as w:
+        await w.cluster.stop("meta-1")
+        yield w
+
+
+@breaks("disks", "chunk-2 is down", "process restart chunk-2")
+async def a_disk_stops(_patch):
+    async with watched() as w:
+        await w.facts()
+        await w.cluster.stop("chunk-2")
+        yield w
+        assert (await w.facts())["findings"][0]["folder"] == f"{w.cluster.config.base}/chunk-2"
+
+
+@breaks("services", "steward-1 is down", "process restart steward-1")
+async def a_steward_does_not_start(patch):
+    patch.setattr(pollers, "DOWN_S", 0.0)
+    async with watched(stewards=1) as w:
+        yield w
+
+
+@breaks("workers", "the worker audit_file of api-1 has failed", "process restart api-1", is_dated=True)
+async def the_audit_log_cannot_be_written(patch):
+    patch.setattr(audit_log, "BATCH_S", 0.0)
+    async with watched() as w:
+        w.cluster.config.path("audit").touch()
+        await w.cluster.put("/objects/a")
+        yield w
+
+
+@breaks("workers", "the worker lifecycle of steward-1 has failed", "process restart steward-1", is_dated=True)
+async def a_worker_of_the_steward_always_fails(_patch):
+    async with watched(stewards=1) as w:
+        await w.commit(SetLifecycle("default", b"\xc1"))
+        await w.cluster.start("steward-1")
+        yield w
+        found, worker = await scrape(w.cluster), {"service": "steward-1", "worker": "lifecycle"}
+        assert value(found, "trilith_worker_failing", **worker) == 1
+        assert value(found, "trilith_worker_error_timestamp_seconds", **worker) > 0
+
+
+@breaks("replicas", "1 chunk has too few replicas", "check --repair")
+async def a_replica_rots(_patch):
+    async with watched(1) as w:
+        file = w.files()[0]
+        file.write_bytes(bytes(file.stat().st_size))
+        node = w.cluster.apps.nodes.node(disk_id(int(file.parents[2].name[-1])))
+        await node.report(bytes.fromhex(file.name), deadline=trio.current_time() + PATIENCE_S)
+        yield w
+
+
+@breaks("protection", "chunk-4 is on the host of chunk-2", "disk set chunk-4 --zone z2")
+async def a_disk_is_in_a_wrong_zone(patch):
+    spread(patch, {4: 2})
+    async with watched(chunkds=4) as w:
+        yield w
+
+
+@breaks("codings", "too few disks for 1 coded bucket", "disk add NEW_FOLDER")
+async def a_coding_lacks_a_disk(_patch):
+    async with watched() as w:
+        await w.commit(SetScheme("default", Coded(2, 1)))
+        await w.commit(ChangeDisk(disk_id(1), weight=0))
+        yield w
+
+
+@breaks("classes", "too few disks for the class GLACIER", "class set GLACIER --disks NAMES")
+async def a_class_lacks_a_disk(_patch):
+    async with watched() as w:
+        await send(w, "POST", "/classes", {"name": "GLACIER", "coded": "2+1"})
+        await w.commit(ChangeDisk(disk_id(1), weight=0))
+        yield w
+
+
+@breaks("encryption", "the key pay cannot be used", "kms list")
+async def a_key_is_sealed_by_another_cluster_key(_patch):
+    async with watched() as w:
+        await send(w, "POST", "/kms", {"name": "pay"})
+        await reseal_named_keys(
+            MetaCalls(w.cluster.apps.meta, w.cluster.config.timings), Sealer(b"n" * 32, CLUSTER_KEY)
+        )
+        yield w
+
+
+@breaks("replication", "replication of data to far: 1 version", "target test far", is_dated=True)
+async def a_replication_never_copies_a_byte(patch):
+    patch.setattr(report, "FAILING_S", PATIENCE_S)
+    async with two_sites() as (near, far), watching(near.cluster) as w:
+        far.wire.is_cut = True
+        await near.put("k", b"12345")
+        await near.replicate()
+        await until(near.link, lambda link: link["error"])
+        await w.shows("ok", 0, "advice:\n", "replication of data to far")  # the first retries are no problem
+        patch.setattr(report, "FAILING_S", 0.0)
+        yield w
+        [(_, since_ms)] = (await w.cluster.apps.meta.read(ListLinks(), deadline=trio.current_time() + PATIENCE_S)).links
+        assert (await w.facts())["findings"][0]["since"] == iso_time(since_ms)
+        far.wire.is_cut = False
+        await near.caught_up()
+        assert "replication of" not in await w.shows("ok", 0, "1 fact that needs no action")
+        assert "facts:\n  replication of data to far: up to date\n" in (await w.status("--all"))[1]
+
+
+@breaks("replication", "replication of data to far: 1 version", "replication list data", is_dated=True)
+async def a_target_responds_but_takes_no_version(_patch):
+    async def is_put(line):
+        return line.startswith("PUT /data/k")
+
+    async with two_sites() as (near, far), watching(near.cluster) as w:
+        far.wire.drops = is_put
+        await near.put("k", b"12345")
+        await near.replicate()
+        yield w
+
+
+@breaks("replication", "searching for existing versions; it does not advance", "replication list data")
+async def a_replication_stands_still_without_an_error(patch):
+    patch.setattr(report, "STALLED_S", 0.0)
+    async with two_sites() as (near, _), watching(near.cluster) as w:
+        await near.ok("PUT", "/data?replication", document(rule()))
+        yield w
+
+
+@breaks("notifications", "the target hook is 20 changes", "target test hook", is_dated=True)
+async def a_webhook_is_down(_patch):
+    async with dead_webhook() as w:
+        yield w
+
+
+@breaks("feeds", "the bucket default refuses changes", "target list")
+async def a_feed_is_full(_patch):
+    async with dead_webhook(blocks=True, limits=Limits(disk_reserve_bytes=0, feed_bytes_max=1000)) as w:
+        yield w
+
+
+@breaks("lifecycle", "1 due, but no scan has advanced", "process restart steward-1", is_dated=True)
+async def no_steward_scans(patch):
+    patch.setattr(lifecycle, "STALLED_S", 0)
+    async with watched(stewards=1) as w:
+        await w.commit(SetLifecycle("default", b"\x90"))
+        yield w
+
+
+@breaks("bucket_snapshots", "a scheduled snapshot of default is", "process restart steward-1", is_dated=True)
+async def no_steward_takes_a_snapshot(patch):
+    patch.setattr(bucket_snapshots, "LATE_S", 0)
+    async with watched(stewards=1) as w:
+        await send(w, "PUT", "/buckets/default/schedules", {"schedules": [{"every_s": 3600, "keep": 2}]})
+        yield w
+
+
+@breaks("jobs", "0 keys done; it does not advance", "process restart steward-1", is_dated=True)
+async def no_steward_restores(patch):
+    patch.setattr(jobs, "STALLED_S", 0)
+    async with watched(stewards=1) as w:
+        await send(w, "POST", "/buckets/default/snapshots", {"label": "good"})
+        await send(w, "POST", "/buckets/default/jobs", {"kind": "restore", "to": "good"})
+        yield w
+
+
+@breaks("rewrites", "1 version left; it waits", "bucket show default")
+async def the_steward_lacks_the_key_for_a_rewrite(_patch):
+    async with watched(1, stewards=1) as w, watching(w.cluster, operator=False) as objects:
+        assert (await objects.run("bucket", "set", "default", "--encrypt", "--existing"))[0] == 0
+        await w.cluster.start("steward-1")
+        yield w
+
+
+@breaks("quotas", "the quota of bucket default is 100 % full", "bucket set default --quota-objects LIMIT", "advice")
+async def a_quota_is_reached(_patch):
+    async with watched(1) as w:
+        await send(w, "PUT", "/buckets/default/quota", {"objects_max": 1})
+        yield w
+
+
+@breaks("host_sync", "api-3 cannot apply the setting s3.of_a_later", "settings list")
+async def a_host_cannot_apply_a_setting(_patch):
+    with short_folder() as folder:
+        async with three_hosts(folder) as (first, second, third):
+            await settle(first, second, third)
+            await first.share({SETTING + "s3.of_a_later_release": b"1"})
+            await third.follow()
+            apps = compose(first.config, first.name, first.me, Credentials(ACCESS, SECRET), CLUSTER_KEY)
+            for part in (apps.meta, apps.nodes):
+                await first.nursery.start(part.run)
+            async with watching(WholeCluster(first.config, apps, first.nursery)) as w:
+                yield w
+
+
+@breaks("edges", "the edge near is silent", "edge remove near", is_dated=True)
+async def an_edge_falls_silent(patch):
+    async with watched() as w:
+        await send(w, "POST", "/edges", {"name": "near"})
+        await w.shows("ok", 0, "the edge near has never reported")
+        await w.cluster.apps.edges.report("near", EdgeReport(), trio.current_time() + PATIENCE_S)
+        patch.setattr(edge_facts, "SILENT_S", 0)
+        yield w
+
+
+def test_each_subject_is_broken_by_some_case():
+    assert {case.values[0] for case in CASES} == {*SUBJECTS}
+
+
+@pytest.mark.parametrize(("subject", "text", "command", "severity", "is_dated", "scenario"), CASES)
+async def test_a_fault_shows_everywhere(subject, text, command, severity, is_dated, scenario, monkeypatch):
+    def matching(facts):
+        found = [one for one in facts["findings"] if (one["subject"], one["severity"]) == (subject, severity)]
+        return [one for one in found if text in one["text"]]
+
+    monkeypatch.setattr(report, "FAILING_S", 0.0)
+    monkeypatch.setattr(states, "FAILING_S", 0.0)
+    skip_idle_time()
+    began_s = time.time()
+    async with scenario(monkeypatch) as w:
+        await until(w.facts, matching)
+        browser = Browser(w.cluster)
+        await browser.sign_in()
+        facts = (await browser.call("GET", "/operator/status")).json
+        [finding] = matching(facts)
+        assert f"trilith {command}" in finding["command"]
+        parse_command(finding["command"])
+        assert (finding["since"] is not None) == is_dated
+        assert began_s - 1 <= parse_iso_ms(finding["since"] or finding["seen"]) / 1000 <= time.time() + 1
+        assert any(text in line for line in facts["notes" if severity == "advice" else "reasons"])
+
+        code, output = await w.status("--strict")
+        assert (code, output.splitlines()[1]) == ((0, "advice:") if severity == "advice" else (8, "problems:"))
+        assert text in output
+        assert f"    run    {finding['command']}\n" in output
+
+        found = await scrape(w.cluster)
+        assert value(found, "trilith_findings", subject=subject, severity=severity) >= 1
+        assert value(found, "trilith_cluster_state", state="ok") == (severity == "advice")
+
+
+async def test_without_a_quorum_nothing_counts_as_zero():
+    async with watched() as w:
+        known = await w.facts()
+        await w.cluster.stop("meta-1")
+        skip_idle_time()
+        await w.shows("unavailable", 8, f"not known: {', '.join(OF_METADATA)} (the metadata has no quorum)")
+        facts, found = json.loads((await w.status("--json"))[1]), await scrape(w.cluster)
+    assert (known["unknown"], facts["unknown"]) == ([], [*OF_METADATA])
+    assert facts["under_replicated"] == {"chunks": None, "lost": None, "unreachable": None, "at_least": True}
+    for field in ("crowded", "wrong_zones", "notifications", "edges", "replication", "jobs", "clock_unconfirmed_s"):
+        assert (known[field] in (0, []), facts.get(field)) == (True, None)
+    assert {value(found, "trilith_subject_known", subject=name) for name in OF_METADATA} == {0}
+    missing = ("lost_chunks", "under_replicated_chunks", "crowded_chunks", "clock_unconfirmed_seconds", "feature_level")
+    assert not {name for name, _ in found} & {f"trilith_{name}" for name in missing}
+    assert not {dict(labels)["subject"] for name, labels in found if name == "trilith_findings"} & {*OF_METADATA}
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+async def test_one_unreadable_subject_degrades_the_state_and_hides_no_other(hangs, monkeypatch):
+    async with watched(metadata_deadline_s=3.0) as w:
+        read = w.cluster.apps.meta.read
+
+        async def without_edges(query, **options):
+            if not isinstance(query, ListEdges):
+                return await read(query, **options)
+            if hangs:
+                await trio.sleep_forever()
+            raise Unavailable("NoQuorum", "the leader has changed")
+
+        monkeypatch.setattr(w.cluster.apps.meta, "read", without_edges)
+        skip_idle_time()
+        facts = await w.facts()
+    assert (facts["state"], facts["unknown"], facts["jobs"], "edges" in facts) == ("degraded", ["edges"], [], False)
+
+
+async def test_many_findings_are_counted_and_keep_the_time_when_they_were_first_seen():
+    async with watched() as w:
+        for number in range(FINDINGS_MAX + 2):
+            await send(w, "POST", "/edges", {"name": f"edge-{number}", "origins": [w.endpoint]})
+        findings = (await w.facts())["findings"]
+        assert (len(findings), findings[-1]["text"]) == (FINDINGS_MAX + 1, "edges: 2 more findings")
+        assert (
+            value(await scrape(w.cluster), "trilith_findings", subject="edges", severity="advice") == FINDINGS_MAX + 2
+        )
+        assert (await w.facts())["findings"] == findings
