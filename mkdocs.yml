@@ -15,6 +15,7 @@ theme:
   font: false
 
 markdown_extensions:
+  - sane_lists
   - toc:
       permalink: true
   - pymdownx.superfences:
