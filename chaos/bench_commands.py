@@ -11,7 +11,7 @@ import msgspec
 import trio
 
 from api.cli.options import Size
-from api.cli.output import command as reports_errors
+from api.cli.output import reporting_errors
 from chaos.bench import (
     against_limits,
     coding,
@@ -65,7 +65,7 @@ def _steps_option[F: Callable[..., None]](name: str, item: click.ParamType[int],
 @click.option("--hosts", "on_hosts", is_flag=True, help="Compare three hosts in network namespaces with one machine.")
 @disks_option
 @results_option
-@reports_errors
+@reporting_errors()
 def bench(seconds: float, against: str | None, on_hosts: bool, folder: Path | None, json_file: Path | None) -> None:
     """Measure throughput and latency, compared with the machine's limits or with another S3 store."""
     quiet()
@@ -101,7 +101,7 @@ def bench(seconds: float, against: str | None, on_hosts: bool, folder: Path | No
 )
 @disks_option
 @results_option
-@reports_errors
+@reporting_errors()
 def scaling(
     dimensions: tuple[str, ...],
     seconds: float,
@@ -164,7 +164,7 @@ def _scaling_cells(row: Row) -> Sequence[object]:
 @click.option("--disks", type=_Steps(click.IntRange(min=3)), default="3,30,300", show_default=True, help="Steps.")
 @click.option("--objects", type=_COUNT, default=3000, show_default=True, help="Objects, of one chunk each.")
 @results_option
-@reports_errors
+@reporting_errors()
 def measure_disks(disks: tuple[int, ...], objects: int, json_file: Path | None) -> None:
     """Measure what requests and the steward cost with many disks, which are simulated."""
     report = [many_disks.run(count, objects) for count in disks]
@@ -184,7 +184,7 @@ def measure_disks(disks: tuple[int, ...], objects: int, json_file: Path | None) 
 @click.option("--repair-mib", type=_COUNT, default=1024, show_default=True, help="What `repair` copies.")
 @disks_option
 @results_option
-@reports_errors
+@reporting_errors()
 def measure_stalls(
     scenarios: tuple[str, ...],
     seconds: float,
@@ -222,7 +222,7 @@ def measure_stalls(
 @click.option("--seconds", type=_SECONDS, default=1.0, show_default=True, help="Length of a turn.")
 @disks_option
 @results_option
-@reports_errors
+@reporting_errors()
 def measure_encryption(rounds: int, seconds: float, folder: Path | None, json_file: Path | None) -> None:
     """Measure encrypted PUT and GET against plain ones."""
     report: list[encryption.Cost] = []
@@ -244,7 +244,7 @@ def measure_encryption(rounds: int, seconds: float, folder: Path | None, json_fi
 @click.option("--hosts", "on_hosts", is_flag=True, help="On three hosts in network namespaces, with two disks each.")
 @disks_option
 @results_option
-@reports_errors
+@reporting_errors()
 def measure_coding(
     object_mib: int, rounds: int, seconds: float, on_hosts: bool, folder: Path | None, json_file: Path | None
 ) -> None:
@@ -269,7 +269,7 @@ def measure_coding(
 @click.option("--rounds", type=_COUNT, default=41, show_default=True, help="Downloads from each cache.")
 @disks_option
 @results_option
-@reports_errors
+@reporting_errors()
 def measure_edge(
     object_mib: int, link_mbit: int, clients: int, rounds: int, folder: Path | None, json_file: Path | None
 ) -> None:
@@ -315,7 +315,7 @@ def _print_row(*cells: object) -> None:
 @click.option("--rounds", type=_COUNT, default=100, show_default=True, help="Single events; ten times as many PUTs.")
 @disks_option
 @results_option
-@reports_errors
+@reporting_errors()
 def measure_notifications(backlog: int, rounds: int, folder: Path | None, json_file: Path | None) -> None:
     """Measure the delay, the rate and the cost of events to a webhook."""
     quiet()
@@ -330,7 +330,7 @@ def measure_notifications(backlog: int, rounds: int, folder: Path | None, json_f
 @click.option("--object-kib", type=click.IntRange(1, 1024), default=5, show_default=True, help="Size of each.")
 @disks_option
 @results_option
-@reports_errors
+@reporting_errors()
 def measure_snapshots(objects: int, object_kib: int, folder: Path | None, json_file: Path | None) -> None:
     """Measure a snapshot, its restore and its removal, and what snapshots cost writes and listings.
 

@@ -49,6 +49,12 @@ def _summary(entry: Entry) -> str:
 class _Commands(click.Group):
     """The commands of `api.cli.commands`."""
 
+    def invoke(self, ctx: click.Context) -> object:
+        from api.cli.output import reporting_errors
+
+        with reporting_errors():
+            return super().invoke(ctx)
+
     def list_commands(self, _ctx: click.Context) -> list[str]:
         return list(LISTED)
 

@@ -29,7 +29,12 @@ def dir_option[F: Callable[..., Any]](
     return click.option("--dir", name, shell_complete=complete_folder, help=text)
 
 
-json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def _note_json(context: click.Context, _option: click.Parameter, as_json: bool) -> bool:
+    context.meta["as_json"] = as_json  # for `reporting_errors`
+    return as_json
+
+
+json_option = click.option("--json", "as_json", is_flag=True, callback=_note_json, help="Print JSON.")
 plan_option = click.option("--plan", is_flag=True, help="Print what would happen, and change nothing.")
 bypass_option = click.option(
     "--bypass", is_flag=True, help="Override governance retention, if your key has that right."

@@ -5,10 +5,9 @@ command with a code of `CommandExit` and a one-line message, with `--json` also 
 """
 
 import contextlib
-import functools
 import os
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import click
@@ -55,28 +54,25 @@ def exit_code(error: TrilithError | OSError) -> CommandExit:
             return CommandExit.REFUSED
 
 
-def command[**P](function: Callable[P, None]) -> Callable[P, None]:
-    """Decorate the body of a command: its errors become a message and an exit code."""
-
-    @functools.wraps(function)
-    def run(*args: P.args, **kwargs: P.kwargs) -> None:
+@contextlib.contextmanager
+def reporting_errors() -> Iterator[None]:
+    """Turn the errors of a command into a message and an exit code."""
+    try:
         try:
-            try:
-                with unwrap_interrupt():
-                    function(*args, **kwargs)
-            except BrokenPipeError:
-                raise
-            except (TrilithError, OSError) as error:
-                print_error(error, as_json=bool(kwargs.get("as_json")))
-                sys.exit(exit_code(error))
-        except BrokenPipeError:  # the reader has exited; redirect the output, so that the flush at exit cannot fail
-            with open(os.devnull, "wb") as nowhere:
-                os.dup2(nowhere.fileno(), 1)
-            sys.exit(CommandExit.BROKEN_PIPE)
-        except KeyboardInterrupt:
-            sys.exit(CommandExit.INTERRUPTED)
-
-    return run
+            with unwrap_interrupt():
+                yield
+        except BrokenPipeError:
+            raise
+        except (TrilithError, OSError) as error:
+            context = click.get_current_context(silent=True)
+            print_error(error, as_json=context is not None and context.meta.get("as_json", False))
+            sys.exit(exit_code(error))
+    except BrokenPipeError:  # the reader has exited; redirect the output, so that the flush at exit cannot fail
+        with open(os.devnull, "wb") as nowhere:
+            os.dup2(nowhere.fileno(), 1)
+        sys.exit(CommandExit.BROKEN_PIPE)
+    except KeyboardInterrupt:
+        sys.exit(CommandExit.INTERRUPTED)
 
 
 _WAYS_OUT = {

@@ -6,7 +6,7 @@ import click
 import msgspec
 
 from api.cli.options import client_of, reaches_cluster
-from api.cli.output import command, print_json
+from api.cli.output import print_json
 from api.client.http import decode
 from api.client.progress import shown
 from api.native.transactions_schema import PATH, TransactionDone
@@ -16,7 +16,6 @@ from cluster.text import plural
 @click.command()
 @click.argument("file", type=click.File("rb"))
 @reaches_cluster
-@command
 def transact(file: BinaryIO, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Change several objects together or not at all.
 

@@ -13,6 +13,7 @@ from click.testing import CliRunner
 
 from api.access.keyring import Keyring
 from api.access.sessions import Session, new_credentials, seal_session
+from api.cli.main import main
 from api.cli.users import cluster_key
 from api.cli.users.cluster_key import _require_level, encrypt_again
 from api.key_files import KeyUpdates
@@ -227,6 +228,6 @@ def test_an_interrupted_rotation_is_completed_instead_of_another_one(
     answers = iter([None, 3])  # the level is high enough; secrets that were encrypted again
     monkeypatch.setattr(cluster_key, "_with_metadata", lambda *_: next(answers))
     monkeypatch.setattr(cluster_key, "wait_until_loaded", lambda _config: None)
-    done = CliRunner().invoke(cluster_key.cluster_key, ["rotate", "--dir", str(tmp_path)])
+    done = CliRunner().invoke(main, ["cluster-key", "rotate", "--dir", str(tmp_path)])
     assert (done.exit_code, "3 more secret keys" in done.output) == (0, True), done.output
     assert file.read_bytes() == switched

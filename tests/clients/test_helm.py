@@ -10,6 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from api.cli.hosts.host import host, read_hosts
+from api.cli.main import main
 from tests.clients.environments import environment
 
 pytestmark = pytest.mark.clients
@@ -54,7 +55,7 @@ def test_the_pods_run_a_command_that_exists_with_the_names_of_all_of_them(tmp_pa
     assert command == host.name
     variables = {"TRILITH_HOSTS": "./missing", "TRILITH_SECRET_FILE": str(tmp_path / "hosts")}
     assert variables.keys() < {variable["name"] for variable in container["env"]}
-    done = CliRunner(env=variables).invoke(host, [str(tmp_path / folder.strip("/")), *options])
+    done = CliRunner(env=variables).invoke(main, ["autojoin", str(tmp_path / folder.strip("/")), *options])
     assert "BadHosts" in done.output, "the options are known, and the list was read"
 
 

@@ -15,7 +15,7 @@ from click.testing import CliRunner
 from api.cli.importing import listing, s3_command
 from api.cli.importing.settings import set_versioning
 from api.cli.importing.source import SourceClient
-from api.cli.objects.buckets import show_bucket
+from api.cli.main import main
 from api.client.endpoint import Access
 from api.client.s3 import S3Client, path_of
 from tests.api.cli.importing.buckets import put, put_parts
@@ -74,7 +74,7 @@ class Move:
 
     def run(self, *options):
         line = [self.other.access.endpoint, self.bucket, "--json", "--endpoint", self.here._access.endpoint, *options]
-        done = CliRunner().invoke(s3_command.s3, line)
+        done = CliRunner().invoke(main, ["import", "s3", *line])
         assert done.exit_code == 0, (done.output, done.exception)
         return json.loads(done.stdout)
 
@@ -198,7 +198,7 @@ def test_minios_quota_is_copied_and_its_public_bucket_is_shown_as_public(move, m
     mc(move.other, "quota", "set", f"old/{move.bucket}", "--size", "1GiB")
     mc(move.other, "anonymous", "set", rights, f"old/{move.bucket}")
     assert move.run()["not_copied"] == []
-    shown = CliRunner().invoke(show_bucket, [move.bucket, "--endpoint", move.here._access.endpoint]).output
+    shown = CliRunner().invoke(main, ["bucket", "show", move.bucket, "--endpoint", move.here._access.endpoint]).output
     assert " of 1.0 GiB (0 %)\n" in shown
     assert "  access public-read\n" in shown
     assert ("also public" in shown) == (rights == "public")

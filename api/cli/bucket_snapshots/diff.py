@@ -6,7 +6,7 @@ import click
 
 from api.cli.bucket_snapshots.points import resolve
 from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster
-from api.cli.output import command, print_json
+from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket
 from api.client.listings import LIST_PAGE, pages
 from api.client.paths import bucket_path
@@ -20,7 +20,6 @@ from api.native.bucket_snapshots_schema import DifferencePage
 @click.argument("new", metavar="[TO]", type=TEXT, required=False)
 @click.option("--prefix", type=TEXT, default="", help="Only keys that begin with this.")
 @reaches_cluster
-@command
 def diff(
     name: str, old: str, new: str | None, prefix: str, directory: str | None, endpoint: str | None, as_json: bool
 ) -> None:

@@ -6,7 +6,7 @@ import msgspec
 from api.cli.bucket_snapshots.points import resolve, snapshots_and_history
 from api.cli.bucket_snapshots.settings import describe_snapshots, remove_snapshot
 from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster, yes_option
-from api.cli.output import command, confirm, print_json, say, table
+from api.cli.output import confirm, print_json, say, table
 from api.cli.shell.names import complete_bucket
 from api.client.http import decode
 from api.client.paths import bucket_path
@@ -23,7 +23,6 @@ _name = click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("label", type=TEXT)
 @click.option("--remove", is_flag=True, help="Remove the snapshot, and free what only it keeps.")
 @reaches_cluster
-@command
 def snapshot(name: str, label: str, remove: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Take the snapshot LABEL of bucket NAME.
 
@@ -59,7 +58,6 @@ def snapshot(name: str, label: str, remove: bool, directory: str | None, endpoin
 @click.command(short_help="List the snapshots of a bucket, with the space that each holds.")
 @_name
 @reaches_cluster
-@command
 def snapshots(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List the snapshots of bucket NAME, the oldest first, and show its schedules and its history.
 
@@ -84,7 +82,6 @@ def snapshots(name: str, directory: str | None, endpoint: str | None, as_json: b
 @_name
 @click.argument("point", metavar="LABEL|TIME", type=TEXT)
 @reaches_cluster
-@command
 def alias(name: str, point: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Print the alias of bucket NAME at a snapshot, or at a time in its history.
 
@@ -104,7 +101,6 @@ def alias(name: str, point: str, directory: str | None, endpoint: str | None, as
 @click.argument("key", type=TEXT)
 @yes_option
 @reaches_cluster
-@command
 def erase(name: str, key: str, yes: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Erase KEY from all snapshots of bucket NAME and from its history, for good.
 

@@ -14,7 +14,7 @@ from api.admin.check.reading import Read, Reading
 from api.admin.check.replicas import Fault
 from api.cli.check.counters import compare_counters
 from api.cli.options import TEXT, config_of, directory_argument, json_option, yes_option
-from api.cli.output import command, confirm, meter, print_json, say
+from api.cli.output import confirm, meter, print_json, say
 from api.cli.session import administer, operate
 from api.client.names import Name, parse
 from api.client.progress import shown
@@ -55,7 +55,6 @@ _CHUNKS_SHOWN_MAX = 3
 )
 @yes_option
 @json_option
-@command
 def check(directory: str | None, read: str | None, repair: bool, delete_lost: bool, yes: bool, as_json: bool) -> None:
     """Compare objects, replicas and disks of the running cluster of DIRECTORY (default ./data), and print what differs.
 

@@ -9,7 +9,7 @@ import msgspec
 
 from api.cli.check.saving import save_snapshot
 from api.cli.options import config_of
-from api.cli.output import command, meter, print_json, say
+from api.cli.output import meter, print_json, reporting_errors, say
 from cluster.config import Config
 from metaraft.check.references import compare
 from metaraft.protocol.check import WrongCounters
@@ -28,7 +28,7 @@ def compare_counters(config: Config) -> WrongCounters | None:
     return None if done.returncode else msgspec.json.decode(done.stdout, type=WrongCounters)
 
 
-@command
+@reporting_errors()
 def _print_comparison(directory: str) -> None:
     config = config_of(directory)
     file = config.path(config.run) / "check.snapshot"

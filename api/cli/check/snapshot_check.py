@@ -9,7 +9,7 @@ import click
 from api.admin.check.consistency import Report, check_consistency
 from api.cli.check.command import SHOWN_MAX, name_of
 from api.cli.options import config_of, directory_argument, json_option
-from api.cli.output import command, print_json, say
+from api.cli.output import print_json, say
 from api.cli.session import administer
 from api.client.progress import shown
 from cluster.errors import Refused
@@ -21,7 +21,6 @@ from cluster.text import plural
 @directory_argument()
 @click.option("--repair", is_flag=True, help="Make missing replicas, and add unknown ones to the metadata.")
 @json_option
-@command
 def check_chunks(directory: str | None, repair: bool, as_json: bool) -> None:
     """Check that the disks of the running cluster of DIRECTORY (default ./data) have all chunks that are referenced.
 

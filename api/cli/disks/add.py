@@ -24,7 +24,7 @@ from api.cli.disks.replace import pid_file, wait_started
 from api.cli.grammar import Renamed, variant
 from api.cli.local.new_node import add_node, has_disk, plan_node
 from api.cli.options import config_of, dir_option, plan_option
-from api.cli.output import command, say
+from api.cli.output import say
 from api.cli.session import administer, operate
 from api.data.nodes import Nodes
 from api.data.space import disks_in_use
@@ -62,7 +62,6 @@ _LEVEL = 2
 )
 @plan_option
 @dir_option(name="directory_option")
-@command
 def add(
     name: str | None,
     directory: str | None,

@@ -6,7 +6,7 @@ from api.admin.action import Admin, Plan
 from api.admin.disks.change import apply_change, plan_change, plan_drain
 from api.admin.disks.movement import rebalancing
 from api.cli.options import Size, config_of, dir_option, plan_option
-from api.cli.output import command, say
+from api.cli.output import say
 from api.cli.session import administer
 from cluster.text import human_bytes
 
@@ -21,7 +21,6 @@ WEIGHT = click.IntRange(0, 2**63 - 1)
 @click.option("--force", is_flag=True, help="Even if the disks are then too few or too full for a bucket.")
 @plan_option
 @dir_option()
-@command
 def change(
     name: str,
     weight: int | None,
@@ -61,7 +60,6 @@ def change(
 @click.option("--force", is_flag=True, help="Drain it even if the other disks are too few or too full.")
 @plan_option
 @dir_option()
-@command
 def drain(name: str, cancel: bool, force: bool, plan: bool, directory: str | None) -> None:
     """Move all chunks of the disk NAME to others, so that it can be removed.
 

@@ -9,7 +9,7 @@ from api.admin.disks.change import find_disk
 from api.cli.class_table import class_table
 from api.cli.grammar import Verbs
 from api.cli.options import config_of, dir_option, operator_client, reaches_operator
-from api.cli.output import command, print_json
+from api.cli.output import print_json
 from api.cli.session import administer
 from api.client.http import decode
 from api.operator.schema import StatusFacts
@@ -39,7 +39,6 @@ def main() -> None:
 @click.option("--copies", type=click.IntRange(2, COPIES_MAX), help="Store so many replicas (default: as new buckets).")
 @click.option("--archive", is_flag=True, help="Its objects must be restored before they can be read.")
 @dir_option()
-@command
 def add(
     name: str, disks: Sequence[str], coded: str | None, copies: int | None, archive: bool, directory: str | None
 ) -> None:
@@ -63,7 +62,6 @@ def add(
 @_name
 @_disks_option(required=True)
 @dir_option()
-@command
 def set_disks(name: str, disks: Sequence[str], directory: str | None) -> None:
     """Replace the disks of the storage class NAME.
 
@@ -76,7 +74,6 @@ def set_disks(name: str, disks: Sequence[str], directory: str | None) -> None:
 @main.command()
 @_name
 @dir_option()
-@command
 def remove(name: str, directory: str | None) -> None:
     """Remove the storage class NAME, which has no objects. Its disks return to STANDARD."""
     _commit(directory, (), lambda _: RemoveClass(name))
@@ -85,7 +82,6 @@ def remove(name: str, directory: str | None) -> None:
 
 @main.command("list")
 @reaches_operator
-@command
 def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List the storage classes with their disks and space."""
     with operator_client(directory, endpoint) as client:

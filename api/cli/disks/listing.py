@@ -7,7 +7,7 @@ import msgspec
 import trio
 
 from api.cli.options import config_of, dir_option, json_option
-from api.cli.output import command, describe_space, print_json, table
+from api.cli.output import describe_space, print_json, table
 from api.cli.session import operate
 from api.data.layout import capacity_of
 from api.data.nodes import Nodes, NodeState
@@ -43,7 +43,6 @@ class Listed(msgspec.Struct, frozen=True):
 @click.command("list")
 @dir_option()
 @json_option
-@command
 def show(directory: str | None, as_json: bool) -> None:
     """List the disks of all hosts, with their space and state."""
 

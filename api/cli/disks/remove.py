@@ -10,7 +10,7 @@ from api.admin.disks.remove import apply_removal, plan_removal
 from api.cli.disks.replace import pid_file
 from api.cli.local.process import wait_until
 from api.cli.options import config_of, dir_option, plan_option
-from api.cli.output import command, say
+from api.cli.output import say
 from api.cli.session import administer
 from cluster.config import FILE_NAME, ChunkdConfig, Config
 from cluster.local.hints import status
@@ -25,7 +25,6 @@ from cluster.process import read_pid
 @click.option("--lose-chunks", is_flag=True, help="Remove it even if chunks are lost that are on no other disk.")
 @plan_option
 @dir_option()
-@command
 def remove(name: str, lose_chunks: bool, plan: bool, directory: str | None) -> None:
     """Remove the disk NAME, which is lost, or which `trilith disk drain` has emptied.
 

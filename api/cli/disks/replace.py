@@ -22,7 +22,7 @@ from api.admin.disks.replace import (
 )
 from api.cli.grammar import Renamed
 from api.cli.options import config_of, dir_option
-from api.cli.output import command, say
+from api.cli.output import say
 from api.cli.session import administer
 from chunkd.prepare import prepare_replacement
 from cluster.config import ChunkdConfig, Config
@@ -49,7 +49,6 @@ POLL_S = 0.05
 )
 @click.option("--lose-chunks", is_flag=True, help="Replace it even if chunks are lost that are on no other disk.")
 @click.option("--plan", "plan_only", is_flag=True, help="Print what would happen, and change nothing.")
-@command
 def replace(name: str, directory: str | None, disk_id: str | None, lose_chunks: bool, plan_only: bool) -> None:
     """Replace the disk NAME with a new, empty one.
 

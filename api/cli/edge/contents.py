@@ -8,7 +8,7 @@ import click
 
 from api.cli.objects.caching import set_caching
 from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster
-from api.cli.output import Skipped, command, print_json, say
+from api.cli.output import Skipped, print_json, say
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, names
 from api.client.endpoint import Access, find, require_endpoint
@@ -25,7 +25,6 @@ _LINK_S = 900
 @click.command()
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @reaches_cluster
-@command
 def purge(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Make all edges drop the responses that they keep of BUCKET.
 
@@ -44,7 +43,6 @@ def purge(bucket: str, directory: str | None, endpoint: str | None, as_json: boo
 @click.argument("url", type=TEXT)
 @click.argument("name", metavar="BUCKET[/PREFIX]", shell_complete=complete_name)
 @reaches_cluster
-@command
 def warm(url: str, name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Have the edge at URL fetch objects before its clients ask for them.
 

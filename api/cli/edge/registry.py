@@ -5,7 +5,7 @@ from urllib.parse import quote, urlsplit
 import click
 
 from api.cli.options import TEXT, operator_client, reaches_operator
-from api.cli.output import command, print_json, say, table
+from api.cli.output import print_json, say, table
 from api.client.http import decode
 from api.client.progress import shown
 from api.origin.schema import EdgeAdded, EdgeFacts, EdgeList, NewEdge
@@ -25,7 +25,6 @@ _COLUMNS = ("NAME", "STATE", "ADDRESS", "HIT RATE", "SERVED", "FETCHED", "CACHE"
     help="Where the edge reaches the object port; repeatable (default: each host, or a public URL with a name).",
 )
 @reaches_operator
-@command
 def add(name: str, origins: tuple[str, ...], directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Register an edge, and print its token.
 
@@ -45,7 +44,6 @@ def add(name: str, origins: tuple[str, ...], directory: str | None, endpoint: st
 
 @click.command("list")
 @reaches_operator
-@command
 def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List the edges, with their hit rates."""
     with operator_client(directory, endpoint) as client:
@@ -62,7 +60,6 @@ def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
 @click.command()
 @click.argument("name", type=TEXT)
 @reaches_operator
-@command
 def remove(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Withdraw the token of an edge, at once."""
     with operator_client(directory, endpoint) as client:

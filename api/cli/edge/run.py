@@ -10,7 +10,6 @@ from urllib.parse import urlsplit
 import click
 
 from api.cli.options import Size
-from api.cli.output import command
 from api.origin.token import Token, parse_token
 from cluster.errors import Refused
 from cluster.limits import MIB
@@ -38,7 +37,6 @@ _FILE = click.Path(exists=True, dir_okay=False)
 @click.option("--trusted-proxy", "proxies", multiple=True, metavar="NETWORK", help="Believe its X-Forwarded-For.")
 @click.option("--admin-port", type=click.IntRange(0, 65535), help="Port for /metrics (default: none).")
 @click.option("--admin-listen", default="127.0.0.1", metavar="ADDRESS", help="Its address (default 127.0.0.1).")
-@command
 def run(
     directory: Path,
     size: int,

@@ -19,7 +19,7 @@ from api.cli.events.targets import (
 )
 from api.cli.grammar import Verbs, variant
 from api.cli.options import BUCKET, TEXT, operator_client, reaches_operator
-from api.cli.output import command, print_json, say
+from api.cli.output import print_json, say
 from api.client.http import Client, decode
 from api.client.progress import shown
 from api.events.notifications.schema import RuleEntry, RuleList, TargetEntry
@@ -52,7 +52,6 @@ _LOGIN = re.compile(r"(?<=://)[^/?#]*@")
 @click.option("--remove", type=TEXT, metavar="ID", help="Remove this rule instead.")
 @takes_credentials
 @reaches_operator
-@command
 def notify(
     bucket: str,
     place: str | None,

@@ -12,7 +12,7 @@ import msgspec
 from api.cli.grammar import Renamed, Verbs
 from api.cli.lag import describe_lag
 from api.cli.options import BUCKET, TEXT, Size, operator_client, reaches_operator, read_document
-from api.cli.output import command, print_json, say
+from api.cli.output import print_json, say
 from api.cli.times import EXAMPLES, read_time
 from api.client.http import Client, decode
 from api.client.progress import shown
@@ -94,7 +94,6 @@ def target() -> None:
 @_takes_settings
 @click.option("--block-writes", is_flag=True, help="At the cap of a feed, refuse writes rather than drop its events.")
 @reaches_operator
-@command
 def add(
     name: str, url: str, block_writes: bool, directory: str | None, endpoint: str | None, as_json: bool, **options: Any
 ) -> None:
@@ -121,7 +120,6 @@ def add(
 @click.option("--url", type=TEXT, help="Another URL of the same kind.")
 @_takes_settings
 @reaches_operator
-@command
 def change(
     name: str, url: str | None, directory: str | None, endpoint: str | None, as_json: bool, **options: Any
 ) -> None:
@@ -138,7 +136,6 @@ def change(
 
 @target.command("list")
 @reaches_operator
-@command
 def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List the targets, with the lag and the last error of each bucket."""
     with operator_client(directory, endpoint) as client:
@@ -171,7 +168,6 @@ def _links(client: Client) -> list[LinkState]:
 @target.command("test")
 @click.argument("name", type=TEXT)
 @reaches_operator
-@command
 def try_out(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Send a test event to a target, or try out another store."""
     with operator_client(directory, endpoint) as client:
@@ -191,7 +187,6 @@ def try_out(name: str, directory: str | None, endpoint: str | None, as_json: boo
 @click.argument("name", type=TEXT)
 @click.option("--force", is_flag=True, help="Also remove its notification rules, and give up their undelivered events.")
 @reaches_operator
-@command
 def remove(name: str, force: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Remove a target that no bucket uses."""
     with operator_client(directory, endpoint) as client:
@@ -213,7 +208,6 @@ def remove(name: str, force: bool, directory: str | None, endpoint: str | None, 
 @click.option("--since", type=TEXT, required=True, metavar="TIME", help="Such as 2h, or 2030-01-31T12:00Z.")
 @click.option("--bucket", type=BUCKET, help="Only the events of this bucket.")
 @reaches_operator
-@command
 def replay(
     name: str, since: str, bucket: str | None, directory: str | None, endpoint: str | None, as_json: bool
 ) -> None:
@@ -237,7 +231,6 @@ def replay(
 @click.option("--bucket", type=BUCKET, help="Only in this bucket.")
 @click.option("--all", "everything", is_flag=True, help="All undelivered events.")
 @reaches_operator
-@command
 def skip(
     name: str, bucket: str | None, everything: bool, directory: str | None, endpoint: str | None, as_json: bool
 ) -> None:

@@ -30,7 +30,7 @@ from api.cli.hosts.shared_secret import read_secret, shared_token
 from api.cli.local.first_start import disk_option, public_options, root_key_option, take_public_access
 from api.cli.local.up import create_cluster, stop_cluster, supervisor_command
 from api.cli.options import directory_argument
-from api.cli.output import command, print_error, say, unwrap_interrupt
+from api.cli.output import print_error, say, unwrap_interrupt
 from api.client.endpoint import directory_of
 from api.data.nodes import Nodes
 from api.host_sync.registration import read_registry
@@ -93,7 +93,6 @@ EXPIRES_S = 3600
 )
 @click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1).")
 @click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback.")
-@command
 def host(
     directory: str | None,
     hosts: str,

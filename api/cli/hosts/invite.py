@@ -35,7 +35,7 @@ from api.cli.hosts.protocol import SECRET_BYTES, Token, encode_token
 from api.cli.hosts.shared_secret import read_secret, shared_token
 from api.cli.local.first_start import advice_for_clients, public_options, stale_url_advice, take_public_access
 from api.cli.options import Duration, config_of, dir_option
-from api.cli.output import command, say
+from api.cli.output import say
 from api.cli.session import operate
 from api.data.nodes import Nodes
 from api.host_sync.registration import read_registry, require_authority, rotation_advice
@@ -86,7 +86,6 @@ _HOSTS = 3
     help="Print no token; the new hosts run `trilith autojoin` with the secret in this file.",
 )
 @dir_option()
-@command
 def invite(
     hosts: int | None,
     address: str | None,

@@ -39,7 +39,7 @@ from api.cli.local.up import start_detached
 from api.cli.metadata.member import replace_member
 from api.cli.metadata.voters import add_member
 from api.cli.options import directory_argument
-from api.cli.output import command, say
+from api.cli.output import say
 from api.cli.session import operate
 from api.client.endpoint import directory_of
 from chunkd.store.layout import require_empty
@@ -95,7 +95,6 @@ class State(msgspec.Struct, frozen=True):
 )
 @disk_option
 @click.option("--zone", cls=Renamed, formerly="--name", help="The failure zone of its disks (default: its address).")
-@command
 def join(token: str, directory: str | None, address: str | None, disks: tuple[str, ...], zone: str | None) -> None:
     """Make this host part of the cluster that printed TOKEN (`trilith host add`), with its files in DIRECTORY
     (default ./data).

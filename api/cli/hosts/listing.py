@@ -3,7 +3,7 @@
 import click
 
 from api.cli.options import dir_option, json_option
-from api.cli.output import command, print_json, table
+from api.cli.output import print_json, table
 from api.client.endpoint import find
 from api.client.http import Client, decode
 from api.client.progress import shown
@@ -17,7 +17,6 @@ from cluster.text import human_bytes
 @dir_option()
 @click.option("--endpoint", help="URL of the operator port; keys from the usual AWS variables.")
 @json_option
-@command
 def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List the hosts with their state, disks and members."""
     with Client(find(directory, endpoint, operator=True)) as client:

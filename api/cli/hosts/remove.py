@@ -12,7 +12,7 @@ from api.admin.hosts.remove import apply_host_removal, plan_host_removal
 from api.cli.local.first_start import stale_url_advice
 from api.cli.metadata.voters import describe_voters
 from api.cli.options import config_of, dir_option, plan_option, yes_option
-from api.cli.output import command, confirm, say
+from api.cli.output import confirm, say
 from api.cli.session import operate
 from api.data.nodes import Nodes
 from api.host_sync.registration import rotation_advice
@@ -34,7 +34,6 @@ from metaraft.raft.membership import RESIZE_LEVEL, SLOTS_MAX, AddLearner
 @plan_option
 @dir_option()
 @yes_option
-@command
 def remove(host: str, lose_chunks: bool, plan: bool, directory: str | None, yes: bool) -> None:
     """Remove HOST from the cluster: move its data and its member to the other hosts, and lock it out.
 

@@ -6,7 +6,7 @@ import click
 
 from api.cli.hosts.invite import prepared_invitation
 from api.cli.options import Duration, config_of, dir_option
-from api.cli.output import command, say
+from api.cli.output import say
 from api.cli.session import operate
 
 
@@ -19,7 +19,6 @@ from api.cli.session import operate
     help="Print no token; the new host runs `trilith autojoin` with the secret in this file.",
 )
 @dir_option()
-@command
 def replace(host: str, expires: int, secret_file: Path | None, directory: str | None) -> None:
     """Print the command that makes a new host take the place of HOST, which is lost, and wait until it has joined.
 

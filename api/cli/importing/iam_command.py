@@ -29,7 +29,7 @@ from api.cli.importing.iam_export import (
     read_export,
 )
 from api.cli.options import dir_option, json_option
-from api.cli.output import command, print_json
+from api.cli.output import print_json
 from api.cli.users.iam import call_iam
 from api.client.endpoint import Access, find
 from api.client.http import Client
@@ -51,7 +51,6 @@ _FORM = {"content-type": "application/x-www-form-urlencoded"}
 @click.option("--operator-endpoint", help="With --endpoint: URL of the operator port.")
 @click.option("--endpoint", help="URL of the object port; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY.")
 @dir_option("a local cluster")
-@command
 def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str | None, directory: str | None) -> None:
     """Create the users, groups and policies in FILE, from `mc admin cluster iam export`.
 

@@ -19,7 +19,7 @@ from api.cli.importing.settings import Settings, versioning
 from api.cli.importing.source import Place, SourceClient
 from api.cli.importing.workers import Workers
 from api.cli.options import BUCKET, reaches_cluster
-from api.cli.output import command, print_json, say
+from api.cli.output import print_json, say
 from api.client.endpoint import Access, find, require_endpoint
 from api.client.http import status_of
 from api.client.progress import shown
@@ -62,7 +62,6 @@ _KEYS_BYTES_MAX = 32 * 1024
     "any, in the third; instead of SOURCE_ACCESS_KEY_ID, SOURCE_SECRET_ACCESS_KEY and SOURCE_SESSION_TOKEN.",
 )
 @reaches_cluster
-@command
 def s3(
     url: str,
     buckets: tuple[str, ...],

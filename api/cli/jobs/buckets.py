@@ -16,7 +16,7 @@ from api.cli.jobs.following import (
     warn_of_plain,
 )
 from api.cli.options import BUCKET, TEXT, client_of, plan_option, reaches_cluster, yes_option
-from api.cli.output import command, confirm, print_json, say
+from api.cli.output import confirm, print_json, say
 from api.cli.shell.names import complete_bucket
 from api.client.http import Client
 from api.client.progress import shown
@@ -38,7 +38,6 @@ _prefix_option = click.option("--prefix", type=TEXT, default="", help="Only the 
 @yes_option
 @no_wait_option
 @reaches_cluster
-@command
 def restore(
     name: str,
     point: str,
@@ -101,7 +100,6 @@ def _confirmed(client: Client, bucket: str, order: RestoreOrder, *, as_json: boo
 @_prefix_option
 @no_wait_option
 @reaches_cluster
-@command
 def clone(
     name: str,
     new: str,

@@ -7,7 +7,7 @@ import click
 from api.cli.grammar import Verbs
 from api.cli.jobs.following import describe_job, finish, job_path, print_job
 from api.cli.options import BUCKET, client_of, reaches_cluster
-from api.cli.output import command, print_json, say
+from api.cli.output import print_json, say
 from api.cli.shell.names import complete_bucket
 from api.client import listings
 from api.client.http import Client, decode
@@ -30,7 +30,6 @@ def job() -> None:
 @job.command("list")
 @click.argument("bucket", type=BUCKET, required=False, shell_complete=complete_bucket)
 @reaches_cluster
-@command
 def list_jobs(bucket: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List the running and the recently ended jobs of a bucket, or of all your buckets."""
     with client_of(directory, endpoint) as client:
@@ -64,7 +63,6 @@ def _all_jobs(client: Client) -> Iterator[JobEntry]:
 @_bucket_argument
 @_id_argument
 @reaches_cluster
-@command
 def show(bucket: str, job_id: int, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Show how far a job is, and which keys it has skipped."""
     with client_of(directory, endpoint) as client:
@@ -75,7 +73,6 @@ def show(bucket: str, job_id: int, directory: str | None, endpoint: str | None, 
 @_bucket_argument
 @_id_argument
 @reaches_cluster
-@command
 def wait(bucket: str, job_id: int, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Wait for the end of a job. The exit code is 8 unless it has done everything."""
     with client_of(directory, endpoint) as client:
@@ -86,7 +83,6 @@ def wait(bucket: str, job_id: int, directory: str | None, endpoint: str | None, 
 @_bucket_argument
 @_id_argument
 @reaches_cluster
-@command
 def cancel(bucket: str, job_id: int, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Stop a job. What it has done so far stays."""
     with client_of(directory, endpoint) as client:

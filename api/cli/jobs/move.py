@@ -6,7 +6,7 @@ import click
 
 from api.cli.jobs.following import finish, no_wait_option, print_plan, start
 from api.cli.options import client_of, plan_option, reaches_cluster
-from api.cli.output import command, print_json
+from api.cli.output import print_json
 from api.cli.shell.names import complete_name
 from api.client import names
 from api.client.http import Client
@@ -23,7 +23,6 @@ from cluster.errors import Refused
 @plan_option
 @no_wait_option
 @reaches_cluster
-@command
 def mv(
     source: str,
     target: str,

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from api.cli.options import config_of, dir_option
-from api.cli.output import command, say
+from api.cli.output import say
 from api.cli.sharing import certify_node
 from api.client.endpoint import find
 from api.client.http import Client, decode
@@ -36,7 +36,6 @@ _POLL_S = 0.05
 @dir_option("the cluster")
 @click.option("--new", is_flag=True, help="For a disk that `trilith disk add` will add on another host.")
 @click.option("--renew", is_flag=True, help="Replace them; the running process uses them for new connections.")
-@command
 def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
     """Create the key and certificate of the process NAME, signed by the cluster's CA, and register the key."""
     config = config_of(directory)
@@ -62,7 +61,6 @@ _force = click.option("--force", is_flag=True, help="Even if writes or reads the
 @click.argument("name")
 @_force
 @dir_option("the cluster")
-@command
 def stop(name: str, force: bool, directory: str | None) -> None:
     """Stop the process NAME of this host, until `trilith process start` or the next `trilith up`."""
     config = _config_with(name, directory)
@@ -73,7 +71,6 @@ def stop(name: str, force: bool, directory: str | None) -> None:
 @click.command()
 @click.argument("name")
 @dir_option("the cluster")
-@command
 def start(name: str, directory: str | None) -> None:
     """Start the process NAME of this host, after `trilith process stop` or a repair."""
     _start(_config_with(name, directory), name)
@@ -84,7 +81,6 @@ def start(name: str, directory: str | None) -> None:
 @click.argument("name")
 @_force
 @dir_option("the cluster")
-@command
 def restart(name: str, force: bool, directory: str | None) -> None:
     """Restart the process NAME of this host, with the programs that are installed now. Returns when it is ready."""
     config = _config_with(name, directory)

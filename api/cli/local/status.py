@@ -13,7 +13,7 @@ import msgspec
 
 from api.cli.class_table import class_table
 from api.cli.options import json_option
-from api.cli.output import command, describe_space, print_json
+from api.cli.output import describe_space, print_json
 from api.client.endpoint import existing_directory, find
 from api.client.http import Client, decode
 from api.client.progress import shown
@@ -39,7 +39,6 @@ WATCH_S = 2.0
 @click.option("--all", "in_full", is_flag=True, help="Also show what works, and facts that need no action.")
 @click.option("--watch", is_flag=True, help="Show it again every two seconds, until Ctrl-C.")
 @click.option("--strict", is_flag=True, help="Exit with 8 in every state but ok.")
-@command
 def status(
     directory: str | None, dir_option: str | None, endpoint: str | None, watch: bool, strict: bool, **form: bool
 ) -> None:

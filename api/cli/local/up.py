@@ -26,7 +26,7 @@ from api.cli.local.first_start import (
     take_public_access,
 )
 from api.cli.options import directory_argument, shape_of, shape_options
-from api.cli.output import command, say
+from api.cli.output import say
 from api.client import known_clusters
 from api.client.endpoint import directory_of
 from cluster.config import FILE_NAME, Config, address, load
@@ -55,7 +55,6 @@ _address_option = click.option("--address", help="Where other hosts reach this o
 @root_key_option
 @public_options
 @shape_options(has_own_listen=True)
-@command
 def init(directory: str | None, **shape: Any) -> None:
     """Create a cluster in DIRECTORY (default ./data) without starting it.
 
@@ -133,7 +132,6 @@ def _say_advice(config: Config) -> None:
 @root_key_option
 @public_options
 @shape_options()
-@command
 def up(directory: str | None, detach: bool, **shape: Any) -> None:
     """Run the cluster in DIRECTORY (default ./data; created at the first start) until Ctrl-C.
 
@@ -183,7 +181,6 @@ def up(directory: str | None, detach: bool, **shape: Any) -> None:
     help="Run as this Unix user (default: the owner of DIRECTORY).",
 )
 @click.option("--edge", metavar="OPTIONS", help="Run an edge instead, with these options of `trilith edge run`.")
-@command
 def service(directory: str | None, user: str, edge: str | None) -> None:
     """Print a systemd unit that runs `trilith up DIRECTORY`, or an edge.
 
@@ -362,7 +359,6 @@ def _options(shape: dict[str, Any]) -> list[str]:
 
 @click.command()
 @directory_argument()
-@command
 def down(directory: str | None) -> None:
     """Stop the cluster in DIRECTORY (default ./data).
 

@@ -9,7 +9,7 @@ import click
 from api.cli.check.saving import save_snapshot
 from api.cli.metadata.verified import KEYS_SHOWN_MAX, Verified, needed_cluster_keys, verify_backup
 from api.cli.options import config_of, dir_option, json_option
-from api.cli.output import command, meter, print_json, say
+from api.cli.output import meter, print_json, say
 from api.client.progress import shown
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
@@ -24,7 +24,6 @@ _FILE = click.Path(path_type=Path, dir_okay=False)
 @dir_option()
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @json_option
-@command
 def save(file: Path, directory: str | None, force: bool, as_json: bool) -> None:
     """Save the metadata of a running cluster to FILE, with all writes acknowledged so far, and verify the file.
 
@@ -44,7 +43,6 @@ def save(file: Path, directory: str | None, force: bool, as_json: bool) -> None:
 @click.command()
 @click.argument("folder", default=".", type=click.Path(exists=True, file_okay=False, path_type=Path))
 @json_option
-@command
 def show(folder: Path, as_json: bool) -> None:
     """List the backups in FOLDER, the oldest first. This does not verify them."""
     found: list[tuple[Path, Manifest]] = []
@@ -68,7 +66,6 @@ def show(folder: Path, as_json: bool) -> None:
 @click.argument("file", type=_FILE)
 @click.option("--cluster-key-file", type=_FILE, help="Check which keys in it this cluster key decrypts.")
 @json_option
-@command
 def verify(file: Path, cluster_key_file: Path | None, as_json: bool) -> None:
     """Verify every byte and every row of a backup FILE, and show what it contains."""
     found = verify_backup(file, cluster_key_file)

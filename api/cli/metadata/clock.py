@@ -4,7 +4,7 @@ import click
 import trio
 
 from api.cli.options import config_of, dir_option, json_option, yes_option
-from api.cli.output import command, confirm, print_json, say
+from api.cli.output import confirm, print_json, say
 from api.cli.session import operate_members
 from api.http.timestamps import iso_second
 from cluster.errors import Refused
@@ -19,7 +19,6 @@ from metaraft.protocol.queries.chunks import GetSpace
 @yes_option
 @json_option
 @dir_option()
-@command
 def clock(confirms: bool, yes: bool, as_json: bool, directory: str | None) -> None:
     """Show the time by which retention ends and objects expire.
 

@@ -4,7 +4,6 @@ import click
 import trio
 
 from api.cli.options import config_of, dir_option
-from api.cli.output import command
 from api.cli.session import operate_members
 from cluster.errors import OutcomeUnknown, Refused, Unavailable
 from metaraft.members.operator import CHANGE_S, Member, Operator
@@ -27,7 +26,6 @@ _NEXT = 0
     help="Raise it by one, or to LEVEL, which does nothing if that is reached.",
 )
 @dir_option()
-@command
 def level(wanted: int | None, directory: str | None) -> None:
     """Show the cluster's feature level, and the version of each member's program.
 

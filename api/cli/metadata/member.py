@@ -6,7 +6,7 @@ import click
 
 from api.cli.grammar import Renamed, Verbs
 from api.cli.options import config_of, dir_option, json_option, yes_option
-from api.cli.output import command, confirm, print_json, say
+from api.cli.output import confirm, print_json, say
 from api.cli.session import operate_members
 from api.cli.sharing import certify_node
 from api.client.progress import shown
@@ -35,7 +35,6 @@ def member() -> None:
 @member.command(name="list")
 @dir_option()
 @json_option
-@command
 def list_members(directory: str | None, as_json: bool) -> None:
     """Show the voters, the leader, and the replication lag of each member."""
     members = operate_members(config_of(directory), Operator.members)
@@ -65,7 +64,6 @@ def _print(member: Member) -> None:
 @member.command(name="move-leader")
 @click.argument("name")
 @dir_option()
-@command
 def move_leader(name: str, directory: str | None) -> None:
     """Make member NAME the leader."""
     config = config_of(directory)
@@ -95,7 +93,6 @@ def move_leader(name: str, directory: str | None) -> None:
 @click.option("--new-successor", is_flag=True, help="Abandon the successor of an unfinished replacement for a new one.")
 @dir_option()
 @yes_option
-@command
 def replace(name: str, address: str, other_host: bool, new_successor: bool, directory: str | None, yes: bool) -> None:
     """Replace metadata member NAME with an empty one while the cluster runs: after disk loss or corruption, or to
     change hosts.
@@ -226,7 +223,6 @@ def needed(membership: Membership, node: MemberConfig) -> str:
     help="Its address, if not the one in cluster.toml.",
 )
 @dir_option()
-@command
 def prepare(name: str, incarnation: str, listen: str, directory: str | None) -> None:
     """On its new host, create the folder of NAME's successor, with the INCARNATION from `replace --other-host`."""
     config = config_of(directory)

@@ -9,7 +9,7 @@ import msgspec
 
 from api.cli.metadata.verified import KEYS_SHOWN_MAX, Key, Verified, needed_cluster_keys, verify_backup
 from api.cli.options import dir_option, directory_argument, json_option, shape_of, shape_options
-from api.cli.output import command, print_json, say
+from api.cli.output import print_json, say
 from api.client.endpoint import directory_of
 from api.client.progress import shown
 from chunkd.adopt import adopt as adopt_disk
@@ -38,7 +38,6 @@ from cluster.local.supervisor import RUN_NAME, locked
 )
 @shape_options("New, empty disks (default none: the old disks are adopted).")
 @json_option
-@command
 def restore(
     file: Path,
     directory: str,
@@ -105,7 +104,6 @@ def _print_restored(made: Config, found: Verified, lost: list[Key], folder: Path
 @click.option("--name", help="Name of the disk (default: its old one).")
 @click.option("--from", "owner", help="Id of the cluster that has it now, if that is not the one of the backup.")
 @json_option
-@command
 def adopt(folder: Path, directory: str | None, name: str | None, owner: str | None, as_json: bool) -> None:
     """Move the disk in FOLDER from the old cluster to the restored one, permanently."""
     base = directory_of(directory)

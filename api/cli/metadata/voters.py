@@ -6,7 +6,7 @@ import click
 
 from api.cli.local.new_node import free_addresses
 from api.cli.options import config_of, dir_option, yes_option
-from api.cli.output import command, confirm, say
+from api.cli.output import confirm, say
 from api.cli.session import operate_members
 from api.cli.sharing import certify_node
 from cluster.config import MEMBER, Config, MemberConfig
@@ -28,7 +28,6 @@ from metaraft.raft.membership import RESIZE_LEVEL, SLOTS_MAX, Membership, Remove
 @click.command()
 @click.option("--socket", default="", metavar="tcp:HOST:PORT", help="Its address (default: a free one on this host).")
 @dir_option()
-@command
 def add(socket: str, directory: str | None) -> None:
     """Add a member on this host. New members begin to vote in pairs: one voter becomes three, and three become five.
 
@@ -48,7 +47,6 @@ def add(socket: str, directory: str | None) -> None:
 @click.argument("name")
 @dir_option()
 @yes_option
-@command
 def remove(name: str, directory: str | None, yes: bool) -> None:
     """Remove member NAME for good. Its folder is not deleted.
 

@@ -10,7 +10,7 @@ from api.cli.grammar import Verbs
 from api.cli.monitoring.dashboard import dashboard as build_dashboard
 from api.cli.monitoring.targets import Node, find_targets, hosts_of, unreachable
 from api.cli.options import dir_option
-from api.cli.output import command, print_json, say
+from api.cli.output import print_json, say
 from api.client.endpoint import existing_directory, find
 from api.client.http import Client, decode
 from api.operator.metrics.token import PREFIX, derived_tokens
@@ -36,7 +36,6 @@ def metrics() -> None:
 
 
 @metrics.command()
-@command
 def dashboard() -> None:
     """Print the Grafana dashboard (JSON)."""
     print_json(build_dashboard())
@@ -44,7 +43,6 @@ def dashboard() -> None:
 
 @metrics.command()
 @click.option("--docs", default="docs", show_default=True, help="URL or folder where the linked pages are.")
-@command
 def alerts(docs: str) -> None:
     """Print the alert rules for Prometheus (YAML)."""
     text = ALERTS.read_text(encoding="utf-8")
@@ -53,7 +51,6 @@ def alerts(docs: str) -> None:
 
 @metrics.command("scrape-config")
 @dir_option("the running cluster")
-@command
 def scrape_config(directory: str | None) -> None:
     """Print the scrape configuration for Prometheus (YAML), with all hosts. Creates the token for it, if there is
     none."""

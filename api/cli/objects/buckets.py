@@ -14,7 +14,7 @@ from api.cli.objects.caching import describe_caching, set_caching, takes_caching
 from api.cli.objects.rewrites import describe_rewriting, encrypt_existing, show_plan, takes_rewrite
 from api.cli.objects.watch import describe_feed, switch_feed
 from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster
-from api.cli.output import Skipped, command, print_json
+from api.cli.output import Skipped, print_json
 from api.cli.quotas import describe_quota, quota_body, takes_quota
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, multipart, names
@@ -45,7 +45,6 @@ def put_json(client: Client, path: str, query: dict[str, str] | None = None, /, 
 @click.option("--copies", type=_COPIES, help="Replicas of each object; default: those of the cluster.")
 @_takes_coding
 @reaches_cluster
-@command
 def mb(
     bucket: str, copies: int | None, coded: str | None, directory: str | None, endpoint: str | None, as_json: bool
 ) -> None:
@@ -70,7 +69,6 @@ def _scheme_body(copies: int | None, coded: str | None) -> dict[str, object]:
 @click.option("--force", is_flag=True, help="With --recursive, also remove its snapshots and its history.")
 @bypass_option
 @reaches_cluster
-@command
 def rb(
     bucket: str, recursive: bool, force: bool, bypass: bool, directory: str | None, endpoint: str | None, as_json: bool
 ) -> None:
@@ -128,7 +126,6 @@ def _empty(client: Client, bucket: names.Name, locked: Skipped, *, bypass: bool)
 @click.option("--versions", is_flag=True, help="List versions and delete markers, the newest of a key first.")
 @click.option("-l", "--long", is_flag=True, help="Also show the storage class.")
 @reaches_cluster
-@command
 def ls(
     name: str, recursive: bool, versions: bool, long: bool, directory: str | None, endpoint: str | None, as_json: bool
 ) -> None:
@@ -202,7 +199,6 @@ def _list_versions(client: Client, where: names.Name, delimiter: str, *, long: b
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("change", type=click.Choice(list(_STATES)), required=False)
 @reaches_cluster
-@command
 def versioning(bucket: str, change: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Show, enable or suspend versioning of BUCKET."""
     path = bucket_path(bucket) + "/versioning"
@@ -215,7 +211,6 @@ def versioning(bucket: str, change: str | None, directory: str | None, endpoint:
 @click.command("show", short_help="Show the size and the settings of a bucket.")
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @reaches_cluster
-@command
 def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Show the usage, the quota, the copies or the coding, and the access mode of bucket NAME."""
     with client_of(directory, endpoint) as client:
@@ -293,7 +288,6 @@ def describe_lock(found: dict[str, Any]) -> str:
 @takes_rewrite
 @takes_quota
 @reaches_cluster
-@command
 def set_bucket(
     name: str,
     copies: int | None,

@@ -21,7 +21,7 @@ from api.cli.objects.objects import (
     upload,
 )
 from api.cli.options import reaches_cluster, refuse_version_of_many, version_option
-from api.cli.output import command, print_json, say
+from api.cli.output import print_json, say
 from api.cli.shell.names import complete_name_or_file
 from api.client import listings, multipart, names, objects, parts
 from api.client.encryption import require_encryption
@@ -44,7 +44,6 @@ _NO_BUCKET = ("NoSuchBucket", "InvalidBucketName", "InvalidKey")
 @class_option
 @encryption_options(writes=True, copies=True)
 @reaches_cluster
-@command
 def cp(
     source: str,
     target: str,

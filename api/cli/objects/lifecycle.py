@@ -12,7 +12,7 @@ import msgspec
 
 from api.cli.grammar import Renamed, Verbs
 from api.cli.options import BUCKET, TEXT, Size, client_of, reaches_cluster, read_document, with_options, yes_option
-from api.cli.output import command, confirm, print_json, say
+from api.cli.output import confirm, print_json, say
 from api.cli.shell.names import complete_bucket, complete_file
 from api.client.http import Client, Response
 from api.client.paths import bucket_path
@@ -96,7 +96,6 @@ def lifecycle() -> None:
 @_rule_options
 @yes_option
 @reaches_cluster
-@command
 def set_rules(bucket: str, yes: bool, directory: str | None, endpoint: str | None, as_json: bool, **given: Any) -> None:
     """Add a rule to BUCKET, or replace all its rules by those in FILE.
 
@@ -130,7 +129,6 @@ def set_rules(bucket: str, yes: bool, directory: str | None, endpoint: str | Non
 @lifecycle.command("list")
 @_bucket
 @reaches_cluster
-@command
 def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Print the rules of BUCKET and their latest scan. `set` accepts the output of --json."""
     with client_of(directory, endpoint) as client:
@@ -153,7 +151,6 @@ def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool
     "--rule", "rule_id", cls=Renamed, formerly="--id", metavar="NAME", type=TEXT, help="Only the rule of this name."
 )
 @reaches_cluster
-@command
 def remove(bucket: str, rule_id: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Remove all rules of BUCKET, or one of them."""
     with client_of(directory, endpoint) as client:
@@ -175,7 +172,6 @@ def remove(bucket: str, rule_id: str | None, directory: str | None, endpoint: st
 @click.option("--in-days", type=click.IntRange(0, 999_999), default=0, metavar="DAYS", help="As of that later day.")
 @click.option("--summary", is_flag=True, help="Print only the totals.")
 @reaches_cluster
-@command
 def plan(
     bucket: str, in_days: int, summary: bool, directory: str | None, endpoint: str | None, as_json: bool, **given: Any
 ) -> None:

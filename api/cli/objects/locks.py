@@ -17,7 +17,7 @@ from api.cli.options import (
     version_option,
     yes_option,
 )
-from api.cli.output import Skipped, command, confirm, print_json, say
+from api.cli.output import Skipped, confirm, print_json, say
 from api.cli.shell.names import complete_bucket, complete_name
 from api.cli.times import read_end
 from api.client import listings, names, objects
@@ -48,7 +48,6 @@ def lock() -> None:
 @_compliance
 @yes_option
 @reaches_cluster
-@command
 def enable(
     bucket: str,
     days: int | None,
@@ -87,7 +86,6 @@ def enable(
 @click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
 @_version
 @reaches_cluster
-@command
 def show(name: str, version: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Show the default retention of a bucket, or the retention and legal hold of an object."""
     where = names.parse(name) if version is None else names.with_key(name, version)
@@ -121,7 +119,6 @@ def show(name: str, version: str | None, directory: str | None, endpoint: str | 
 @_version
 @yes_option
 @reaches_cluster
-@command
 def set_retention(
     name: str,
     days: int | None,
@@ -162,7 +159,6 @@ def set_retention(
 @_recursive
 @_version
 @reaches_cluster
-@command
 def clear(
     name: str,
     bypass: bool,
@@ -197,7 +193,6 @@ def _hold_command(command_name: str, method: str, done: str, text: str) -> None:
     @_recursive
     @_version
     @reaches_cluster
-    @command
     def change_hold(
         name: str, recursive: bool, version: str | None, directory: str | None, endpoint: str | None, as_json: bool
     ) -> None:

@@ -11,7 +11,7 @@ import click
 
 from api.cli.objects.encryption_options import encryption_options
 from api.cli.options import Size, bypass_option, client_of, reaches_cluster, refuse_version_of_many, version_option
-from api.cli.output import Skipped, command, meter, print_json, say
+from api.cli.output import Skipped, meter, print_json, say
 from api.cli.shell.names import complete_file, complete_name
 from api.client import comparison, listings, multipart, names, objects, parts
 from api.client.encryption import require_encryption
@@ -45,7 +45,6 @@ class_option = click.option(
 @class_option
 @encryption_options(writes=True)
 @reaches_cluster
-@command
 def put(
     source: str,
     target: str,
@@ -179,7 +178,6 @@ def files_below(folder: Path, target: names.Name, skipped: Skipped) -> tuple[lis
 @version_option()
 @encryption_options()
 @reaches_cluster
-@command
 def get(
     source: str,
     target: str,
@@ -333,7 +331,6 @@ def report(lines: Callable[[], Iterator[str]], notes: Sequence[str] = (), *, qui
 @version_option()
 @encryption_options()
 @reaches_cluster
-@command
 def cat(
     name: str,
     version: str | None,
@@ -353,7 +350,6 @@ def cat(
 @version_option("Delete this version permanently.")
 @bypass_option
 @reaches_cluster
-@command
 def rm(
     name: str,
     recursive: bool,
@@ -383,7 +379,6 @@ def rm(
 @version_option()
 @encryption_options()
 @reaches_cluster
-@command
 def stat(
     name: str,
     version: str | None,

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from api.cli.grammar import Verbs, variant
 from api.cli.lag import describe_lag
 from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster
-from api.cli.output import command, print_json, say
+from api.cli.output import print_json, say
 from api.cli.shell.names import complete_bucket
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
@@ -32,7 +32,6 @@ _POLL_S = 0.5
 @click.option("--remove", is_flag=True, help="Stop replicating, to TARGET or to all targets. The replicas stay.")
 @click.option("--wait", is_flag=True, help="Return when the targets have everything; fail if a version has failed.")
 @reaches_cluster
-@command
 def replicate(
     bucket: str,
     target: str | None,

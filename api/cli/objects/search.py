@@ -10,7 +10,7 @@ import click
 
 from api.cli.grammar import Renamed
 from api.cli.options import Duration, Size, client_of, reaches_cluster
-from api.cli.output import command, print_json
+from api.cli.output import print_json
 from api.cli.shell.names import complete_name
 from api.client import listings, names, objects
 from api.client.http import Client
@@ -35,7 +35,6 @@ from cluster.text import human_bytes
 @click.option("--older", type=Duration(), metavar="TIME", help="Stored longer ago than 12h, 30d, ...")
 @click.option("--newer", type=Duration(), metavar="TIME", help="Stored less long ago than this.")
 @reaches_cluster
-@command
 def find(where: str, directory: str | None, endpoint: str | None, as_json: bool, **conditions: Any) -> None:
     """List objects by name, size and age.
 
@@ -80,7 +79,6 @@ def _meets(
 @click.command()
 @click.argument("where", metavar="[BUCKET[/PREFIX]]", default="", shell_complete=complete_name)
 @reaches_cluster
-@command
 def du(where: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Show the number and the total size of objects.
 

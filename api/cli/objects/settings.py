@@ -9,7 +9,7 @@ import msgspec
 from api.cli.grammar import Verbs
 from api.cli.objects import s3_documents
 from api.cli.options import BUCKET, TEXT, reaches_cluster, read_document, version_option
-from api.cli.output import command, print_json
+from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket, complete_file, complete_name
 from api.client import names
 from api.client.endpoint import find
@@ -32,7 +32,6 @@ def _tagged(name: str, version: str | None) -> names.Name:
 @click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
 @_version
 @reaches_cluster
-@command
 def show_tags(name: str, version: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Print the tags of an object or a bucket, one KEY=VALUE a line."""
     tags: dict[str, str] = {}
@@ -55,7 +54,6 @@ def show_tags(name: str, version: str | None, directory: str | None, endpoint: s
 @click.argument("tags", metavar="KEY=VALUE...", type=TEXT, nargs=-1, required=True)
 @_version
 @reaches_cluster
-@command
 def set_tags(
     name: str, tags: tuple[str, ...], version: str | None, directory: str | None, endpoint: str | None, as_json: bool
 ) -> None:
@@ -78,7 +76,6 @@ def set_tags(
 @click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
 @_version
 @reaches_cluster
-@command
 def remove_tags(name: str, version: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Remove all tags of an object or a bucket."""
     s3_documents.request(find(directory, endpoint), "DELETE", _tagged(name, version), "tagging")
@@ -125,7 +122,6 @@ _ELEMENTS = {
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("file", shell_complete=complete_file)
 @reaches_cluster
-@command
 def set_cors(bucket: str, file: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Make FILE (or standard input, -) the CORS rules of BUCKET: JSON as for the AWS CLI, or XML."""
     text = read_document(file, "CORS rules")
@@ -154,7 +150,6 @@ def _to_xml(text: bytes, file: str) -> bytes:
 @cors.command("show")
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @reaches_cluster
-@command
 def show_cors(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Print the CORS rules of BUCKET as JSON, which `set` accepts."""
     del as_json  # it is JSON anyway
@@ -174,7 +169,6 @@ def _rule(element: ET.Element) -> dict[str, Any]:
 @cors.command("remove")
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @reaches_cluster
-@command
 def remove_cors(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Remove the CORS rules of BUCKET."""
     s3_documents.request(find(directory, endpoint), "DELETE", names.Name(bucket, ""), "cors")

@@ -26,7 +26,7 @@ import click
 from api.cli.objects.equal_files import EqualFiles, equal_files
 from api.cli.objects.objects import fetch_each, files_below, keys_of_files, require_objects_below
 from api.cli.options import reaches_cluster
-from api.cli.output import Skipped, command, meter, print_json, say
+from api.cli.output import Skipped, meter, print_json, say
 from api.cli.shell.names import complete_name_or_file
 from api.client import comparison, multipart, names, objects
 from api.client.endpoint import Access, find
@@ -72,7 +72,6 @@ class Result:
 @click.option("--checksum", is_flag=True, help="Compare all files by checksum; else those that may have changed.")
 @click.option("-n", "--dry-run", is_flag=True, help="Print what would be done, and change nothing.")
 @reaches_cluster
-@command
 def sync(
     source: str,
     target: str,

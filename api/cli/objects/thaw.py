@@ -4,7 +4,7 @@ import click
 import msgspec
 
 from api.cli.options import client_of, object_or_prefix, reaches_cluster, version_option
-from api.cli.output import command, print_json
+from api.cli.output import print_json
 from api.cli.shell.names import complete_name
 from api.client import listings, names
 from api.client.http import Client, decode
@@ -23,7 +23,6 @@ from metaraft.protocol.commands.lifecycle import RESTORE_DAYS_MAX
 @click.option("-r", "--recursive", is_flag=True, help="All archived objects below BUCKET/PREFIX.")
 @version_option()
 @reaches_cluster
-@command
 def thaw(
     name: str,
     days: int,

@@ -4,7 +4,7 @@ import click
 
 from api.cli.grammar import Verbs
 from api.cli.options import BUCKET, client_of, reaches_cluster
-from api.cli.output import command, print_json
+from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, names
 from api.client.paths import upload_path
@@ -19,7 +19,6 @@ def uploads() -> None:
 @uploads.command("list")
 @click.argument("name", shell_complete=complete_name)
 @reaches_cluster
-@command
 def ls(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List uploads of BUCKET[/PREFIX]: time of creation, id, key."""
     with client_of(directory, endpoint) as client:
@@ -36,7 +35,6 @@ def ls(name: str, directory: str | None, endpoint: str | None, as_json: bool) ->
 @click.argument("key")
 @click.argument("upload_id", metavar="ID")
 @reaches_cluster
-@command
 def abort(bucket: str, key: str, upload_id: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Abort the upload ID of KEY, and delete its parts."""
     name = names.Name(bucket, key)

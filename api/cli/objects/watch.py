@@ -7,7 +7,7 @@ import click
 import msgspec
 
 from api.cli.options import client_of, reaches_cluster
-from api.cli.output import command, say
+from api.cli.output import say
 from api.cli.shell.names import complete_name
 from api.cli.times import read_time
 from api.client import names
@@ -31,7 +31,6 @@ _RETRY_S = 1.0
 )
 @click.option("--no-wait", is_flag=True, help="End after the changes that have happened so far.")
 @reaches_cluster
-@command
 def watch(
     name: str, since: str | None, no_wait: bool, directory: str | None, endpoint: str | None, as_json: bool
 ) -> None:

@@ -9,7 +9,7 @@ import click
 from api.cli.objects.buckets import put_json
 from api.cli.objects.sync import Options, Result, upload
 from api.cli.options import BUCKET, TEXT, reaches_cluster
-from api.cli.output import command, meter, print_json, say
+from api.cli.output import meter, print_json, say
 from api.cli.shell.names import complete_bucket
 from api.client.endpoint import find
 from api.client.http import Client, decode
@@ -34,7 +34,6 @@ _INDEX, _ERROR = "index.html", "404.html"
 @click.option("--public", is_flag=True, help="Make a bucket public although it has objects already.")
 @click.option("--off", is_flag=True, help="Stop serving the website. The objects and their access stay.")
 @reaches_cluster
-@command
 def website(
     bucket: str,
     folder: Path | None,

@@ -9,7 +9,7 @@ from cryptography import x509
 from api.cli.grammar import Verbs
 from api.cli.local.first_start import advice_for_clients
 from api.cli.options import config_of, dir_option
-from api.cli.output import command, say
+from api.cli.output import say
 from api.cli.sharing import Sharing
 from api.host_sync.items import CERTIFICATE, CERTIFICATE_USE, SETTING, read_item
 from cluster.config import Config
@@ -28,7 +28,6 @@ def certificate() -> None:
 
 @certificate.command("list")
 @dir_option("the cluster")
-@command
 def list_certificate(directory: str | None) -> None:
     """Show the names, the issuer and the expiry of this host's certificate."""
     _show(config_of(directory))
@@ -38,7 +37,6 @@ def list_certificate(directory: str | None) -> None:
 @click.argument("chain", metavar="CERTIFICATE", type=_FILE)
 @click.argument("key", type=_FILE)
 @dir_option("the cluster")
-@command
 def set_certificate(chain: Path, key: Path, directory: str | None) -> None:
     """Give all hosts a CERTIFICATE of your own and its private KEY, both PEM files.
 
@@ -54,7 +52,6 @@ def set_certificate(chain: Path, key: Path, directory: str | None) -> None:
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option("--new-authority", is_flag=True, help="Also replace the authority; clients must then trust the new one.")
 @dir_option("the cluster")
-@command
 def renew(names: tuple[str, ...], new_authority: bool, directory: str | None) -> None:
     """Let the cluster issue the certificate, valid for its present names and each NAME or address."""
     config = config_of(directory)

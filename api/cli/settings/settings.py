@@ -12,7 +12,7 @@ import msgspec
 
 from api.cli.grammar import Verbs
 from api.cli.options import config_of, dir_option, json_option
-from api.cli.output import command, print_json, say
+from api.cli.output import print_json, say
 from api.cli.sharing import Sharing
 from api.host_sync.items import SETTING
 from cluster.config import Config, toml_value
@@ -33,7 +33,6 @@ def settings() -> None:
 @click.option("--all", "with_defaults", is_flag=True, help="Also the settings that have their default.")
 @dir_option("the cluster")
 @json_option
-@command
 def list_settings(with_defaults: bool, directory: str | None, as_json: bool) -> None:
     """List the shared settings as this host has them. `trilith status` names a host that differs."""
     config, defaults = config_of(directory), Config(format=1, cluster_id="")
@@ -58,7 +57,6 @@ def list_settings(with_defaults: bool, directory: str | None, as_json: bool) -> 
     help="File with sections of cluster.toml, such as [[oidc]]. Each replaces the whole section.",
 )
 @dir_option("the cluster")
-@command
 def set_settings(assignments: tuple[str, ...], file: Path | None, directory: str | None) -> None:
     """Change settings on all hosts, for example s3.region=eu-west-1 or s3.domains=a.example,b.example.
 
@@ -85,7 +83,6 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, directory: str
 @settings.command("remove")
 @click.argument("keys", metavar="KEY...", nargs=-1, required=True)
 @dir_option("the cluster")
-@command
 def remove_settings(keys: tuple[str, ...], directory: str | None) -> None:
     """Return settings to their defaults on all hosts."""
     config = config_of(directory)

@@ -18,7 +18,7 @@ import msgspec
 
 from api.cli.grammar import Verbs
 from api.cli.options import config_of, dir_option
-from api.cli.output import command, say
+from api.cli.output import say
 from api.cli.session import operate
 from api.cli.sharing import Sharing
 from api.data.space import disks_in_use
@@ -54,7 +54,6 @@ def cluster_key() -> None:
 
 @cluster_key.command("list")
 @dir_option("the cluster")
-@command
 def show(directory: str | None) -> None:
     """List the cluster keys of this host, by a hash of each, once all its API processes use them."""
     config = config_of(directory)
@@ -69,7 +68,6 @@ def show(directory: str | None) -> None:
 
 @cluster_key.command()
 @dir_option("the cluster")
-@command
 def add(directory: str | None) -> None:
     """Add the next key. Only a cluster of several hosts below feature level 3 needs this step.
 
@@ -90,7 +88,6 @@ def add(directory: str | None) -> None:
 
 @cluster_key.command()
 @dir_option("the cluster")
-@command
 def rotate(directory: str | None) -> None:
     """Replace the cluster key on all hosts, and encrypt all secret keys and named keys with the new one."""
     config = config_of(directory)
@@ -126,7 +123,6 @@ def rotate(directory: str | None) -> None:
 @cluster_key.command("remove")
 @dir_option("the cluster")
 @click.option("--end-sessions", is_flag=True, help="End the temporary credentials that need them, up to 36 hours old.")
-@command
 def remove(directory: str | None, end_sessions: bool) -> None:
     """Remove the former keys from all hosts, once nothing needs them."""
     config = config_of(directory)

@@ -10,7 +10,7 @@ import msgspec
 from api.access.rights import POLICY_NAME, Grant, policy_of, rights_in, rights_of
 from api.cli.grammar import Verbs
 from api.cli.options import TEXT, client_of, reaches_cluster
-from api.cli.output import command, print_json
+from api.cli.output import print_json
 from api.cli.users.iam import Iam
 from api.cli.users.keys import PairsRights, rights_body, takes_rights
 from api.client.paths import bucket_path
@@ -31,7 +31,6 @@ def group() -> None:
 
 @group.command("list")
 @reaches_cluster
-@command
 def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List the groups with their rights and users."""
     with Iam(directory, endpoint) as iam:
@@ -48,7 +47,6 @@ def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
 @click.argument("users", metavar="[USER]...", type=TEXT, nargs=-1)
 @takes_rights
 @reaches_cluster
-@command
 def add(
     name: str, users: tuple[str, ...], directory: str | None, endpoint: str | None, as_json: bool, **rights: Any
 ) -> None:
@@ -70,7 +68,6 @@ def add(
 @click.option("--remove-user", "removed", type=TEXT, multiple=True, metavar="USER", help="Repeat it for several.")
 @takes_rights
 @reaches_cluster
-@command
 def change(
     name: str,
     added: tuple[str, ...],
@@ -96,7 +93,6 @@ def change(
 @group.command()
 @_name
 @reaches_cluster
-@command
 def remove(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Remove the group NAME. Its users stay, without its rights."""
     with Iam(directory, endpoint) as iam:

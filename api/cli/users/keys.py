@@ -20,7 +20,7 @@ import msgspec
 
 from api.cli.grammar import Verbs
 from api.cli.options import TEXT, Duration, config_of, dir_option, operator_client, reaches_operator
-from api.cli.output import command, print_json
+from api.cli.output import print_json
 from api.client.http import Client, decode
 from api.client.progress import shown
 from api.operator.schema import DetailedUserEntry, KeyDetails, UserPage
@@ -114,7 +114,6 @@ def key() -> None:
 @key.command("list")
 @click.argument("name", metavar="[USER]", type=TEXT, required=False)
 @reaches_operator
-@command
 def show(name: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List the access keys of USER, or of all users."""
     with operator_client(directory, endpoint) as client:
@@ -133,7 +132,6 @@ def show(name: str | None, directory: str | None, endpoint: str | None, as_json:
 @click.argument("name", type=TEXT)
 @takes_key
 @reaches_operator
-@command
 def add(name: str, directory: str | None, endpoint: str | None, as_json: bool, **options: Any) -> None:
     """Add a key to user NAME. A generated secret is shown only once.
 
@@ -150,7 +148,6 @@ def add(name: str, directory: str | None, endpoint: str | None, as_json: bool, *
 @click.option("--active/--inactive", default=None, help="Whether requests with it are accepted.")
 @click.option("--expires", type=Duration(never=True), metavar="TIME", help="It ends after 12h, 30d, ..., or never.")
 @reaches_operator
-@command
 def change(
     access_key: str,
     active: bool | None,
@@ -173,7 +170,6 @@ def change(
 @key.command("remove")
 @click.argument("access_key", type=TEXT)
 @reaches_operator
-@command
 def rm(access_key: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Remove the key ACCESS_KEY."""
     with operator_client(directory, endpoint) as client:
@@ -185,7 +181,6 @@ def rm(access_key: str, directory: str | None, endpoint: str | None, as_json: bo
 @click.option("--secret-key-file", help="File with the new secret key, or - for standard input (default: generated).")
 @click.option("--revoke", is_flag=True, help="End the old secret key at once, and all that was made with it.")
 @dir_option("the cluster")
-@command
 def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None) -> None:
     """Replace the secret key of the root key on all hosts, while the cluster runs.
 

@@ -10,7 +10,7 @@ import click
 
 from api.cli.grammar import Verbs
 from api.cli.options import TEXT, operator_client, reaches_operator, read_document, with_options, yes_option
-from api.cli.output import command, confirm, meter, print_json, say
+from api.cli.output import confirm, meter, print_json, say
 from api.client.http import Client, decode
 from api.client.progress import shown
 from api.kms.schema import NamedKeyEntry, NamedKeyList
@@ -52,7 +52,6 @@ def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 @click.argument("name", type=TEXT)
 @_takes_settings
 @reaches_operator
-@command
 def add(name: str, directory: str | None, endpoint: str | None, as_json: bool, **options: Any) -> None:
     """Create the key NAME, in the cluster or in Vault.
 
@@ -68,7 +67,6 @@ def add(name: str, directory: str | None, endpoint: str | None, as_json: bool, *
 @click.argument("name", type=TEXT)
 @_takes_settings
 @reaches_operator
-@command
 def change(name: str, directory: str | None, endpoint: str | None, as_json: bool, **options: Any) -> None:
     """Replace the users of the key NAME, or its address or credentials in Vault."""
     body = _body(**options)
@@ -79,7 +77,6 @@ def change(name: str, directory: str | None, endpoint: str | None, as_json: bool
 
 @kms.command("list")
 @reaches_operator
-@command
 def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List the keys, and count the objects of each."""
     with operator_client(directory, endpoint) as client:
@@ -97,7 +94,6 @@ def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
 @click.argument("name", type=TEXT)
 @click.option("--no-wait", is_flag=True, help="Do not wait until all objects are rewrapped.")
 @reaches_operator
-@command
 def rotate(name: str, no_wait: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Add a version to the key NAME, and wrap the keys of its objects with it. No data moves.
 
@@ -117,7 +113,6 @@ def rotate(name: str, no_wait: bool, directory: str | None, endpoint: str | None
 @kms.command()
 @click.argument("name", type=TEXT)
 @reaches_operator
-@command
 def disable(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Refuse all reads and writes under the key NAME, until it is enabled."""
     _change(name, {"enabled": False}, directory, endpoint, as_json=as_json)
@@ -126,7 +121,6 @@ def disable(name: str, directory: str | None, endpoint: str | None, as_json: boo
 @kms.command()
 @click.argument("name", type=TEXT)
 @reaches_operator
-@command
 def enable(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Allow the use of the key NAME again."""
     _change(name, {"enabled": True}, directory, endpoint, as_json=as_json)
@@ -137,7 +131,6 @@ def enable(name: str, directory: str | None, endpoint: str | None, as_json: bool
 @click.option("--in-use", is_flag=True, help="Also if objects use it. They are then unreadable for good.")
 @yes_option
 @reaches_operator
-@command
 def rm(name: str, in_use: bool, yes: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Remove the key NAME. A key that locked versions use is never removed."""
     try:

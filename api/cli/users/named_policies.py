@@ -5,7 +5,7 @@ from urllib.parse import unquote
 import click
 
 from api.cli.options import TEXT, reaches_cluster, read_document
-from api.cli.output import command, print_json
+from api.cli.output import print_json
 from api.cli.shell.names import complete_file
 from api.cli.users.iam import Iam
 from api.client.progress import shown
@@ -19,7 +19,6 @@ _BUILT_IN = "arn:aws:iam::aws:"
 
 @click.command()
 @reaches_cluster
-@command
 def show_all(directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List the named policies, and who has them."""
     with Iam(directory, endpoint) as iam:
@@ -38,7 +37,6 @@ def show_all(directory: str | None, endpoint: str | None, as_json: bool) -> None
 @click.argument("file", shell_complete=complete_file)
 @click.option("--force", is_flag=True, help="Replace the policy NAME if it exists, for all who have it.")
 @reaches_cluster
-@command
 def add(name: str, file: str, force: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Store FILE as the named policy NAME.
 
@@ -68,7 +66,6 @@ def _attachment(verb: str, text: str) -> click.Command:
     @click.option("--user", "users", type=TEXT, multiple=True, help="A user. Repeat it for several.")
     @click.option("--group", "groups", type=TEXT, multiple=True, help="A group. Repeat it for several.")
     @reaches_cluster
-    @command
     def run(
         name: str,
         users: tuple[str, ...],

@@ -15,7 +15,7 @@ from api.cli.options import (
     reaches_operator,
     read_document,
 )
-from api.cli.output import command, print_json
+from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket, complete_file
 from api.cli.users.iam import Iam
 from api.cli.users.named_policies import add, attach, detach, document_of, remove_policy, show_all
@@ -52,7 +52,6 @@ def _require_one(bucket: str | None, name: str | None) -> None:
     "--confirm-remove-self-bucket-access", "confirmed", is_flag=True, help="Even if you cannot change it again then."
 )
 @reaches_cluster
-@command
 def set_policy(
     bucket: str, file: str, confirmed: bool, directory: str | None, endpoint: str | None, as_json: bool
 ) -> None:
@@ -67,7 +66,6 @@ def set_policy(
 @policy.command()
 @_bucket_or_name
 @reaches_cluster
-@command
 def show(bucket: str | None, name: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Print the policy of BUCKET, or a named policy."""
     _require_one(bucket, name)
@@ -83,7 +81,6 @@ def show(bucket: str | None, name: str | None, directory: str | None, endpoint: 
 @policy.command("remove")
 @_bucket_or_name
 @reaches_cluster
-@command
 def rm(bucket: str | None, name: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Remove the policy of BUCKET, or a named policy."""
     _require_one(bucket, name)
@@ -102,7 +99,6 @@ def rm(bucket: str | None, name: str | None, directory: str | None, endpoint: st
 @click.option("--bucket", type=BUCKET, help="Check it as the policy of this bucket; default: of a user.")
 @click.option("--trust", is_flag=True, help="Check it as the trust policy of a role.")
 @reaches_operator
-@command
 def check(
     file: str, bucket: str | None, trust: bool, directory: str | None, endpoint: str | None, as_json: bool
 ) -> None:
@@ -128,7 +124,6 @@ def check(
     "--context", type=TEXT, multiple=True, metavar="KEY=VALUE", help="A condition key, such as aws:SourceIp=10.0.0.1."
 )
 @reaches_operator
-@command
 def explain(
     action: str,
     resource: str,

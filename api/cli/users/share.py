@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import click
 
 from api.cli.options import Duration, dir_option, json_option, version_option
-from api.cli.output import command, print_json, say
+from api.cli.output import print_json, say
 from api.cli.shell.names import complete_name
 from api.client import names, objects
 from api.client.endpoint import Access, find, require_endpoint
@@ -32,7 +32,6 @@ from cluster.config import FILE_NAME, load
     "from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY if they are set, else of the local cluster.",
 )
 @dir_option("a local cluster")
-@command
 def share(
     name: str,
     expires: int,

@@ -8,7 +8,7 @@ import click
 
 from api.cli.grammar import Renamed, Verbs
 from api.cli.options import TEXT, operator_client, reaches_operator
-from api.cli.output import command, print_json, say
+from api.cli.output import print_json, say
 from api.cli.quotas import describe_quota, quota_body, takes_quota
 from api.cli.users.keys import (
     PairsRights,
@@ -54,7 +54,6 @@ def user() -> None:
 @click.option("--display-name", type=TEXT, help="Name shown to other users (default: NAME).")
 @click.option("--email", type=TEXT, help="Email address.")
 @reaches_operator
-@command
 def add(
     name: str,
     no_rights: bool,
@@ -87,7 +86,6 @@ def add(
 @takes_rights
 @takes_quota
 @reaches_operator
-@command
 def change(
     name: str,
     buckets: tuple[str, ...],
@@ -126,7 +124,6 @@ def change(
 
 @user.command("list")
 @reaches_operator
-@command
 def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List users with their rights, ARNs and access keys."""
     with operator_client(directory, endpoint) as client:
@@ -147,7 +144,6 @@ def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
 @user.command("remove")
 @click.argument("name", type=TEXT)
 @reaches_operator
-@command
 def rm(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Remove a user and its keys. Its buckets stay, managed by root."""
     with operator_client(directory, endpoint) as client:

@@ -10,10 +10,13 @@ import sys
 
 import click
 import pytest
+from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.cli.output import command, exit_code, meter, print_json, say, unwrap_interrupt
+from api.cli.main import main
+from api.cli.options import json_option
+from api.cli.output import exit_code, meter, print_json, reporting_errors, say, unwrap_interrupt
 from api.client.progress import shown
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
@@ -42,7 +45,7 @@ def test_each_kind_of_error_has_its_exit_code(
 ) -> None:
     assert exit_code(error) == code
 
-    @command
+    @reporting_errors()
     def failing() -> None:
         raise error
 
@@ -56,12 +59,14 @@ def test_each_kind_of_error_has_its_exit_code(
 
 
 def test_json_output_includes_the_error(capsys: pytest.CaptureFixture[str]) -> None:
-    @command
+    @click.command()
+    @json_option
+    @reporting_errors()
     def failing(*, as_json: bool) -> None:
         raise Refused("NoSuchKey", "no key\n'x'", detail={"status": "404", "request_id": "r1"})
 
     with pytest.raises(SystemExit):
-        failing(as_json=True)
+        failing(["--json"])
     printed = capsys.readouterr()
     assert json.loads(printed.out) == {
         "error": {"kind": "refused", "code": "NoSuchKey", "message": "no key\n'x'", "request_id": "r1"}
@@ -70,11 +75,11 @@ def test_json_output_includes_the_error(capsys: pytest.CaptureFixture[str]) -> N
 
 
 def test_ctrl_c_and_usage_errors_have_their_own_exit_codes() -> None:
-    @command
+    @reporting_errors()
     def interrupted() -> None:
         raise KeyboardInterrupt
 
-    @command
+    @reporting_errors()
     def wrong() -> None:
         raise click.UsageError("no")
 
@@ -100,11 +105,11 @@ def test_an_interrupt_is_unwrapped_from_nurseries_and_other_groups_are_not(kind:
 @pytest.mark.probe
 def test_a_closed_pipe_ends_the_command_without_a_message() -> None:
     program = (
-        "from api.cli.output import command\n"
+        "from api.cli.output import reporting_errors\n"
         "import click\n"
         "def body():\n"
         "    while True: click.echo('x' * 4096)\n"
-        "command(body)()\n"
+        "reporting_errors()(body)()\n"
     )
     with subprocess.Popen(
         [sys.executable, "-P", "-c", program], stdout=subprocess.PIPE, stderr=subprocess.PIPE
@@ -190,3 +195,9 @@ def test_progress_is_shown_only_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -
 )
 def test_sizes_are_printed_with_units(count: int, text: str) -> None:
     assert human_bytes(count) == text
+
+
+def test_a_command_needs_no_code_of_its_own_to_report_an_error(tmp_path):
+    done = CliRunner().invoke(main, ["openapi", "rest", "--dir", str(tmp_path)])
+    assert isinstance(done.exception, SystemExit)
+    assert done.stderr.startswith("trilith: ")

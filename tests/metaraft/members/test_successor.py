@@ -8,13 +8,13 @@ from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import click
 import msgspec
 import pytest
 import trio
 from click.testing import CliRunner
 
-from api.cli.metadata.member import folder_to_be, needed, prepare, replace
+from api.cli.main import main
+from api.cli.metadata.member import folder_to_be, needed, replace
 from cluster.config import FILE_NAME, Config, MemberConfig, UnixAddress
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import RoleExit
@@ -249,12 +249,12 @@ async def test_on_another_host_only_the_expected_successor_is_created() -> None:
             assert not cluster.folder.exists()
 
 
-@pytest.mark.parametrize(("command", "arguments"), [(replace, ["meta-3", "--yes"]), (prepare, ["meta-3", FIRST])])
-def test_only_one_command_at_a_time_uses_a_members_folder(command: click.Command, arguments: list[str]) -> None:
+@pytest.mark.parametrize(("command", "arguments"), [("replace", ["meta-3", "--yes"]), ("prepare", ["meta-3", FIRST])])
+def test_only_one_command_at_a_time_uses_a_members_folder(command: str, arguments: list[str]) -> None:
     with cluster_folder() as config:
         node, folder = some_member(config)
         with sole_command(config, node):
-            done = CliRunner().invoke(command, [*arguments, "--dir", config.base])
+            done = CliRunner().invoke(main, ["member", command, *arguments, "--dir", config.base])
             assert done.exit_code == 1
             assert "ReplacementUnderWay" in done.stderr
         assert not folder.exists()

@@ -8,6 +8,7 @@ from click.testing import CliRunner
 from api.admin.check import replicas
 from api.admin.check.reading import Read, Unread
 from api.cli.check import command
+from api.cli.main import main
 from api.client.names import Name
 from chunkd.protocol.messages import Method
 from cluster.errors import Refused, Unavailable
@@ -95,4 +96,4 @@ def test_a_missing_bucket_has_the_exit_code_for_not_found(monkeypatch: pytest.Mo
 
     monkeypatch.setattr(command, "operate", operate)
     monkeypatch.setattr(command, "config_of", lambda _: None)
-    assert CliRunner().invoke(command.check, ["--read", "nosuch"]).exit_code == 3
+    assert CliRunner().invoke(main, ["check", "--read", "nosuch"]).exit_code == 3

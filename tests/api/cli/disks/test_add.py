@@ -6,8 +6,9 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-from api.cli.disks.add import add, find_unfinished
+from api.cli.disks.add import find_unfinished
 from api.cli.local.up import _with_chunkds
+from api.cli.main import main
 from cluster.config import FILE_NAME, Config, load
 from cluster.local.create import Shape
 from cluster.local.sections import remove_section
@@ -22,7 +23,7 @@ def config(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Config:
 
 
 def run(config: Config, *arguments: str) -> Result:
-    return CliRunner().invoke(add, [*arguments, "--dir", config.base])
+    return CliRunner().invoke(main, ["node", "add", *arguments, "--dir", config.base])
 
 
 def test_a_node_of_a_stopped_cluster_joins_at_its_next_start(config: Config) -> None:

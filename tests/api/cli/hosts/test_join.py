@@ -7,9 +7,9 @@ from click.testing import CliRunner
 
 from api.cli.disks.remove import remove_daemon
 from api.cli.hosts import join as module
-from api.cli.hosts.invite import invite
-from api.cli.hosts.join import STATE_FILE, _read_state, _retried, _run, join
+from api.cli.hosts.join import STATE_FILE, _read_state, _retried, _run
 from api.cli.hosts.protocol import Token, encode_token
+from api.cli.main import main
 from cluster.config import FILE_NAME, Config, MemberConfig, dump
 from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import CommandExit
@@ -20,7 +20,7 @@ NOBODY = encode_token(Token("127.0.0.1", 1, b"c" * 32, b"s" * 16, 0))
 def test_an_interrupted_host_keeps_its_keys(tmp_path: Path) -> None:
     folder = tmp_path / "data"
     for given in ([NOBODY], ["-"]):
-        done = CliRunner().invoke(join, [*given, str(folder)], input=f"{NOBODY}\n")
+        done = CliRunner().invoke(main, ["join", *given, str(folder)], input=f"{NOBODY}\n")
         assert (done.exit_code, "NoInvitation" in done.output) == (CommandExit.UNAVAILABLE, True), done.output
     state = _read_state(folder)
     assert state == _read_state(folder)
@@ -38,7 +38,7 @@ def test_a_host_joins_with_a_token_and_a_folder_without_other_keys(
     if file is not None:
         (tmp_path / file).touch()
     before = list(tmp_path.iterdir())
-    done = CliRunner().invoke(join, [token, str(tmp_path)])
+    done = CliRunner().invoke(main, ["join", token, str(tmp_path)])
     assert (done.exit_code, code in done.output) == (CommandExit.REFUSED, True), done.output
     assert list(tmp_path.iterdir()) == before
 
@@ -47,7 +47,7 @@ def test_a_cluster_on_one_machine_invites_nobody(tmp_path: Path) -> None:
     for listen, code in (("unix:run/m.sock", "OneMachine"), ("tcp:127.0.0.1:1", "OneMachine")):
         member = MemberConfig(name="meta-1", slot=1, incarnation="0", listen=listen, directory="m")
         (tmp_path / FILE_NAME).write_text(dump(Config(format=1, cluster_id="c", member=(member,))))
-        done = CliRunner().invoke(invite, ["--dir", str(tmp_path)])
+        done = CliRunner().invoke(main, ["host", "add", "--dir", str(tmp_path)])
         assert (done.exit_code, code in done.output) == (CommandExit.REFUSED, True), done.output
 
 

@@ -11,9 +11,10 @@ from click.testing import CliRunner
 
 from api.cli.hosts import host as autojoin
 from api.cli.hosts.exchange import InvitationServer, connected, make_context
-from api.cli.hosts.host import host, read_hosts, refuse_second_cluster
+from api.cli.hosts.host import read_hosts, refuse_second_cluster
 from api.cli.hosts.protocol import Joined, Noted, Request, Response, Token
 from api.cli.hosts.shared_secret import PORT, read_secret, shared_token
+from api.cli.main import main
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.node_keys.registry import KeyEntry, NodeKey, Registry
@@ -134,6 +135,8 @@ def test_a_wrong_list_or_secret_is_refused_before_anything_starts(
 ) -> None:
     (tmp_path / "secret").write_bytes(secret)
     folder = tmp_path / "data"
-    done = CliRunner().invoke(host, [str(folder), "--hosts", hosts, "--secret-file", str(tmp_path / "secret")])
+    done = CliRunner().invoke(
+        main, ["autojoin", str(folder), "--hosts", hosts, "--secret-file", str(tmp_path / "secret")]
+    )
     assert (done.exit_code, code in done.output) == (CommandExit.REFUSED, True), done.output
     assert not folder.exists()

@@ -8,7 +8,7 @@ import pytest
 import trio
 from click.testing import CliRunner, Result
 
-from api.cli.importing.s3_command import s3
+from api.cli.main import main
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from cluster.errors import Refused
@@ -23,7 +23,7 @@ async def two_clusters() -> AsyncIterator[tuple[Access, Access]]:
 
 
 def run(source: Access, target: Access, *arguments: str) -> Result:
-    return CliRunner().invoke(s3, [source.endpoint, "--endpoint", target.endpoint, *arguments])
+    return CliRunner().invoke(main, ["import", "s3", source.endpoint, "--endpoint", target.endpoint, *arguments])
 
 
 async def in_thread[T](function: Callable[..., T], *arguments: object) -> T:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from api.cli.importing.s3_command import s3
+from api.cli.main import main
 from api.client.endpoint import Access
 from tests.api.whole_cluster import ACCESS, SECRET
 
@@ -16,7 +16,9 @@ def md5(body: bytes) -> str:
 
 
 def run(source: Access, target: Access, *more: str) -> Result:
-    return CliRunner().invoke(s3, [source.endpoint, "odd", "--json", "--endpoint", target.endpoint, *more])
+    return CliRunner().invoke(
+        main, ["import", "s3", source.endpoint, "odd", "--json", "--endpoint", target.endpoint, *more]
+    )
 
 
 @pytest.fixture(autouse=True)

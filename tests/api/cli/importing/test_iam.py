@@ -10,8 +10,8 @@ import pytest
 import trio
 from click.testing import CliRunner
 
-from api.cli.importing.iam_command import iam
 from api.cli.importing.iam_export import convert_policy, read_export
+from api.cli.main import main
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from cluster.errors import Refused
@@ -117,7 +117,7 @@ async def test_users_keep_their_keys_and_rights(export: Path, monkeypatch: pytes
 
     def test(access: Access, operator: Access) -> None:
         line = [str(export), "--endpoint", access.endpoint, "--operator-endpoint", operator.endpoint, "--json"]
-        done = CliRunner().invoke(iam, line)
+        done = CliRunner().invoke(main, ["import", "iam", *line])
         found = json.loads(done.stdout)
         assert found["created"] == {"users": 4, "keys": 5, "groups": 1, "policies": 3}, found
         assert set(found["left_out"]) == {
@@ -146,7 +146,7 @@ async def test_users_keep_their_keys_and_rights(export: Path, monkeypatch: pytes
         with pytest.raises(Refused) as refused:
             allowed(access, "former", "former-secret", "GET", "/box/x")
         assert refused.value.code == "InvalidAccessKeyId"
-        again = json.loads(CliRunner().invoke(iam, line).stdout)
+        again = json.loads(CliRunner().invoke(main, ["import", "iam", *line]).stdout)
         assert set(again["created"].values()) == {0}
         assert len(again["existing"]) == 13
 
@@ -175,7 +175,7 @@ async def test_what_is_left_out_gives_nobody_more_rights(tmp_path: Path, monkeyp
     def test(access: Access, operator: Access) -> None:
         file = write_export(tmp_path / "x.zip", assets)
         line = [str(file), "--endpoint", access.endpoint, "--operator-endpoint", operator.endpoint]
-        assert CliRunner().invoke(iam, line).exit_code == 8
+        assert CliRunner().invoke(main, ["import", "iam", *line]).exit_code == 8
         for prefix in ("", "of-"):
             assert allowed(access, f"{prefix}fine", secret, "GET", "/")
             for name in names[2:]:
@@ -204,7 +204,7 @@ async def test_a_user_or_group_does_not_get_the_rights_of_one_that_is_spelt_othe
     def test(access, operator):
         file = write_export(tmp_path / "x.zip", assets)
         line = [str(file), "--endpoint", access.endpoint, "--operator-endpoint", operator.endpoint, "--json"]
-        left_out = json.loads(CliRunner().invoke(iam, line).stdout)["left_out"]
+        left_out = json.loads(CliRunner().invoke(main, ["import", "iam", *line]).stdout)["left_out"]
         assert left_out.keys() == {"user Ann", "group Dev", "member Ann of group ops"}
         assert not allowed(access, "ann", "the-secret", "GET", "/")
 

@@ -8,7 +8,7 @@ import trio
 from click.testing import CliRunner
 
 from api.cli.importing.listing import keys
-from api.cli.importing.s3_command import s3
+from api.cli.main import main
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from tests.api.cli.importing.odd_import import _environment, md5, run  # noqa: F401 - a fixture
@@ -37,7 +37,7 @@ async def test_a_bucket_with_a_reserved_name_does_not_stop_the_others() -> None:
     def test(target: Access) -> None:
         with odd_source({"x": Stored(b"x", md5(b"x"))}) as source:
             done = CliRunner().invoke(
-                s3, [source.endpoint, "a-s3alias", "odd", "--json", "--endpoint", target.endpoint]
+                main, ["import", "s3", source.endpoint, "a-s3alias", "odd", "--json", "--endpoint", target.endpoint]
             )
             found = json.loads(done.stdout)
             assert (done.exit_code, found["copied"], list(found["errors"])) == (8, 1, ["a-s3alias"])

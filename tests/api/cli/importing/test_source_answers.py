@@ -14,6 +14,7 @@ from api.cli.importing import s3_command
 from api.cli.importing.listing import keys
 from api.cli.importing.source import SourceClient
 from api.cli.importing.transfer import Copied, Transfer
+from api.cli.main import main
 from api.client.s3 import S3Client
 from api.s3.protocol import xml
 from tests.api.cli.importing.buckets import put
@@ -360,9 +361,9 @@ def test_all_pages_of_buckets_are_read_and_another_document_is_no_empty_store(he
 
     with odd_source({"a": stored(b"1")}, instead=instead) as source:
         words = [source.endpoint, "--json", "--endpoint", here._access.endpoint]
-        assert json.loads(CliRunner().invoke(s3_command.s3, words).stdout)["copied"] == 2
+        assert json.loads(CliRunner().invoke(main, ["import", "s3", *words]).stdout)["copied"] == 2
         pages[""] = xml.document("ListBucketResult", [])  # the answer if the host name is that of a bucket
-        assert json.loads(CliRunner().invoke(s3_command.s3, words).stdout)["error"]["code"] == "BadListing"
+        assert json.loads(CliRunner().invoke(main, ["import", "s3", *words]).stdout)["error"]["code"] == "BadListing"
 
 
 @with_cluster

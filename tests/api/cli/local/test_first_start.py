@@ -8,7 +8,8 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from api.cli.local.first_start import ROOT_VARIABLES, advice_for_clients, root_key, stale_url_advice
-from api.cli.local.up import _check_first_start, _new_shape, _options, init
+from api.cli.local.up import _check_first_start, _new_shape, _options
+from api.cli.main import main
 from cluster.config import FILE_NAME, S3Config, load
 from cluster.errors import Refused
 from cluster.identity import Credentials, read_credentials
@@ -28,7 +29,7 @@ def test_init_takes_disks_a_root_key_and_a_public_url(tmp_path: Path) -> None:
     folder, disks = tmp_path / "cluster", (str(tmp_path / "a"), str(tmp_path / "b"))
     options = [*_options({"disks": disks}), "--public-url", "https://s3.example.com:9000", "--tls-name", "10.1.1.1"]
     environment = dict(zip(ROOT_VARIABLES, ("admin", "long-secret"), strict=True))
-    done = CliRunner().invoke(init, [str(folder), *options], env=environment)
+    done = CliRunner().invoke(main, ["init", str(folder), *options], env=environment)
     assert done.exit_code == 0, done.output
     config = load(folder / FILE_NAME)
     assert tuple(node.directory for node in config.chunkd) == disks
@@ -57,10 +58,10 @@ def test_a_disk_with_other_files_is_refused_and_keeps_them(tmp_path: Path) -> No
     (tmp_path / "used").mkdir()
     (tmp_path / "used" / "photo").write_text("mine")
     line = [str(tmp_path / "cluster"), "--members", "1", "--disk", str(tmp_path / "empty"), "--disk"]
-    done = CliRunner().invoke(init, [*line, str(tmp_path / "used")])
+    done = CliRunner().invoke(main, ["init", *line, str(tmp_path / "used")])
     assert "is not empty" in done.output
     assert (tmp_path / "used" / "photo").read_text() == "mine"
-    assert CliRunner().invoke(init, [*line, str(tmp_path / "other")]).exit_code == 0
+    assert CliRunner().invoke(main, ["init", *line, str(tmp_path / "other")]).exit_code == 0
 
 
 @pytest.mark.parametrize(
@@ -92,7 +93,7 @@ def test_listen_of_init_keeps_both_meanings(given: dict[str, object], address: s
     ],
 )
 def test_options_that_contradict_each_other_create_nothing(tmp_path: Path, options: str) -> None:
-    assert CliRunner().invoke(init, [str(tmp_path), *options.split()]).exit_code in (1, 2)
+    assert CliRunner().invoke(main, ["init", str(tmp_path), *options.split()]).exit_code in (1, 2)
     assert not (tmp_path / FILE_NAME).exists()
 
 

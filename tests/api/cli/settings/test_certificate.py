@@ -4,7 +4,7 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
-from api.cli.settings.certificate import certificate
+from api.cli.main import main
 from cluster.config import FILE_NAME, ApiConfig, dump, load
 from cluster.identity import self_signed
 from tests.chunkd.daemon import make_config
@@ -15,7 +15,7 @@ def configure(folder, **api):
 
 
 def run(folder, *arguments):
-    return CliRunner().invoke(certificate, [*map(str, arguments), "--dir", str(folder)])
+    return CliRunner().invoke(main, ["certificate", *map(str, arguments), "--dir", str(folder)])
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 import pytest
 from click.testing import CliRunner
 
-from api.cli.settings.settings import settings
+from api.cli.main import main
 from cluster.config import FILE_NAME, dump, load
 from tests.chunkd.daemon import make_config
 
@@ -17,7 +17,7 @@ def file(tmp_path):
 
 
 def run(file, *arguments):
-    return CliRunner().invoke(settings, [*arguments, "--dir", str(file.parent)])
+    return CliRunner().invoke(main, ["settings", *arguments, "--dir", str(file.parent)])
 
 
 @pytest.mark.parametrize(
