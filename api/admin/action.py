@@ -34,7 +34,7 @@ class Admin:
 class Risk(msgspec.Struct, frozen=True):
     """Why an action is refused, with the code of the refusal and what to do instead."""
 
-    code: str
+    refusal_code: str
     reason: str
     advice: str
 
@@ -48,4 +48,4 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     def refuse_risk(self, *, accepted: bool = False) -> None:
         """Raises Refused if there is a risk that is not accepted."""
         if self.risk is not None and not accepted:
-            raise Refused(self.risk.code, f"{self.risk.reason}. {self.risk.advice}")
+            raise Refused(self.risk.refusal_code, f"{self.risk.reason}. {self.risk.advice}")

@@ -47,7 +47,7 @@ async def test_a_change_is_refused_after_which_the_disks_do_not_carry_a_coding(t
         )
         assert await loses_coding(admin_of(o), disks, msgspec.structs.replace(second, zone=first.zone))
         assert not await loses_coding(admin_of(o), disks, msgspec.structs.replace(first, zone=second.zone))
-        assert (await plan_change(admin_of(o), second.node, zone=first.zone)).risk.code == "CodingNotCarried"
+        assert (await plan_change(admin_of(o), second.node, zone=first.zone)).risk.refusal_code == "CodingNotCarried"
         await c.put("k")
         await c.commit(SetScheme("bucket", Replicated(3)))
         assert "await their rewrite" in await why_needed(admin_of(o), second, 0)

@@ -79,7 +79,7 @@ async def test_a_replacement_is_refused_for_a_disk_in_use_and_for_the_last_repli
         await leave_on(o, 0, *rows(o))
         await stop_daemon(o, 1)
         plan = await plan_replacement(admin, node)
-        assert plan.risk.code == "LastCopies"
+        assert plan.risk.refusal_code == "LastCopies"
         with pytest.raises(Refused, match=rf"on the old disk of n1, {node.disk_id}\. n2 did not respond"):
             await apply_replacement(admin, plan, NEW)
         assert await disks_of(o) == before
