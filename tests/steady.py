@@ -5,7 +5,6 @@ all their timeouts would expire at once: followers would start an election, and 
 the time of these tests stands still during a stall. Tests on real processes keep the system's clock.
 """
 
-import gc
 import os
 import time
 from collections.abc import Iterator
@@ -16,6 +15,8 @@ from unittest.mock import patch
 import pytest
 import trio
 import trio.testing
+
+from api.server.lifetime import tune_process
 
 STEP_S = 0.05
 """The most that the clock advances between two readings, besides trio's wait for I/O: half a heartbeat of Raft."""
@@ -161,6 +162,5 @@ def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
 
 
 def pytest_collection_finish() -> None:
-    """Hide the collected tests from the garbage collector, which would else pause for a second to examine them."""
-    gc.collect()
-    gc.freeze()
+    """Manage memory as the servers do. The garbage collector would else pause for a second to examine the tests."""
+    tune_process()
