@@ -45,7 +45,7 @@ _LONGEST = (
     "tests/probe",
 )
 
-pytest_plugins = ["tests.libraries", "tests.ports", "tests.results", "tests.steady"]
+pytest_plugins = ["tests.libraries", "tests.ports", "tests.results", "tests.samples", "tests.steady"]
 
 
 class _ByFile(LoadScopeScheduling):

@@ -4,6 +4,7 @@ import gc
 from functools import cache
 
 import botocore.session
+import structlog
 from werkzeug.routing import Rule
 
 _compile_builder = Rule._compile_builder
@@ -18,3 +19,5 @@ def pytest_configure() -> None:
     gc.set_threshold(20_000, 20, 50)  # as in the servers
     Rule._compile_builder = _compile_builder_at_first_use
     botocore.session.create_loader = cache(botocore.session.create_loader)  # a loader parses each service's model once
+    # The default formatter highlights the source and the variables of each frame.
+    structlog.dev.ConsoleRenderer.get_active().exception_formatter = structlog.dev.plain_traceback

@@ -9,7 +9,6 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import msgspec
-import pytest
 import trio
 
 from api.data.buffers import BufferPool
@@ -287,8 +286,3 @@ async def packets(data: bytes, size: int = 65536) -> AsyncIterator[bytes]:
     for start in range(0, len(data), size):
         yield data[start : start + size]
         await trio.lowlevel.checkpoint()
-
-
-def every_third_is_quick(values: Iterable[int]) -> list[object]:
-    """Parameters of a test that moves many MiB each time: two of three run only with the exhaustive tests."""
-    return [pytest.param(value, marks=[pytest.mark.exhaustive] if at % 3 else []) for at, value in enumerate(values)]

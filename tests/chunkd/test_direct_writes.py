@@ -53,6 +53,7 @@ async def put(client, data: bytes, *, shared: bool, cached: bool = False) -> tup
     return chunk_id, hashes
 
 
+@pytest.mark.sample(every=5)
 @pytest.mark.parametrize("shared", [True, False])
 @pytest.mark.parametrize("bytes_max", [None, 0, PIECE_BYTES + SECTOR_BYTES, CHUNK_BYTES])
 @pytest.mark.parametrize("size", [PIECE_BYTES, PIECE_BYTES + 1, 3 * PIECE_BYTES - 1])

@@ -20,7 +20,7 @@ from tests.api.served_cluster import served
 from tests.api.whole_cluster import WholeCluster, make_config, running_cluster
 from tests.metaraft.cluster import client_of, one_leader
 from tests.polling import until
-from tests.steady import skipping_idle_time
+from tests.steady import skip_idle_time, skipping_idle_time
 
 SEED = 1
 
@@ -66,6 +66,7 @@ async def running_nodes() -> AsyncIterator[Config]:
 async def test_s04_fuzzed_frames_leave_the_nodes_running() -> None:
     with capture_logs() as logs:
         async with running_nodes() as config:
+            skip_idle_time()  # a read that waits for a change is answered at its deadline
             report = await run(FrameFuzzer(config, SEED), ThisProcess(logs), cases=2000, seed=SEED, connections=3)
     assert not report.fault, report.text()
     assert report.responses["RESPONSE"] > 200, report.text()

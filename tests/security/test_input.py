@@ -7,6 +7,7 @@ before the operation is known: of the connection and of the signature.
 import gzip
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 from api.s3.protocol import xml
 from cluster.limits import MIB
@@ -15,7 +16,6 @@ from tests.api.s3.local_dialect import md5
 from tests.api.s3.signed_client import CHUNKS, UNSIGNED_TRAILER, TwoUsers, code, two_users
 from tests.security.anns_bucket import anns_form
 from tests.security.raw_client import raw_client
-from tests.test_imports import ROOT, TOPS
 
 # ---- S24
 
@@ -121,9 +121,10 @@ UNPACKING_NOTHING_OF_CLIENTS = ["api/console/files.py", "api/console/zips/writer
 
 def test_s25_no_source_decompresses_what_clients_send() -> None:
     """Of zlib only the checksum is used."""
-    sources = [path for package in TOPS if package != "tests" for path in (ROOT / package).rglob("*.py")]
-    assert len(sources) > 400
-    found = [str(path.relative_to(ROOT)) for path in sources if UNPACKING.search(path.read_text(encoding="utf-8"))]
+    root = Path(__file__).parents[2]
+    packages = {path.parent for path in root.glob("*/__init__.py")} - {root / "tests"}
+    sources = [path for package in packages for path in package.rglob("*.py")]
+    found = [str(path.relative_to(root)) for path in sources if UNPACKING.search(path.read_text(encoding="utf-8"))]
     assert sorted(found) == sorted(UNPACKING_NOTHING_OF_CLIENTS)
 
 

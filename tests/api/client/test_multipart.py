@@ -162,6 +162,7 @@ async def test_a_changed_file_is_uploaded_from_scratch(tmp_path: Path) -> None:
         assert (await p.cluster.get(f"{UPLOADS}/{upload}?key=a/x%20%C3%BC")).status == 404
 
 
+@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("other", [{"how": UploadOptions(PART_BYTES_MIN + 1)}, {"Content_Type": "text/x"}])
 async def test_an_upload_with_other_options_starts_from_scratch(tmp_path: Path, other: dict[str, Any]) -> None:
     async with uploading(tmp_path) as p:
@@ -194,6 +195,7 @@ async def test_without_resuming_an_upload_starts_from_scratch_and_leaves_no_stat
         assert kept_files() == []
 
 
+@pytest.mark.sample("is touched")
 @pytest.mark.parametrize("change", ["grows", "shrinks", "is touched"])
 async def test_a_file_that_changes_during_the_upload_is_not_stored(tmp_path: Path, change: str) -> None:
     async with uploading(tmp_path) as p:

@@ -26,7 +26,7 @@ from cluster.errors import Corrupt, Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 from metaraft.protocol.model import Assembled, Chunk, ChunkRef, Inline, Part, Parts, Replicated, Version
 from metaraft.protocol.queries.objects import ObjectFound
-from tests.api.chunk_daemons import ChunkDaemons, all_returned, every_third_is_quick, running_daemons
+from tests.api.chunk_daemons import ChunkDaemons, all_returned, running_daemons
 from tests.polling import until
 from tests.seeded import random_bytes
 from tests.steady import SteadyClock, skip_idle_time
@@ -400,7 +400,8 @@ async def test_a_read_whose_chunks_were_deleted_says_that_the_object_is_gone(tmp
         assert caught.value.code == "ObjectGone"
 
 
-@pytest.mark.parametrize("at", every_third_is_quick(range(0, 45, 3)))
+@pytest.mark.sample(every=5)
+@pytest.mark.parametrize("at", range(0, 45, 3))
 async def test_a_read_cancelled_anywhere_leaves_nothing_behind(tmp_path: Path, at: int) -> None:
     async with running_daemons(tmp_path) as w:
         data = random_bytes(CHUNK_BYTES + MIB)

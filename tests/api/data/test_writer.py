@@ -14,10 +14,11 @@ from api.http.digests import ExpectedDigests
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from metaraft.protocol.model import Checksum, Inline, Parts
-from tests.api.chunk_daemons import BUCKET, ChunkDaemons, all_returned, every_third_is_quick, packets, running_daemons
+from tests.api.chunk_daemons import BUCKET, ChunkDaemons, all_returned, packets, running_daemons
 from tests.api.local_operations import Body
 from tests.polling import until
 from tests.seeded import random_bytes
+from tests.steady import skip_idle_time
 
 NOTHING = ExpectedDigests()
 SMALL = Limits(disk_reserve_bytes=0, transfer_memory_bytes_max=32 * MIB)
@@ -48,6 +49,7 @@ async def test_a_small_body_is_stored_in_the_metadata_without_a_daemon(tmp_path:
             stored.committed()
 
 
+@pytest.mark.sample("True-4097", "True-300000", "True-8388608", "False-65536", "False-8388609")
 @pytest.mark.parametrize("size", [4097, 65_536, 300_000, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES + 12_345])
 @pytest.mark.parametrize("announced", [True, False])
 async def test_what_was_stored_is_read_back(tmp_path: Path, size: int, announced: bool) -> None:
@@ -299,7 +301,8 @@ async def test_a_disconnected_client_leaves_no_buffer_in_use(tmp_path: Path) -> 
         await all_returned(w)
 
 
-@pytest.mark.parametrize("at", every_third_is_quick(range(0, 60, 3)))
+@pytest.mark.sample(every=5)
+@pytest.mark.parametrize("at", range(0, 60, 3))
 async def test_an_upload_cancelled_anywhere_leaves_nothing_behind(tmp_path: Path, at: int) -> None:
     async with running_daemons(tmp_path) as w:
         data = random_bytes(CHUNK_BYTES + MIB)
@@ -346,6 +349,7 @@ async def test_put_again_without_the_replicas_is_left_to_the_client(tmp_path: Pa
 
 
 async def test_uncommitted_chunks_are_renewed(tmp_path: Path) -> None:
+    skip_idle_time()
     async with (
         running_daemons(tmp_path, renew_s=0.05) as w,
         w.writer.store(
@@ -360,6 +364,7 @@ async def test_uncommitted_chunks_are_renewed(tmp_path: Path) -> None:
 async def test_uncommitted_chunks_are_renewed_more_often_while_a_disk_is_nearly_full(
     tmp_path: Path, reason: str
 ) -> None:
+    skip_idle_time()
     limits = Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0)
     async with (
         running_daemons(tmp_path, limits=limits, horizon_full_s=0.4) as w,

@@ -90,6 +90,7 @@ async def test_what_is_written_is_read(mode, sizes):
             await check_reads(store, "k", mode, cut(data), is_multipart=True)
 
 
+@pytest.mark.sample("some-plain-s3", "some-s3-kms", "some-customer-plain")
 @pairs
 @sizes(17, BLOCK_BYTES + 1)
 async def test_what_is_copied_is_read(origin, mode, sizes):
@@ -118,6 +119,7 @@ async def test_the_counter_runs_on_across_chunks_and_starts_anew_with_each_page_
         assert (await store.get("k", CUSTOMER, range="bytes=2500-39000")).body == data[2500:39_001]
 
 
+@pytest.mark.sample(every=3)
 @pairs
 async def test_a_copy_shares_chunks_only_under_the_same_key(origin, mode):
     async with running_store() as store:

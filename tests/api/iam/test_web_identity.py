@@ -236,7 +236,7 @@ class _Server(BaseHTTPRequestHandler):
 @pytest.fixture
 def origin() -> Iterator[str]:
     with HTTPServer(("127.0.0.1", 0), _Server) as server:
-        thread = threading.Thread(target=server.serve_forever)
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         yield f"http://127.0.0.1:{server.server_port}"
         server.shutdown()

@@ -5,8 +5,7 @@ and never an error other than the four kinds. The operations and their parameter
 """
 
 import re
-from collections.abc import AsyncGenerator, Iterable
-from contextlib import aclosing
+from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 
@@ -92,16 +91,7 @@ TEXTS = (b"", b"1", b"x" * 8192, b"\x00", b"&#0;", b"\xff\xfe", b"-1", b"<a/>")
 FULL = [operation for operation in OPERATIONS if operation.support == "full"]
 LESS = [operation for operation in OPERATIONS if operation.support != "full"]
 
-by_method = pytest.mark.parametrize("method", sorted({operation.method for operation in FULL}))
-"""One test for several operations, because setting up the dialect takes longer than a request."""
-
-
-async def each_of(s3: Composed, method: str) -> AsyncGenerator[tuple[Operation, Example]]:
-    """The operations of a method, each with its example request, and with everything prepared for it."""
-    for operation in FULL:
-        if operation.method == method:
-            await s3.prepare()
-            yield operation, EXAMPLES[operation.name].filled(s3.words)
+each_operation = pytest.mark.parametrize("operation", FULL, ids=lambda operation: operation.name)
 
 
 async def answered(s3: Composed, ask: Example, data: bytes | None = None) -> int:
@@ -162,13 +152,14 @@ async def each_body(s3: Composed, ask: Example) -> None:
         await answered(s3, replace(ask, headers=headers), data)
 
 
-@by_method
-async def test_s24_each_operation_responds_to_any_input(tmp_path: Path, method: str) -> None:
-    async with composed(tmp_path) as s3, aclosing(each_of(s3, method)) as operations:
-        async for operation, ask in operations:
-            await each_parameter(s3, ask, parameters_of(operation), QUERY_STATES)
-            await each_header(s3, ask, understood(operation), STATES)
-            await each_body(s3, ask)
+@pytest.mark.sample("PutObject", "GetObject", "DeleteObjects", every=8)
+@each_operation
+async def test_s24_each_operation_responds_to_any_input(tmp_path: Path, operation: Operation) -> None:
+    async with composed(tmp_path) as s3:
+        ask = EXAMPLES[operation.name].filled(s3.words)
+        await each_parameter(s3, ask, parameters_of(operation), QUERY_STATES)
+        await each_header(s3, ask, understood(operation), STATES)
+        await each_body(s3, ask)
 
 
 async def test_s24_each_unimplemented_operation_responds_to_any_input(tmp_path: Path) -> None:
@@ -199,11 +190,12 @@ async def test_a_preflight_request_may_have_any_headers(tmp_path: Path, origin: 
             await each_header(s3, Example("OPTIONS", target, headers=said), names, STATES)
 
 
-@by_method
-async def test_handlers_use_exactly_the_headers_in_the_table(tmp_path: Path, method: str) -> None:
-    async with composed(tmp_path) as s3, aclosing(each_of(s3, method)) as operations:
-        async for operation, ask in operations:
-            await acts_as_named(s3, operation, ask)
+@pytest.mark.sample("PutObject", "GetObject", "DeleteObjects", every=8)
+@each_operation
+async def test_handlers_use_exactly_the_headers_in_the_table(tmp_path: Path, operation: Operation) -> None:
+    async with composed(tmp_path) as s3:
+        ask = EXAMPLES[operation.name].filled(s3.words)
+        await acts_as_named(s3, operation, ask)
 
 
 async def acts_as_named(s3: Composed, operation: Operation, ask: Example) -> None:

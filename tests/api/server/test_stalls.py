@@ -120,6 +120,7 @@ SHAPES = {
 }
 
 
+@pytest.mark.sample("plain-inline", "plain-parts", "tls-one chunk")
 @pytest.mark.parametrize("shape", SHAPES)
 async def test_a_pause_longer_than_every_timeout_costs_no_byte(
     tmp_path: Path,
@@ -202,6 +203,7 @@ async def body_of(_request: Request) -> Response:
     return Response(200, body=bytes(16 * MIB))
 
 
+@pytest.mark.sample(every=4)
 @pytest.mark.parametrize(
     ("limits", "most", "ended"),
     [

@@ -135,6 +135,7 @@ class World:
             assert all(self.disks[holder[0]].has_chunk for holder in chunk.holders)
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("seed", range(3))
 def test_no_referenced_replica_is_deleted_under_any_horizon(seed: int) -> None:
     world = World(seed)

@@ -147,6 +147,7 @@ async def test_a_store_that_keeps_its_promises_has_no_violation(
     assert answered <= load.history.counts.keys()
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("defect", DEFECTS)
 async def test_each_broken_promise_is_found(
     defect: str, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch

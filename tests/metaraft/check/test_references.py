@@ -20,6 +20,7 @@ from tests.metaraft.versions import assembled, begin, dereference, put_parts
 NOTHING = WrongCounters(0, [], [])
 
 
+@pytest.mark.sample(every=5)
 @pytest.mark.parametrize("seed", range(5))
 def test_the_counters_are_right_after_any_commands(seed: int) -> None:
     twin = Twin()

@@ -103,6 +103,7 @@ def got(rows, bucket, key, which=None):
     return found.code if isinstance(found, Failed) else (replace(found.version, ended=0), found.current)
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("seed", range(examples(24)))
 def test_an_alias_answers_as_its_bucket_did(seed):
     metadata, points = history(seed)

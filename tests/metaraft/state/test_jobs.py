@@ -104,6 +104,7 @@ def change(meta, draw):
             meta.do(DeleteObject("b", key))
 
 
+@pytest.mark.sample(every=7)
 @pytest.mark.parametrize("versioning", ["off", "enabled", "suspended"])
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.usefixtures("short_pages")

@@ -142,6 +142,7 @@ def test_the_check_finds_rows_that_are_missing_from_a_backlog():
     assert stray.endswith("has 1 rows without a version or a date")
 
 
+@pytest.mark.sample(every=5)
 @pytest.mark.parametrize("seed", range(10))
 def test_the_counters_agree_with_the_versions_and_no_row_outlives_the_rules(seed):
     meta, draw = Replicated(), Random(seed)

@@ -54,6 +54,7 @@ def put_entry(index: int, *data: bytes) -> LogEntry:
 BUCKET = LogEntry(1, batch(START_MS, [envelope(CreateBucket("b", "o", COPIES), key_of(1), START_MS)]))
 
 
+@pytest.mark.sample(every=4)
 @pytest.mark.parametrize("seed", range(4))
 def test_database_and_twin_are_equal_after_every_transaction(tmp_path: Path, seed: int) -> None:
     store, twin = new_store(tmp_path / "s"), Twin()

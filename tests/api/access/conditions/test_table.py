@@ -283,7 +283,9 @@ async def denies(scene: Scene, row: Row, action: str, ask: Ask, keys: Keys) -> b
     return await is_denied(scene, row, ask)
 
 
-async def test_a_deny_on_each_key_denies_each_action_that_has_it(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.sample("some")
+@pytest.mark.parametrize("step", [16, 1], ids=["some", "all"])
+async def test_a_deny_on_each_key_denies_each_action_that_has_it(monkeypatch: pytest.MonkeyPatch, step: int) -> None:
     seen, deny = set(), Policy.deny
 
     def noting(policy, action, arn, context, names=None):
@@ -291,7 +293,7 @@ async def test_a_deny_on_each_key_denies_each_action_that_has_it(monkeypatch: py
         return deny(policy, action, arn, context, names)
 
     monkeypatch.setattr(Policy, "deny", noting)
-    cells = [(name, row, action, ask) for name, row in TABLE.items() for action, ask in row.asks()]
+    cells = [(name, row, action, ask) for name, row in TABLE.items() for action, ask in row.asks()[::step]]
     async with running_scene() as scene:
         for name, row, action, ask in cells:
             if not await denies(scene, row, action, ask, row.keys):  # the request took effect, so the test ends

@@ -151,6 +151,7 @@ class World:
         assert compare(meta.rows) == WrongCounters()
 
 
+@pytest.mark.sample(every=4)
 @pytest.mark.parametrize("seed", range(4))
 def test_the_past_equals_plain_copies_and_leaves_nothing_behind(seed, monkeypatch):
     monkeypatch.setattr(trimming, "BATCH_ROWS", 2)
