@@ -65,8 +65,8 @@ types: setup
 test: setup
 	@$(MAKE) --no-print-directory --jobs 3 lint types test-quick
 
-# These tests wait for elections and repairs about half of their time.
-test-guarantees: WORKERS = 4
+# These tests wait for timers, elections and repairs much of their time.
+test-quick test-guarantees: WORKERS = 4
 
 # A fixed hash seed gives sets the same order in each run.
 test-quick test-guarantees: test-%: setup

@@ -8,6 +8,7 @@ subfolders, whose removal takes a disk longer than most tests run. The clients' 
 """
 
 import contextlib
+import fcntl
 import os
 import secrets
 import shutil
@@ -60,6 +61,20 @@ class _ByFile(LoadScopeScheduling):
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--part", choices=PARTS, help="run one part of the tests (tests/parts.py)")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection(session: pytest.Session) -> Iterator[None]:
+    """Let one worker collect the quick part first. In a fresh clone it compiles each file and rewrites its assertions,
+    while mypy uses the other core. The other workers then read the results from the caches."""
+    if session.config.getoption("part") != "quick" or not hasattr(session.config, "workerinput"):
+        return (yield)
+    with open(__file__) as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            fcntl.flock(lock, fcntl.LOCK_SH)
+        return (yield)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

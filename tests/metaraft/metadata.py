@@ -36,6 +36,10 @@ class LogEntry(msgspec.Struct, frozen=True):
     term: int = 1
 
 
+_RESULT, _QUERY_RESULT = msgspec.msgpack.Decoder(Result), msgspec.msgpack.Decoder(QueryResult)
+"""`decode(type=...)` would examine these large unions at each call."""
+
+
 def key_of(number: int) -> bytes:
     """An idempotency key."""
     return number.to_bytes(16, "big")
@@ -83,15 +87,12 @@ def batch(state_time_ms: int, envelopes: Sequence[msgspec.Raw]) -> bytes:
 
 def results(encoded: Sequence[bytes]) -> list[Result]:
     """Decoded results of `apply`."""
-    return [msgspec.msgpack.decode(one, type=Result) for one in encoded]
+    return [_RESULT.decode(one) for one in encoded]
 
 
 def ask(rows: Reader, query: Query, *, space: int = DEFAULT_SPACE, rows_max: int = 10_000) -> QueryResult:
     """The response to a query."""
-    answer: QueryResult = msgspec.msgpack.decode(
-        dispatch.run_query(rows, encode(QueryRequest(space, query)), rows_max).encoded, type=QueryResult
-    )
-    return answer
+    return _QUERY_RESULT.decode(dispatch.run_query(rows, encode(QueryRequest(space, query)), rows_max).encoded)
 
 
 def put(

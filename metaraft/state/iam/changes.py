@@ -5,7 +5,8 @@ decision reads those, so they belong to no subject. A decision that finds an acc
 the removal or renaming of a user need not name its keys.
 """
 
-from metaraft.protocol.commands import AnyCommand, named_keys
+from metaraft.protocol.command_and_query import Command
+from metaraft.protocol.commands import named_keys
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting
 from metaraft.protocol.commands.edges import RemoveEdge, SetCaching
 from metaraft.protocol.commands.feeds import SetSubscriptions, SwitchFeed
@@ -25,7 +26,7 @@ from metaraft.protocol.named_keys import NamedKey
 from metaraft.rows.access import entity_of
 
 
-def changed_subjects(command: AnyCommand) -> Subjects:
+def changed_subjects(command: Command) -> Subjects:  # mypy needs seconds to narrow the union of all commands
     """The subjects of a command that has raised the access revision. Without any, it voids all decisions."""
     match command:
         case CreateBucket(name=name) | DeleteBucket(name=name) | SetBucketSetting(bucket=name):
@@ -58,7 +59,7 @@ def changed_subjects(command: AnyCommand) -> Subjects:
             return tuple(map(entity_subject, _changed_entities(command)))
 
 
-def _changed_entities(command: AnyCommand) -> tuple[Entity, ...]:
+def _changed_entities(command: Command) -> tuple[Entity, ...]:
     match command:
         case (
             access.CreateUser(user=new)

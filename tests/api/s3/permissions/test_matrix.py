@@ -74,10 +74,6 @@ RIGHTS: dict[str, dict[str, str]] = {
 }
 
 
-QUICK = ("policy grant", "policy deny")
-"""The settings that `make test` tries."""
-
-
 # ---- the settings
 
 
@@ -184,10 +180,8 @@ def is_denied(answer: HttpResponse) -> bool:
     return answer.status == 403 or b"<Code>AccessDenied</Code>" in answer.body
 
 
-@pytest.mark.parametrize(
-    "setting",
-    [pytest.param(setting, marks=() if setting in QUICK else pytest.mark.exhaustive) for setting in RIGHTS],
-)
+@pytest.mark.sample("policy grant", "policy deny")
+@pytest.mark.parametrize("setting", RIGHTS)
 async def test_each_operation_is_allowed_to_exactly_those_with_the_right(setting: str) -> None:
     wrong = []
     last = sorted(OPERATIONS, key=lambda operation: operation.method == "DELETE")  # the owner's remove the setting
