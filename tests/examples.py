@@ -1,11 +1,11 @@
-"""The number of examples of property tests: all in `make test-full`, a quarter in `make test`."""
+"""The number of examples of property tests: all in `make test-full`, a tenth in `make test`."""
 
 from hypothesis import HealthCheck, settings
 
 ALL = 100
 
 _common = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])  # durations depend on the machine
-settings.register_profile("quick", _common, max_examples=ALL // 4, derandomize=True)  # the same ones each time
+settings.register_profile("quick", _common, max_examples=ALL // 10, derandomize=True)  # the same ones each time
 settings.register_profile("thorough", _common, max_examples=ALL)
 
 

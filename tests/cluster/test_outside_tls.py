@@ -42,6 +42,7 @@ def export_a_span(url):
     return subprocess.Popen([sys.executable, "-c", program], env=environment, stdin=subprocess.PIPE, cwd=root)
 
 
+@pytest.mark.sample(every=5)
 @pytest.mark.parametrize("connect", [call, fetch_keys, post_audit_lines])
 @pytest.mark.parametrize("variable", VARIABLES)
 @pytest.mark.parametrize("trusted", ["root", "middle"])

@@ -169,7 +169,7 @@ FORMS: dict[str, Callable[[Client], Sent]] = {
 }
 
 
-@pytest.mark.sample("chunks and trailer", "presigned", "V2 header", every=6)
+@pytest.mark.sample("header", "chunks and trailer", "presigned", "V2 form")
 @pytest.mark.parametrize("name", FORMS)
 async def test_a_request_with_any_changed_byte_is_refused(name: str) -> None:
     async with running_cluster() as cluster:

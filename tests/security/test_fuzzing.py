@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, cast
 
+import pytest
 import trio
 from structlog.testing import capture_logs
 
@@ -85,9 +86,11 @@ async def fuzz_requests(cases: int, *, documents: bool = False) -> Report:
     return report
 
 
-async def test_fuzzed_requests_get_a_response() -> None:
-    report = await fuzz_requests(800)
-    assert report.responses["200"] > 100, report.text()
+@pytest.mark.sample("200")
+@pytest.mark.parametrize("cases", [200, 800])
+async def test_fuzzed_requests_get_a_response(cases: int) -> None:
+    report = await fuzz_requests(cases)
+    assert report.responses["200"] > cases // 8, report.text()
 
 
 async def test_fuzzed_documents_get_a_response() -> None:

@@ -166,9 +166,11 @@ async def verdict(decide: Decide, process: Process) -> object:
         return "refused"
 
 
-async def test_a_decision_that_is_not_voided_equals_deciding_again() -> None:
+@pytest.mark.sample("5")
+@pytest.mark.parametrize("seeds", [5, 20])
+async def test_a_decision_that_is_not_voided_equals_deciding_again(seeds: int) -> None:
     counts = Counter[str]()
-    for seed in range(20):
+    for seed in range(seeds):
         draw, meta = Random(seed), prepared()
         meta.state.do(iam.SetMembership(ACCOUNT, "dev", "ben"))
         meta.state.do(iam.SetBoundary(entity("user", "carl"), entity("policy", "two")))
@@ -195,7 +197,7 @@ async def test_a_decision_that_is_not_voided_equals_deciding_again() -> None:
             else:
                 held.append((decide, call, seen))
     assert counts["kept"] > 3 * counts["voided"]
-    assert counts["revoked"] > 20
+    assert counts["revoked"] > seeds
 
 
 async def test_a_decision_about_a_missing_user_is_voided_when_a_user_gets_that_name() -> None:
@@ -274,6 +276,7 @@ async def test_a_commit_that_names_no_subjects_is_voided_by_each_change() -> Non
     assert meta.state.do(Touch(), access_revision=meta.access_revision).code == "AccessChanged"
 
 
+@pytest.mark.exhaustive
 async def test_1000_buckets_and_1000_users_are_created_beside_uploads_with_one_commit_each() -> None:
     meta = prepared()
     process, numbers = Process(meta), iter(range(1000))

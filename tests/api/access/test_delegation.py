@@ -62,10 +62,12 @@ def test_no_session_of_3_000_may_do_what_its_parent_may_not():
     check(range(1_000_000, 1_003_000))
 
 
-def test_a_federated_user_may_do_nothing_that_the_user_may_not():
+@pytest.mark.sample("200")
+@pytest.mark.parametrize("seeds", [200, 1000])
+def test_a_federated_user_may_do_nothing_that_the_user_may_not(seeds):
     """Unless a policy names the session itself, or has conditions on the ARN or type of the principal."""
     compared = 0
-    for seed in range(1000):
+    for seed in range(seeds):
         random = Random(seed)
         found = requests.caller(random)
         policies = json.dumps([found, requests.bucket(Random(seed))])
@@ -78,4 +80,4 @@ def test_a_federated_user_may_do_nothing_that_the_user_may_not():
         more, _ = exceeds([user, session, replace(session, session_policies=(policy,))], Random(seed))
         assert not more, f"seed {seed}"
         compared += 1
-    assert compared > 100
+    assert compared > seeds // 10

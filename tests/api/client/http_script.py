@@ -95,8 +95,7 @@ def answering(
         if read:
             read_body(sock, seen)
         size = len(body) if length is None else length
-        head = f"HTTP/1.1 {status} Script\r\nConnection: close\r\nContent-Length: {size}\r\n{headers}\r\n"
-        sock.sendall(head.encode() + body)
+        sock.sendall(f"HTTP/1.1 {status} Script\r\nContent-Length: {size}\r\n{headers}\r\n".encode() + body)
 
     return step
 

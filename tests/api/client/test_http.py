@@ -332,7 +332,7 @@ def test_an_endpoint_of_the_environment_gets_the_key_only_if_it_is_trilith() -> 
         with client, pytest.raises(Refused, match="did not get the key") as raised:
             client.call("GET", "/buckets")
     assert raised.value.code == "NotTrilith"
-    ours = answering(403, headers="X-Error-Code: AccessDenied\r\n")
+    ours = answering(403, headers="X-Error-Code: AccessDenied\r\nConnection: close\r\n")
     with scripted(ours, answering(200)) as script:
         with Client(Access(script.endpoint, "AK", "SK", confirmed=False)) as client:
             assert client.call("GET", "/buckets").status == 200

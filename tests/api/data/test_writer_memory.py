@@ -46,6 +46,7 @@ async def test_memory_that_a_dropped_straggler_still_reads_is_not_used_again(
         assert w.chunk_file(2, chunk_id).read_bytes()[DATA_OFFSET:] == first
 
 
+@pytest.mark.exhaustive
 async def test_stragglers_hold_a_bounded_amount_of_memory(tmp_path: Path) -> None:
     async with running_daemons(tmp_path) as w:
         w.files[1].gate.clear()

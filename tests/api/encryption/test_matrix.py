@@ -75,6 +75,7 @@ async def check_reads(store, key, mode, parts, *, is_multipart):
         assert not part or one.headers["content-range"] == f"bytes {stop - len(part)}-{stop - 1}/{len(data)}"
 
 
+@pytest.mark.sample("some-kms")
 @pytest.mark.parametrize("mode", ENCRYPTED, ids=name_of)
 @sizes(0, 17, LIMITS.inline_bytes + 1, PIECE_BYTES + 1)
 async def test_what_is_written_is_read(mode, sizes):

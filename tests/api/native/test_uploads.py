@@ -237,6 +237,7 @@ async def test_a_refused_completion_leaves_the_upload_unchanged() -> None:
         assert (await cluster.get("/objects/a")).body == SECOND
 
 
+@pytest.mark.exhaustive
 async def test_a_completion_may_name_ten_thousand_parts_but_its_size_is_limited() -> None:
     async with cluster_of_small_parts() as cluster:
         upload = await begin(cluster)

@@ -88,6 +88,7 @@ async def test_a_refused_deletion_keeps_the_uploads(level: int) -> None:
         assert await made.uploads() == ["a", "a", "b"]
 
 
+@pytest.mark.exhaustive
 async def test_more_uploads_than_one_command_can_abort_are_aborted_first() -> None:
     meta = FakeMetadata()
     made = Filled(meta, Buckets(meta, SCHEME, trio.current_time))

@@ -40,6 +40,7 @@ def retention(mode, year):
     )
 
 
+@pytest.mark.sample("trilith")
 @BOTH
 async def test_a_replica_equals_its_version_and_follows_its_tags_and_lock(foreign):
     async with two_sites(foreign=foreign) as (near, far):
@@ -110,6 +111,7 @@ async def test_encrypted_objects_arrive_encrypted_and_a_clients_key_holds_back_n
         assert failed.headers["x-amz-replication-status"] == "FAILED"
 
 
+@pytest.mark.sample("other store")
 @BOTH
 async def test_a_cut_link_loses_nothing_and_lost_responses_add_no_version(foreign):
     async with two_sites(foreign=foreign) as (near, far):
@@ -174,6 +176,7 @@ async def test_two_sites_that_replicate_to_each_other_end_on_the_same_version_wi
         assert ((await near.link())["sent"], (await far.link())["sent"]) == (1, 2)
 
 
+@pytest.mark.sample(every=3)
 @BOTH
 @pytest.mark.parametrize("late", ["PUT", "DELETE"])
 async def test_a_request_that_arrives_after_newer_versions_does_not_become_the_last(foreign, late):

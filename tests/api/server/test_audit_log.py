@@ -174,6 +174,7 @@ async def test_a_webhook_gets_the_lines_with_the_password_of_its_url(tmp_path: P
     assert hook.authorizations == [None, f"Basic {base64.b64encode(b'ann:p/w').decode()}"]
 
 
+@pytest.mark.sample(every=2)
 @pytest.mark.parametrize(
     "response",
     [b"ok hunter2\n", b"", b"HTTP/1.0 500 hunter2\r\n\r\n", b"HTTP/1.0 302 Found\r\nlocation: /other\r\n\r\n"],

@@ -55,6 +55,7 @@ async def test_a_refusal_ends_although_many_pieces_of_the_body_are_unread(by: Se
     assert answer.startswith(b"HTTP/1.1 401")
 
 
+@pytest.mark.exhaustive
 @BOTH
 async def test_a_connection_carries_more_than_a_thousand_requests(by: Server) -> None:
     async with edge(server=by) as server, await server.connect() as stream:

@@ -168,6 +168,7 @@ async def test_a_client_that_asks_ahead_and_stalls_holds_nothing_and_gets_all(
             assert [answer.partition(b"\r\n\r\n")[2] or answer for answer in answers] == [data] * 3
 
 
+@pytest.mark.exhaustive
 async def test_more_stalled_clients_than_memory_leave_others_all_of_it(tmp_path: Path, clock: SteadyClock) -> None:
     limits = Limits(disk_reserve_bytes=0, transfer_memory_bytes_max=2 * CHUNK_BYTES)
     data, count = random_bytes(MIB), 40

@@ -15,6 +15,7 @@ from chaos.sim.simulate_lifecycle import simulate
 from tests.conftest import SIM_SEED
 
 
+@pytest.mark.exhaustive
 def test_nothing_expires_early_in_fresh_seeds():
     first = int(os.environ[SIM_SEED])
     tally = run_each(range(first, first + 2), lambda seed, lines: simulate(seed, transcript=lines), echo=click.echo)

@@ -39,6 +39,7 @@ def three_members(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(environment, name, value)
 
 
+@pytest.mark.exhaustive
 def test_a_seed_gives_the_same_transcript_in_every_process() -> None:
     histories = [
         subprocess.run(
@@ -74,6 +75,7 @@ def test_no_invariant_is_violated_under_any_fault(size: int) -> None:
     pytest.fail(f"too few calls have succeeded: {counts}")
 
 
+@pytest.mark.exhaustive
 def test_no_invariant_is_violated_by_a_few_fresh_seeds() -> None:
     first = int(os.environ[SIM_SEED])
     tally = run(range(first, first + 5), until=float("inf"), seconds=FAULTS_S, echo=click.echo)
@@ -135,6 +137,7 @@ def test_conflicting_options_are_refused(options: list[str]) -> None:
     assert "Usage" in refused.output
 
 
+@pytest.mark.exhaustive
 def test_parallel_jobs_stop_after_the_given_minutes_and_their_tally_can_be_summed_as_json(tmp_path: Path) -> None:
     tallies = tmp_path / "tallies"
     options = ["--seeds", "0-1000000", "--minutes", "0.0001", "--seconds", "1", "--jobs", "2", "--tally", str(tallies)]

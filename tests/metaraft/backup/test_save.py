@@ -227,6 +227,7 @@ async def test_a_corrupt_member_is_skipped_and_a_cluster_of_one_has_no_snapshot(
             assert names_in(tmp_path) == []
 
 
+@pytest.mark.exhaustive
 async def test_a_full_disk_leaves_no_partial_file(tmp_path: Path) -> None:
     """No file of this process may be longer than the limit, as on a full disk (setrlimit(2), RLIMIT_FSIZE).
 
@@ -378,6 +379,7 @@ def test_a_completed_save_does_not_remove_the_partial_file_of_another(tmp_path: 
     assert names_in(tmp_path) == ["file"]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("endless_first_snapshot")
 async def test_a_client_that_disconnects_stops_the_snapshot(tmp_path: Path) -> None:
     with cluster_folder(members=1) as config:

@@ -238,6 +238,7 @@ def test_an_invalid_address_is_refused(address: str, code: str) -> None:
             new_address(msgspec.structs.replace(config, member=(tcp,)), "tcp:127.0.0.1:0")
 
 
+@pytest.mark.exhaustive
 async def test_on_another_host_only_the_expected_successor_is_created() -> None:
     async with site() as cluster:
         command = [sys.executable, "-P", "-m", "api.cli.main", "member", "prepare", "meta-3"]

@@ -245,6 +245,7 @@ async def test_while_space_is_short_growing_commands_are_refused_and_deletes_are
             assert short.code in {status.refusal for status in statuses}
 
 
+@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("leads", [True, False])
 async def test_while_a_members_preallocated_space_is_used_up_all_commands_are_refused_and_reads_continue(
     leads: bool, monkeypatch: pytest.MonkeyPatch

@@ -104,6 +104,7 @@ def test_a_snapshot_opens_as_a_database_and_continues_like_the_first(tmp_path: P
     assert not faults_of_file(tmp_path / "other")
 
 
+@pytest.mark.exhaustive
 def test_a_snapshot_keeps_its_rate(tmp_path: Path) -> None:
     store, _ = filled(tmp_path / "store", 600)
     at_once = create(store, tmp_path / "copy")

@@ -278,6 +278,7 @@ def test_a_database_of_another_cluster_or_program_is_refused(tmp_path: Path) -> 
     assert damaged.value.code == "StoreRot"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("address_space", "end"), [(400 * GIB, "made"), (GIB // 2, "NoAddressSpace")])
 def test_the_map_fits_the_available_address_space(tmp_path: Path, address_space: int, end: str) -> None:
     program = (

@@ -91,8 +91,10 @@ def check(seeds):
     return valid
 
 
-def test_a_damaged_document_is_refused_or_a_policy():
-    assert check(range(2000)) > 200
+@pytest.mark.sample("400")
+@pytest.mark.parametrize("seeds", [400, 2000])
+def test_a_damaged_document_is_refused_or_a_policy(seeds):
+    assert check(range(seeds)) > seeds // 10
 
 
 @pytest.mark.long

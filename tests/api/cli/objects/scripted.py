@@ -16,8 +16,8 @@ def trilith(script: Script, *arguments: str) -> Result:
 
 
 def json_response(**values: object) -> Step:
-    """A response in JSON."""
-    return answering(200, json.dumps(values).encode())
+    """A response in JSON. Without the header, the next request would fail once, and pause before its retry."""
+    return answering(200, json.dumps(values).encode(), headers="Connection: close\r\n")
 
 
 def requests(script: Script) -> list[str]:

@@ -102,6 +102,7 @@ async def test_a_range_fetches_only_its_blocks_and_a_restart_keeps_them(tmp_path
             await until(lambda: stored_bytes(tmp_path) <= MIB)
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("verified_by", ["hashes", "fingerprints", "fingerprints without a thread"])
 async def test_damaged_files_give_no_wrong_byte_and_are_mended(tmp_path, monkeypatch, verified_by):
     has_page_cache = verified_by.endswith("thread")
@@ -130,6 +131,7 @@ async def test_damaged_files_give_no_wrong_byte_and_are_mended(tmp_path, monkeyp
                 assert edge.counters.fetched_bytes - before == fetched
 
 
+@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("fault", ["full", "garbles"])
 async def test_a_disk_that_cannot_keep_blocks_is_bypassed(tmp_path, monkeypatch, fault):
     write_blocks = fills.write_blocks

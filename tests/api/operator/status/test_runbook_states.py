@@ -33,6 +33,7 @@ def state(heading: str):
     return lambda scenario: STATES.setdefault(heading, scenario)
 
 
+@pytest.mark.sample(every=4)
 @pytest.mark.parametrize("heading", HEADINGS)
 async def test_the_status_shows_the_state_of_each_section(heading: str, monkeypatch: pytest.MonkeyPatch) -> None:
     await STATES[heading](monkeypatch)

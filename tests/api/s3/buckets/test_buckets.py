@@ -118,6 +118,7 @@ async def test_a_bucket_can_only_be_created_in_the_configured_region(region: str
     assert (await s3.call("HEAD", "/bucket")).status == (404 if code else 200)
 
 
+@pytest.mark.exhaustive
 async def test_the_number_of_buckets_is_limited() -> None:
     s3 = MemoryDialect()
     for first in range(0, BUCKETS_MAX, 500):

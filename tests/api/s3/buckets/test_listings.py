@@ -182,6 +182,7 @@ async def test_a_page_can_have_a_limit_of_zero(target: str) -> None:
     assert (await MemoryDialect().call("GET", f"{target}max-keys=0")).code == "NoSuchBucket"
 
 
+@pytest.mark.exhaustive
 async def test_a_page_has_at_most_1000_keys() -> None:
     s3 = filled(*(f"{number:05}" for number in range(1001)))
     for parameters in ("", "max-keys=1001", "max-keys=2147483647"):

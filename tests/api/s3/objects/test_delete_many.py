@@ -262,6 +262,7 @@ def allow_anybody(resource: str, **more: object) -> SetBucketSetting:
     return SetBucketSetting("bucket", BUCKET_POLICY, text.encode())
 
 
+@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("keys", [1, 1000])
 async def test_1000_versions_take_four_commits(tmp_path: Path, keys: int) -> None:
     async with running_dialect(tmp_path, disks=False) as s3:

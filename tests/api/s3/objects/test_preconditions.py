@@ -48,6 +48,7 @@ async def test_a_refused_read_names_the_failed_condition(tmp_path: Path, headers
         assert (await s3.head("key", headers)).status == 412
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("sender", [PLAIN, BY_AN_SDK])
 @pytest.mark.parametrize(("headers", "header"), [*CONDITIONS, *OF_WRITES])
 async def test_a_refused_write_names_the_failed_condition(

@@ -22,6 +22,7 @@ from tests.conftest import SIM_SEED
 SCENARIOS: tuple[type[Scenario], ...] = (FigureEight, LateAnswers, LateSnapshot, Reelection, SlowLeader, StaleReads)
 
 
+@pytest.mark.sample(every=4)
 @pytest.mark.parametrize("seeds", [1, pytest.param(20, marks=pytest.mark.exhaustive)])
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_a_scenario_succeeds_on_a_prepared_cluster_and_violates_nothing(scenario: type[Scenario], seeds: int) -> None:

@@ -170,6 +170,7 @@ def test_the_number_of_keys_of_a_user_is_limited() -> None:
     assert isinstance(metadata.do(AddAccessKey(key("AK1", "ann"))), Done)
 
 
+@pytest.mark.exhaustive
 def test_the_number_of_users_is_limited_also_after_a_restart() -> None:
     metadata = Metadata()
     commands = [add(f"u{number}") for number in range(USERS_MAX)]
