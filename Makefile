@@ -90,4 +90,4 @@ deb: setup
 	.ci/deb/build $(BIN)/python dist
 
 clean:
-	rm -rf $(VENV) .clients build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) .python .clients build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
