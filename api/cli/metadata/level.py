@@ -1,5 +1,7 @@
 """`trilith level`: shows and raises the feature level."""
 
+import re
+
 import click
 import trio
 
@@ -10,6 +12,7 @@ from metaraft.members.operator import CHANGE_S, Member, Operator
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.rows.schema import LEVEL
+from trilith import __version__
 
 _NEXT = 0
 """The value of `--raise` without a level, which means the next level. No real level is 0, because the first is 1."""
@@ -47,8 +50,11 @@ def level(wanted: int | None, directory: str | None) -> None:
 
     now, members = operate_members(config_of(directory), act)
     click.echo(f"level {now}")
+    versions = (__version__, *(member.version for member in members))
+    newest = max(versions, key=lambda version: [int(number) for number in re.findall(r"\d+", version)])
     for member in members:
-        click.echo(f"  {member.name:<12} {member.version or 'does not respond'}")
+        older = "" if member.version in ("", newest) else f"  older than {newest}"
+        click.echo(f"  {member.name:<12} {member.version or 'does not respond'}{older}")
 
 
 async def raise_to(client: MetaClient, level: int) -> None:

@@ -26,6 +26,7 @@ from tests.load import load_in_tasks
 from tests.metaraft.cluster import Processes, client_of, cluster_folder, equal_rows, processes_of, soon
 from tests.metaraft.server.no_pickle import UNPICKLED
 from tests.polling import until
+from trilith import __version__
 
 pytestmark = pytest.mark.probe
 
@@ -230,4 +231,4 @@ async def test_a_commit_through_real_processes_returns_its_result() -> None:
         assert isinstance(await client.commit(Touch(b"x"), deadline=soon()), Done)
         statuses = await until(client.status, equal_rows)
         assert len({status.pid for status in statuses}) == 3
-        assert {status.version for status in statuses} == {"0.1.0"}
+        assert {status.version for status in statuses} == {__version__}
