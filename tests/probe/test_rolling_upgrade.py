@@ -11,7 +11,6 @@ import os
 import re
 import subprocess
 import sys
-import tarfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -24,6 +23,7 @@ import pytest
 from chaos.harness.processes import Roles
 from cluster.config import FILE_NAME
 from cluster.ports import free_ports
+from metaraft.protocol.model import CODED_BYTES_MIN
 from metaraft.rows.schema import LEVEL
 from tests.load import load_in_threads
 from tests.patience import be_patient
@@ -32,16 +32,17 @@ from tests.ports import move_to_own_ports
 from tests.probe.conftest import Http
 from tests.probe.namespaces import NEEDED, address_of, connected_hosts, entered, name_of
 from tests.stored.make import IN_EUROPE
+from tests.stored.releases import CHECKOUT, RELEASES, extract_source
+from trilith import __version__
 
 pytestmark = pytest.mark.probe
 
-RELEASES = {"4288a60": 1, "bb3c8c7": 2}
-"""The commit of each earlier release, and the feature level at which it creates a cluster."""
+BY_COMMIT = {release.commit[:8]: release for release in RELEASES}
+*OLDER, NEWEST = BY_COMMIT
 
 RECORD_IMPORT = "\nimport os; open(f'{__path__[0]}/imported-by-{os.getpid()}', 'w').close()\n"
 """Appended to `cluster/__init__.py` of a release, to prove that a process runs that source."""
 
-HERE = Path(__file__).resolve().parents[2]
 HOSTS = (1, 2, 3)
 CLIENT_HOST = 4
 CLIENTS = 4
@@ -76,7 +77,7 @@ class Clients:
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        with load_in_threads(*(partial(self._step, number, Random(number)) for number in range(CLIENTS))):
+        with load_in_threads(*(partial(self._step, number, Random(number)) for number in range(CLIENTS)), pause_s=0.05):
             yield
 
     def wait(self, requests: int) -> None:
@@ -120,15 +121,11 @@ class Clients:
 
 @pytest.fixture
 def release(request: pytest.FixtureRequest, folder: Path) -> Path:
-    """The source of a release, in a folder named after its commit. Skips the test in a clone without history."""
-    commit = request.param
-    if subprocess.run(["git", "cat-file", "-e", commit], cwd=HERE, capture_output=True, check=False).returncode:
-        pytest.skip(f"this clone does not have {commit}")
-    source = folder.with_name(commit)
-    with subprocess.Popen(["git", "archive", commit], cwd=HERE, stdout=subprocess.PIPE) as archive:
-        assert archive.stdout is not None
-        with tarfile.open(fileobj=archive.stdout, mode="r|") as files:
-            files.extractall(source, filter="data")
+    """The source of a release, in a folder named after its commit."""
+    source, released = folder.with_name(request.param), BY_COMMIT[request.param]
+    extract_source(released.commit, source)
+    (source / "trilith.dist-info").mkdir()  # the first two releases read their version there
+    (source / "trilith.dist-info/METADATA").write_text(f"Name: trilith\nVersion: {released.version}\n")
     with (source / "cluster/__init__.py").open("a") as module:
         module.write(RECORD_IMPORT)
     return source
@@ -138,7 +135,8 @@ def release(request: pytest.FixtureRequest, folder: Path) -> Path:
 def roles(request: pytest.FixtureRequest, folder: Path, release: Path) -> Iterator[Roles]:
     """Three hosts with an earlier release."""
     init = ("init", str(folder), "--transport", "tcp", "--apis", str(len(HOSTS)))
-    line = [sys.executable, "-P", "-m", "cluster.cli.main", *init]
+    module = "api.cli.main" if (release / "api/cli/main.py").exists() else "cluster.cli.main"
+    line = [sys.executable, "-P", "-m", module, *init]
     subprocess.run(line, check=True, env=os.environ | {"PYTHONPATH": str(release)}, capture_output=True)
     move_to_own_ports(folder)
     file, ports = folder / FILE_NAME, iter(free_ports(2 * len(HOSTS)))
@@ -179,6 +177,13 @@ def levels(roles: Roles) -> tuple[int, int]:
     return status["level"], status["level_max"]
 
 
+def versions(roles: Roles) -> dict[str, str]:
+    """What `trilith level` says about each member, once all respond."""
+    line = [sys.executable, "-P", "-m", "api.cli.main", "level", "--dir", str(roles.folder)]
+    shown = block_until(lambda: subprocess.check_output(line, text=True), lambda text: "not respond" not in text)
+    return dict(row.split(maxsplit=1) for row in shown.splitlines()[1:])
+
+
 def raise_level(roles: Roles, former: int) -> None:
     """The last step of an upgrade: `trilith level --raise`, once the status says that it is possible."""
     block_until(lambda: levels(roles), lambda found: found == (former, LEVEL))  # needs a report of each member
@@ -202,6 +207,27 @@ def exchange_rows_of_level_2(roles: Roles, stage: int) -> None:
         assert b">READ_ACP<" in s3(next_api, "GET", f"{bucket}/k?acl=")
 
 
+def exchange_rows_of_level_3(roles: Roles, stage: int) -> None:
+    """Each API writes a coded, encrypted object that only a snapshot preserves, and the next API reads it."""
+    apis, data = [Http(roles.access(api=api)) for api in range(len(HOSTS))], Random(stage).randbytes(CODED_BYTES_MIN)
+    for number, api in enumerate(apis):
+        bucket, next_api = f"/buckets/coded-{stage}-{number}", apis[(number + 1) % len(apis)]
+        rest(api, "PUT", bucket, b'{"coded": "2+1"}', again=409)
+        rest(api, "PUT", f"{bucket}/encryption", b'{"mode": "SSE-S3"}')
+        rest(api, "PUT", f"{bucket}/objects/k", data)
+        rest(api, "POST", f"{bucket}/snapshots", b'{"label": "before"}', again=409)
+        rest(api, "PUT", f"{bucket}/objects/k", b"after")
+        alias = json.loads(rest(next_api, "GET", f"{bucket}/alias?at=before"))["alias"]
+        assert s3(next_api, "GET", f"/{alias}/k") == data
+
+
+def rest(api: Http, method: str, target: str, body: bytes | None = None, *, again: int = 200) -> bytes:
+    """Like `s3`, for the REST API."""
+    response = block_until(lambda: api(method, target, body), lambda response: response.status != 503)
+    assert response.status in (200, 201, again), (method, target, response.body)
+    return response.body
+
+
 def s3(api: Http, method: str, target: str, body: bytes = b"", *, again: int = 200) -> bytes:
     """The body of a successful response. Retries a 503; `again` is the status if an earlier attempt took effect."""
     response = block_until(lambda: api.s3(method, target, body), lambda response: response.status != 503)
@@ -212,26 +238,30 @@ def s3(api: Http, method: str, target: str, body: bytes = b"", *, again: int = 2
 @pytest.mark.parametrize(
     ("release", "roles"),
     [
-        ("4288a60", "loopback"),
-        pytest.param("4288a60", "namespaces", marks=NEEDED),
-        pytest.param("bb3c8c7", "loopback", marks=pytest.mark.guarantee),
-        pytest.param("bb3c8c7", "namespaces", marks=NEEDED),
+        pytest.param(NEWEST, "loopback", marks=pytest.mark.guarantee),
+        *((commit, "loopback") for commit in OLDER),
+        *(pytest.param(commit, "namespaces", marks=NEEDED) for commit in BY_COMMIT),
     ],
     indirect=True,
 )
 def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(roles: Roles, release: Path) -> None:
-    load, former_level = Clients(roles), RELEASES[release.name]
+    load, former_level = Clients(roles), BY_COMMIT[release.name].level
     with load.running():
         for host in HOSTS:
             load.wait(BETWEEN)
             for name in reversed(nodes_of(host)):  # the API first: it completes its requests
                 roles.stop(name)
-            start(roles, host, HERE)
+            start(roles, host, CHECKOUT)
             for name in nodes_of(host):
                 roles.wait_ready(name)
             roles.wait_cluster_ready()
             if former_level >= 2:
                 exchange_rows_of_level_2(roles, host)
+            if former_level >= 3:
+                exchange_rows_of_level_3(roles, host)
+            if host == 1:
+                older = f"{BY_COMMIT[release.name].version}  older than {__version__}"
+                assert versions(roles) == {"meta-1": __version__, "meta-2": older, "meta-3": older}
         load.wait(BETWEEN)
         raise_level(roles, former_level)
         load.wait(BETWEEN)

@@ -12,23 +12,36 @@ from botocore.exceptions import ClientError
 from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
+from cluster.local.supervisor import RUN_NAME, STOP_SUFFIX
 from cluster.text import plural
 from metaraft.rows.schema import LEVEL
 from tests.patience import be_patient
 from tests.polling import block_until
+from tests.ports import move_to_own_ports
 from tests.probe.conftest import Http, status_text
-from tests.stored import make, unpack
+from tests.stored import make, make_3, unpack
 from tests.stored.contents import read_contents
+from tests.stored.releases import RELEASES
 
 pytestmark = pytest.mark.probe
 
+FOREVER_S = 50 * 365 * 86400
+
 
 def stored_cluster(name: str, folder: Path) -> LocalCluster:
-    """A stored cluster, not yet started. It keeps its unfinished uploads, which are older than the default allows."""
+    """A stored cluster, not yet started. It keeps its uploads and feeds, which are older than the defaults allow."""
     folder.mkdir()
     unpack(name, folder)
-    be_patient(folder, upload_abandoned_s=50 * 365 * 86400)
+    move_to_own_ports(folder)
+    be_patient(folder, upload_abandoned_s=FOREVER_S, feed_retention_s=FOREVER_S)
     return LocalCluster(folder)
+
+
+def without_steward(cluster: LocalCluster) -> LocalCluster:
+    """The steward would change what was recorded, and call targets at ports that others may have by now."""
+    (cluster.folder / RUN_NAME).mkdir(mode=0o700)
+    (cluster.folder / RUN_NAME / f"steward-1{STOP_SUFFIX}").touch()
+    return cluster
 
 
 @pytest.fixture
@@ -39,6 +52,71 @@ def upgraded(folder: Path) -> Iterator[LocalCluster]:
 
 
 @pytest.mark.guarantee
+@pytest.mark.parametrize("number", range(1, len(RELEASES) + 1))
+def test_the_cluster_of_each_release_opens_at_its_level_with_all_content(number: int, folder: Path) -> None:
+    level = RELEASES[number - 1].level
+    with without_steward(stored_cluster(f"cluster-{number}", folder)) as cluster:
+        assert block_until(lambda: cluster.status()["level"]) == level
+        for (bucket, key), data in make.OBJECTS.items():
+            assert Http(cluster.access())("GET", f"/buckets/{bucket}/objects/{quote(key)}").body == data
+        if number > 1:
+            assert read_contents(str(folder), level) == recorded_contents(number)
+
+
+def recorded_contents(number: int) -> dict:
+    return json.loads(Path(make.__file__).with_name(f"contents-{number}.json").read_text())
+
+
+def test_the_work_that_a_release_left_half_done_is_finished(folder: Path) -> None:
+    with make_3.webhook() as (url, notified), without_steward(stored_cluster("cluster-3", folder)) as cluster:
+        root, http = cluster.access(), Http(cluster.access())
+        rest, operator = make.Cluster(str(folder)).json, make.Cluster(str(folder), "operator").json
+        (job,) = rest("GET", "/buckets/renaming/jobs")["jobs"]
+        assert (job["state"], job["counts"]["created"]) == ("running", 250)
+        operator("PUT", "/targets/hook", {"url": url})
+        login = {"user": root.access_key, "secret": root.secret_key}
+        operator("PUT", "/targets/second", {"url": f"s3+{root.endpoint}/replica", **login})
+        cluster.command("process", "start", "steward-1", "--dir", str(folder))
+
+        path = f"/buckets/renaming/jobs/{job['id']}"
+        job = block_until(lambda: rest("GET", path), lambda job: job["state"] != "running")
+        assert (job["state"], job["counts"]["created"]) == ("done", len(make_3.RENAMED))
+        assert rest("GET", "/buckets/renaming/objects")["objects"] == []
+        for key in make_3.RENAMED:
+            assert http("GET", f"/buckets/renamed/objects/to/{key}").body == key.encode()
+        block_until(lambda: rest("GET", "/buckets/rewriting/copies"), lambda copies: not copies.get("rewriting"))
+        assert rest("GET", "/buckets/rewriting/copies/plan?coded=2%2B1")["versions"] == 0
+        assert http("GET", "/buckets/rewriting/objects/drafted").body == b"".join(make_3.PARTS)
+        block_until(lambda: not rest("GET", "/buckets/converting/copies")["converting"])
+        block_until(lambda: http("GET", "/buckets/replica/objects/waiting").body == make.LONG)
+        assert block_until(lambda: notified)[0] == "waiting"
+        block_until(cluster.status, lambda status: not status["under_replicated"])
+        check_replicas(cluster)
+        assert bodies(recorded_contents(3)).items() <= bodies(read_contents(str(folder), 3)).items()
+
+
+def bodies(contents: dict) -> dict[str, str]:
+    return {call: response["Body"] for call, response in contents.items() if "Body" in response}
+
+
+def test_a_folder_of_level_3_keeps_its_locks_quotas_and_rights(folder: Path) -> None:
+    with without_steward(stored_cluster("cluster-3", folder)) as cluster:
+        root, s3 = Http(cluster.access()), make.client(str(folder), "s3")
+        locked = s3.list_object_versions(Bucket="locked")["Versions"]
+        assert len(locked) == 4
+        for version in locked:
+            with pytest.raises(ClientError, match="AccessDenied"):
+                s3.delete_object(Bucket="locked", Key=version["Key"], VersionId=version["VersionId"])
+        assert root("PUT", "/buckets/site/objects/more", b"x").json["code"] == "QuotaExceeded"
+        (upload,) = root("GET", "/buckets/encrypted/uploads").json["uploads"]
+        assert root("POST", f"/buckets/encrypted/uploads/{upload['upload_id']}?key={make.UNFINISHED}").status == 201
+        assert root("GET", f"/buckets/encrypted/objects/{make.UNFINISHED}").body == make_3.SHORT
+        check_disks(cluster)
+        check_owners(cluster)
+        check_rights(cluster)
+        check_role(str(folder))
+
+
 def test_an_earlier_folder_keeps_all_data_and_its_level_can_be_raised(upgraded: LocalCluster) -> None:
     http, root = Http(upgraded.access()), make.Cluster(str(upgraded.folder))
     check_replicas(upgraded)
@@ -57,8 +135,8 @@ def test_an_earlier_folder_keeps_all_data_and_its_level_can_be_raised(upgraded: 
     assert upgraded.command("level", "--dir", str(upgraded.folder)).stdout.startswith("level 1\n")
     assert f"level {LEVEL} is available" in status_text(upgraded)
     assert "trilith level --raise" in root.s3("PUT", "/europe", make.IN_EUROPE, refused=501)
-    assert upgraded.command("level", "--raise", "--dir", str(upgraded.folder)).stdout.startswith("level 2\n")
-    assert upgraded.command("level", "--raise", "--dir", str(upgraded.folder)).stdout.startswith("level 3\n")
+    for level in range(2, LEVEL + 1):
+        assert upgraded.command("level", "--raise", "--dir", str(upgraded.folder)).stdout.startswith(f"level {level}\n")
     assert "is available" not in status_text(upgraded)
     root.s3("PUT", "/europe", make.IN_EUROPE)
     assert ">EU<" in root.s3("GET", "/europe?location=")
@@ -72,13 +150,11 @@ def test_earlier_users_keep_their_buckets_and_get_no_others(folder: Path) -> Non
         check_owners(cluster)
 
 
-@pytest.mark.guarantee
 def test_a_folder_of_level_2_keeps_all_data_settings_and_rights(folder: Path) -> None:
-    recorded = json.loads(Path(make.__file__).with_name("contents-2.json").read_text())
     with stored_cluster("cluster-2", folder) as cluster:
         assert cluster.command("level", "--dir", str(folder)).stdout.startswith("level 2\n")
         check_replicas(cluster)
-        assert read_contents(str(folder)) == recorded
+        assert read_contents(str(folder)) == recorded_contents(2)
         for (bucket, key), data in make.OBJECTS.items():
             assert Http(cluster.access())("GET", f"/buckets/{bucket}/objects/{quote(key)}").body == data
         check_disks(cluster)

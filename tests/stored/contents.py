@@ -1,6 +1,6 @@
 """Reads all that a running cluster stores, as its clients see it: objects, uploads, settings and IAM entities.
 
-`contents-2.json` is what the program of commit bb3c8c7 returned for `cluster-2.tar.xz`; `make.py` has the commands.
+`contents-N.json` is what the program of a release returned for `cluster-N.tar.xz`; `make.py` has the commands.
 """
 
 import hashlib
@@ -10,7 +10,7 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from tests.stored.make import Cluster, client
+from tests.stored.make import CUSTOMER_KEY, Cluster, client
 
 _SETTINGS = (
     "get_bucket_acl",
@@ -24,16 +24,38 @@ _SETTINGS = (
     "get_public_access_block",
 )
 
+_RESOURCES_OF_LEVEL_3 = {
+    "object": (
+        "/buckets/classes/lifecycle",
+        "/buckets/encrypted/encryption",
+        "/buckets/locked/lock",
+        "/buckets/notifying/changes?since=start&wait=0",
+        "/buckets/preserved/diff?from=monday",
+        "/buckets/preserved/jobs",
+        "/buckets/renaming/jobs",
+        "/buckets/site/caching",
+        "/buckets/site/quota",
+        "/buckets/site/website",
+    ),
+    "operator": ("/edges", "/kms", "/notifications/notifying", "/users/ann/quota"),
+}
 
-def read_contents(folder: str) -> dict[str, Any]:
+_OF_THE_JOB = ("renaming", "renamed")
+"""Buckets with hundreds of objects, which the test of the job reads."""
+
+
+def read_contents(folder: str, level: int = 2) -> dict[str, Any]:
     """The response to each call that reads something, by the call and its arguments. Uses only the root key."""
     calls = _Calls()
     s3 = client(folder, "s3")
     for bucket in calls(s3.list_buckets)["Buckets"]:
-        _read_bucket(calls, s3, bucket["Name"])
+        if bucket["Name"] not in _OF_THE_JOB:
+            _read_bucket(calls, s3, bucket["Name"])
         target = f"/buckets/{bucket['Name']}/copies"
         calls.responses[f"GET {target}"] = json.loads(Cluster(folder).native("GET", target))
     _read_entities(calls, client(folder, "iam"))
+    if level >= 3:
+        _read_level_3(calls, s3, folder)
     return json.loads(json.dumps(calls.responses, default=lambda time: time.timestamp()))
 
 
@@ -57,11 +79,28 @@ class _Calls:
 def _read_bucket(calls: _Calls, s3: Any, bucket: str) -> None:
     for setting in _SETTINGS:
         calls(getattr(s3, setting), Bucket=bucket)
-    for version in calls(s3.list_object_versions, Bucket=bucket).get("Versions", ()):
-        for method in (s3.get_object, s3.get_object_acl, s3.get_object_tagging):
-            calls(method, Bucket=bucket, Key=version["Key"], VersionId=version["VersionId"])
+    _read_versions(calls, s3, bucket)
     for upload in calls(s3.list_multipart_uploads, Bucket=bucket).get("Uploads", ()):
         calls(s3.list_parts, Bucket=bucket, Key=upload["Key"], UploadId=upload["UploadId"])
+
+
+def _read_versions(calls: _Calls, s3: Any, bucket: str) -> None:
+    for version in calls(s3.list_object_versions, Bucket=bucket).get("Versions", ()):
+        named = {"Bucket": bucket, "Key": version["Key"], "VersionId": version["VersionId"]}
+        calls(s3.get_object, **named, **(CUSTOMER_KEY if version["Key"].startswith("sse-c") else {}))
+        calls(s3.get_object_acl, **named)
+        calls(s3.get_object_tagging, **named)
+
+
+def _read_level_3(calls: _Calls, s3: Any, folder: str) -> None:
+    """The settings that `make_3` writes, and the bucket `preserved` at a snapshot and at a moment of its history."""
+    for port, targets in _RESOURCES_OF_LEVEL_3.items():
+        calls.responses |= {f"GET {target}": Cluster(folder, port).json("GET", target) for target in targets}
+    calls(s3.get_bucket_replication, Bucket="replicating")
+    calls(client(folder, "iam").list_instance_profiles)
+    rest = Cluster(folder).json
+    for at in ("monday", rest("GET", "/buckets/preserved/objects/moment?metadata=true")["created"]):
+        _read_versions(calls, s3, rest("GET", f"/buckets/preserved/alias?at={at}")["alias"])
 
 
 def _read_entities(calls: _Calls, iam: Any) -> None:
@@ -81,6 +120,11 @@ def _read_entities(calls: _Calls, iam: Any) -> None:
             calls(iam.get_policy_version, PolicyArn=policy["Arn"], VersionId=version["VersionId"])
 
 
+def formatted(contents: dict[str, Any]) -> str:
+    """JSON with one line for each call."""
+    lines = [f" {json.dumps(call)}: {json.dumps(response)}" for call, response in contents.items()]
+    return "{\n" + ",\n".join(lines) + "\n}\n"
+
+
 if __name__ == "__main__":
-    lines = [f" {json.dumps(call)}: {json.dumps(response)}" for call, response in read_contents(sys.argv[1]).items()]
-    sys.stdout.write("{\n" + ",\n".join(lines) + "\n}\n")
+    sys.stdout.write(formatted(read_contents(sys.argv[1])))

@@ -22,7 +22,7 @@ that has `fill-2`. In a checkout of bb3c8c7, with this folder in place of its `t
     .venv/bin/trilith up /tmp/old --detach
     .venv/bin/python -m tests.stored.contents /tmp/old > tests/stored/contents-2.json
 
-`set_hashes.py` says how the set hashes of the three clusters were recorded.
+`make_3.py` made `cluster-3.tar.xz`. `set_hashes.py` says how the set hashes of all clusters were recorded.
 
 The keys in them are used only by these clusters. The constants below describe what the functions write.
 """
@@ -79,13 +79,16 @@ INACTIVE = ("INACTIVEAPPLICATIONKEY", "the-secret-of-no-use")
 CAROL = ("CAROLSKEY", "the-secret-of-carol")
 """A key of the IAM user carol. Her group may read `shared`, and she may list it and assume the role `writer`."""
 
+CUSTOMER_KEY = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "the key of the customer, 32 long"}
+"""The arguments for objects whose keys begin with `sse-c`."""
+
 
 class Cluster:
     """Sends requests with the root key. Each must succeed, or fail with the status `refused`."""
 
-    def __init__(self, folder: str) -> None:
+    def __init__(self, folder: str, port: str = "object") -> None:
         key = json.loads(Path(folder, "credentials.json").read_text())
-        endpoint = json.loads(Path(folder, "endpoints.json").read_text())["object"]
+        endpoint = json.loads(Path(folder, "endpoints.json").read_text())[port]
         self._address = urlsplit(endpoint).netloc
         self._bearer = f"Bearer {key['access_key']}:{key['secret_key']}"
         self._signer = Signer(key["access_key"], key["secret_key"], self._address)
@@ -94,6 +97,10 @@ class Cluster:
         """Send a native request; returns the body of the response."""
         sent = {name.replace("_", "-"): value for name, value in headers.items()}
         return self._send(method, target, body, refused, {"authorization": self._bearer, **sent})
+
+    def json(self, method: str, target: str, body: Any = None) -> Any:
+        """Send a native request whose body and response are JSON or empty."""
+        return json.loads(self.native(method, target, b"" if body is None else json.dumps(body).encode()) or "null")
 
     def s3(self, method: str, target: str, body: bytes = b"", *, refused: int = 0) -> str:
         """Send an S3 request; returns the body of the response."""
@@ -129,7 +136,7 @@ def fill(folder: str) -> None:
     cluster.s3("DELETE", "/removed")
     given = ["--access-key", ACCESS_KEY, "--secret-key-file", "-"]
     for change in (["add", "alice", *given], ["add", "bob"], ["key", "add", "alice"], ["rm", "bob"]):
-        _trilith(folder, "user", *change, secret_key=SECRET_KEY)
+        trilith(folder, "user", *change, secret_key=SECRET_KEY)
 
 
 def owners(folder: str) -> None:
@@ -153,11 +160,11 @@ def fill_2(folder: str) -> None:
     _iam_entities(client(folder, "iam"))
     _keys(folder)
     _replace_disk(folder, "chunk-2")
-    _trilith(folder, "node", "set", "chunk-3", "--weight", "50")
-    _trilith(folder, "bucket", "set", "versions", "--copies", "2")
+    trilith(folder, "node", "set", "chunk-3", "--weight", "50")
+    trilith(folder, "bucket", "set", "versions", "--copies", "2")
     while json.loads(Cluster(folder).native("GET", "/buckets/versions/copies"))["converting"]:
         time.sleep(0.2)
-    _trilith(folder, "check", "--repair", "--yes")
+    trilith(folder, "check", "--repair", "--yes")
 
 
 def client(folder: str, service: str, key: tuple[str, ...] = ()) -> Any:
@@ -264,18 +271,18 @@ def _keys(folder: str) -> None:
 
 def _replace_disk(folder: str, name: str) -> None:
     """Lose a disk, wait until the metadata has it as down, and replace it."""
-    _trilith(folder, "node", "stop", name)
+    trilith(folder, "node", "stop", name)
     shutil.rmtree(Path(folder, name))
-    while all(disk["down_since_ms"] is None for disk in json.loads(_trilith(folder, "status", "--json"))["chunkds"]):
+    while all(disk["down_since_ms"] is None for disk in json.loads(trilith(folder, "status", "--json"))["chunkds"]):
         time.sleep(0.2)
-    _trilith(folder, "node", "replace", name)
+    trilith(folder, "node", "replace", name)
 
 
 def _with_key(folder: str, key: tuple[str, str], *arguments: str) -> None:
-    _trilith(folder, *arguments, "--access-key", key[0], "--secret-key-file", "-", secret_key=key[1])
+    trilith(folder, *arguments, "--access-key", key[0], "--secret-key-file", "-", secret_key=key[1])
 
 
-def _trilith(folder: str, *arguments: str, secret_key: str = "") -> str:
+def trilith(folder: str, *arguments: str, secret_key: str = "") -> str:
     """Run a command on the cluster and return its output. `status` may also report a disk that is down."""
     command = [str(Path(sys.executable).with_name("trilith")), *arguments, "--dir", folder]
     return subprocess.run(

@@ -1,6 +1,6 @@
 """Computes the set hashes of a stored cluster: that of its database, and that after each entry of its journal.
 
-`set-hashes.json` has the results of the program that made each cluster, 4288a60 or bb3c8c7:
+`set-hashes.json` has the results of the program that made each cluster:
 
     .venv/bin/python -m tests.stored.set_hashes cluster-2
 
@@ -30,6 +30,14 @@ def of_database(folder: Path) -> dict[str, Any]:
     with contextlib.closing(Store.open(store_directory(config, config.member[0]), **_arguments(config))) as store:
         store.verify_rows()
         return _state(store)
+
+
+def rows_of(folder: Path) -> dict[bytes, bytes]:
+    """The replicated rows of the database in an unpacked cluster."""
+    config = load(folder / FILE_NAME)
+    store = Store.open(store_directory(config, config.member[0]), **_arguments(config))
+    with contextlib.closing(store), store.reader() as rows:
+        return {bytes(key): bytes(value) for key, value in rows.scan(b"\x01", b"\xff")}
 
 
 def of_journal(folder: Path, applied: int) -> tuple[dict[str, Any], list[str]]:

@@ -6,10 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from metaraft.rows.rewrites import decode_queued
+from metaraft.rows.schema import LEVEL, Kind
 from tests.stored import set_hashes, unpack
+from tests.stored.releases import RELEASES
 
 RECORDED = json.loads(Path(set_hashes.__file__).with_name("set-hashes.json").read_text())
-LEVELS = {"cluster-1": 1, "owners-1": 1, "cluster-2": 2}
+LEVELS = {"owners-1": 1} | {f"cluster-{number}": release.level for number, release in enumerate(RELEASES, 1)}
 
 
 @pytest.mark.parametrize("name", LEVELS)
@@ -27,3 +30,12 @@ def test_a_member_that_applies_an_older_programs_log_has_the_same_rows(name: str
     state, history = set_hashes.of_journal(tmp_path, recorded["state"]["applied"])
     assert history == recorded["history"]
     assert state == recorded["state"]
+
+
+def test_the_cluster_of_level_3_has_every_kind_of_row_and_half_a_rewrite(tmp_path: Path) -> None:
+    unpack("cluster-3", tmp_path)
+    rows = set_hashes.rows_of(tmp_path)
+    kinds = {Kind(key[0]) for key in rows} | {Kind.LOCAL}
+    assert kinds == set(Kind) if LEVEL == 3 else len(kinds) == 67  # only a later level may add kinds
+    (queued,) = (decode_queued(row) for key, row in rows.items() if key[0] == Kind.REWRITE)
+    assert 0 < queued.draft.staged_bytes < queued.size
