@@ -80,6 +80,8 @@ class LocalCluster:
         urls, keys = json.loads(file.read_bytes()), json.loads((self.directory / "credentials.json").read_bytes())
         self.endpoint, self.operator_endpoint = urls["object"], urls["operator"]
         self.access_key, self.secret_key = keys["access_key"], keys["secret_key"]
+        if "missing" in urls:
+            raise RuntimeError(f"the cluster did not start: {urls['missing']}")
         return True
 
     def __exit__(self, *_: object) -> None:

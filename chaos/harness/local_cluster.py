@@ -21,6 +21,7 @@ from api.client.http import Client, decode
 from chaos.harness.members import RECOVERY_S_MAX
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import TrilithError
+from cluster.exit_codes import CommandExit
 from cluster.local.create import default_apis
 from cluster.local.sections import edit_config
 from cluster.process import read_pid
@@ -68,10 +69,10 @@ class LocalCluster:
         return subprocess.run(line, capture_output=True, text=True, check=check, **options)  # noqa: S603 - ourselves
 
     def up(self) -> None:
-        """Start the cluster (again) with its first options, and wait until it is ready."""
+        """Start the cluster (again) with its first options, and wait until it serves. Some nodes may have failed."""
         line = ("up", str(self.folder), "--detach", "--port", "0", "--admin-port", "0", *self._options)
         done = self.command(*line, check=False, env=os.environ | NO_STATE)
-        if done.returncode != 0:
+        if done.returncode not in (CommandExit.OK, CommandExit.INCOMPLETE):
             self.command("down", str(self.folder), check=False)  # it may still be starting
             raise RuntimeError(f"the cluster did not start: {done.stderr}{self.logs()}")
 

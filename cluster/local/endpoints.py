@@ -1,4 +1,4 @@
-"""`endpoints.json`: the URLs of a folder's cluster. The file exists from when the cluster is ready until it stops."""
+"""`endpoints.json`: the URLs of a folder's cluster. The file exists from the end of its start until it stops."""
 
 import shlex
 from pathlib import Path
@@ -11,11 +11,21 @@ from cluster.errors import Refused, Unavailable
 ENDPOINTS_FILE = "endpoints.json"
 
 
-class Endpoints(msgspec.Struct, frozen=True, kw_only=True):
+class Missing(msgspec.Struct, frozen=True):
+    """Why a host has not become ready: a sentence for each of its `nodes` that fails, and one about the `cluster`."""
+
+    serves: bool
+    nodes: dict[str, str]
+    cluster: str = ""
+    waits_for_hosts: bool = False
+
+
+class Endpoints(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """URLs of the object port and of the operator port; empty on a host without an API."""
 
     object: str
     operator: str
+    missing: Missing | None = None
 
 
 def write_endpoints(directory: Path, endpoints: Endpoints) -> None:
@@ -23,7 +33,7 @@ def write_endpoints(directory: Path, endpoints: Endpoints) -> None:
     write_file(directory / ENDPOINTS_FILE, msgspec.json.format(msgspec.json.encode(endpoints)) + b"\n")
 
 
-def read_endpoints(directory: Path) -> Endpoints:
+def read_endpoints(directory: Path, *, needs_api: bool = True) -> Endpoints:
     """The URLs of the cluster in `directory`. Raises Unavailable (NotRunning, NoApiHere), Refused (BadEndpoints)."""
     file = directory / ENDPOINTS_FILE
     try:
@@ -36,7 +46,7 @@ def read_endpoints(directory: Path) -> Endpoints:
         ) from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise Refused("BadEndpoints", f"{file} was not written by `trilith up`: {error}") from error
-    if not found.operator:
+    if needs_api and not found.operator:
         raise Unavailable(
             "NoApiHere", "no API of the cluster runs on this host; name one by --endpoint URL, or run this on its host"
         )

@@ -50,10 +50,15 @@ def own_host(config: Config) -> str:
 
 
 def _is_here(config: Config, node: MemberConfig | ChunkdConfig) -> bool:
+    return (host := required_host(config, node)) is None or is_this_host(host)
+
+
+def required_host(config: Config, node: MemberConfig | ChunkdConfig) -> str | None:
+    """The name or address that a host must have to run the node. None for a node on a Unix socket."""
     if node.host != _ANYWHERE:
-        return is_this_host(node.host)
+        return node.host
     dialled = address(moved_to(config, node) or node.dial or node.listen, config.base)
-    return isinstance(dialled, UnixAddress) or is_this_host(dialled.host)
+    return None if isinstance(dialled, UnixAddress) else dialled.host
 
 
 def moved_to(config: Config, node: MemberConfig | ChunkdConfig) -> str:

@@ -68,6 +68,7 @@ STOP_SUFFIX = ".stop"
 STOPPED_SUFFIX = ".stopped"
 READY_SUFFIX = ".ready"
 _STABLE_S = 5.0  # after running this long, the backoff is reset, as after readiness
+_EXITS_MAX = 3  # from so many exits on, a process counts as failed whenever it is not ready (chosen)
 _LOG_BYTES_MAX = 64 * 1024 * 1024  # a larger log is rotated, so each process has at most two logs of this size
 _LOG_CHECK_S = 30.0
 _SHUTDOWN_ORDER = (("api", "api.steward"), ("metaraft",), ("chunkd",))  # clients before their servers
@@ -88,6 +89,7 @@ class Child:
     command: list[str]
     restarts: int = 0
     given_up: int | None = None  # the exit code after which it is not restarted
+    failure: str = ""  # why it is not expected to become ready
     process: subprocess.Popen[bytes] | None = None
     was_ready: bool = False  # since its last start
     stopping: trio.Event = field(default_factory=trio.Event)
@@ -195,7 +197,12 @@ class Supervisor:
     @property
     def starting(self) -> frozenset[str]:
         """Names of the children that are not ready yet but still may become so."""
-        return frozenset(child.name for child in self.children if not child.was_ready) - self.given_up
+        return frozenset(child.name for child in self.children if not child.was_ready and not child.failure)
+
+    @property
+    def failed(self) -> dict[str, str]:
+        """A sentence about each child that is not restarted, keeps exiting, or was stopped on request."""
+        return {child.name: child.failure for child in self.children if child.failure}
 
     @property
     def given_up(self) -> frozenset[str]:
@@ -245,7 +252,8 @@ class Supervisor:
         while not child.stopping.is_set():
             if child.paused:
                 self._mark(child, STOPPED_SUFFIX, there=True)
-                self._report(f"{child.name} is stopped, as requested")
+                child.failure = f"{child.name} is stopped, as requested"
+                self._report(child.failure)
                 await child.wanted.wait()
                 self._mark(child, STOPPED_SUFFIX, there=False)
                 child.paused = False
@@ -260,11 +268,8 @@ class Supervisor:
             if end in NOT_RESTARTED:
                 assert isinstance(end, int)
                 child.given_up = end
-                why = last_reason(self.log_file(child.name))
-                self._report(
-                    f"{child.name} {describe_exit(end)} and is not restarted{': ' + why if why else ''}; "
-                    f"see {self.log_file(child.name)}"
-                )
+                child.failure = self._with_reason(child, f"{describe_exit(end)} and is not restarted")
+                self._report(child.failure)
                 await child.wanted.wait()
                 child.given_up = None
                 backoff = timings.restart_backoff_min_s
@@ -275,10 +280,16 @@ class Supervisor:
                 continue
             if child.was_ready or trio.current_time() - started >= _STABLE_S:
                 backoff = timings.restart_backoff_min_s
+            if child.restarts >= _EXITS_MAX:
+                child.failure = self._with_reason(child, f"keeps exiting, and last {describe_exit(end)}")
             self._report(f"{child.name} {describe_exit(end)}; restarting it in {backoff:.1f} s")
             with trio.move_on_after(backoff):
                 await child.stopping.wait()
             backoff = min(backoff * 2, timings.restart_backoff_max_s)
+
+    def _with_reason(self, child: Child, what: str) -> str:
+        why = last_reason(self.log_file(child.name))
+        return f"{child.name} {what}{': ' + why if why else ''}; see {self.log_file(child.name)}"
 
     async def _serve_requests(self, nursery: trio.Nursery, *, task_status: trio.TaskStatus[None]) -> None:
         with trio.open_signal_receiver(signal.SIGUSR1) as asked:
@@ -390,7 +401,7 @@ class Supervisor:
         """Record that a child is ready, which fulfils earlier requests to start it."""
         await readable(ready)
         if is_ready(ready):
-            child.was_ready = True
+            child.was_ready, child.failure = True, ""
             self._mark(child, READY_SUFFIX, there=True)
             if not child.stopping.is_set() and not child.paused:
                 child.wanted = trio.Event()

@@ -228,6 +228,7 @@ def test_systemd_is_told_when_the_cluster_serves_and_when_it_stops(
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
         cluster.up()
         assert manager.recv(100) == b"READY=1"
+        assert manager.recv(100) == b"STATUS="
         cluster.down()
         assert manager.recv(100) == b"STOPPING=1"
         monkeypatch.delenv("NOTIFY_SOCKET")

@@ -49,6 +49,7 @@ from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavaila
 from cluster.exit_codes import CommandExit
 from cluster.identity import make_key, peer_role
 from cluster.local.create import ensure_private_folder, require_utf8_path
+from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import status
 from cluster.local.public import PUBLIC_FILES
 from cluster.local.supervisor import PID_FILE, RUN_NAME
@@ -103,11 +104,12 @@ def join(token: str, directory: str | None, address: str | None, disks: tuple[st
     see command lines.
     """
     known = decode_token(sys.stdin.readline().strip() if token == _STDIN else token)
-    join_cluster(known, directory_of(directory), address, zone, disks)
+    if not join_cluster(known, directory_of(directory), address, zone, disks):
+        sys.exit(CommandExit.INCOMPLETE)
 
 
-def join_cluster(token: Token, folder: Path, listen: str | None, zone: str | None, disks: tuple[str, ...] = ()) -> None:
-    """Join the cluster, or resume an interrupted join. The arguments are those of `trilith join`."""
+def join_cluster(token: Token, folder: Path, listen: str | None, zone: str | None, disks: tuple[str, ...] = ()) -> bool:
+    """Join the cluster as `trilith join` does, or resume an interrupted join. Returns whether all processes run."""
     folder = folder.resolve()
     require_utf8_path(folder)
     state = _read_state(folder)
@@ -134,11 +136,24 @@ def join_cluster(token: Token, folder: Path, listen: str | None, zone: str | Non
     (folder / STATE_FILE).unlink()
     with suppress(TrilithError):  # the invitation may have ended; this host has joined anyway
         trio.run(_report, token, state.address)
-    names = ", ".join(sorted(state.grant.certificates))
+    failed = _failed_services(config)
+    names = ", ".join(sorted(state.grant.certificates.keys() - failed))
     click.echo(f"{state.address} is part of cluster {config.cluster_id}, and runs {names}")
-    if endpoint := public_endpoint(config, state.address):
+    if failed:
+        say("\n".join(failed.values()))
+    elif endpoint := public_endpoint(config, state.address):
         say(f"clients reach this host at {endpoint}")
     say(f"{describe_survival(members)}\n{status(str(folder))} says when any one host may be lost")
+    return not failed
+
+
+def _failed_services(config: Config) -> dict[str, str]:
+    """Why API processes and stewards of this host have not started. The steps of a join wait for all other nodes."""
+    with suppress(Unavailable):  # the supervisor of an interrupted join may still be starting
+        if (missing := read_endpoints(Path(config.base), needs_api=False).missing) is not None:
+            services = {node.name for nodes in (config.api, config.steward) for node in nodes}
+            return {name: why for name, why in missing.nodes.items() if name in services}
+    return {}
 
 
 def _read_state(folder: Path) -> State:

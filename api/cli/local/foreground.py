@@ -1,14 +1,6 @@
-"""Runs a cluster in the foreground until a signal, and prints when it is ready.
+"""Runs a cluster in the foreground until a signal, and prints when it is ready or what is missing (`readiness`).
 
-The cluster is ready when all of these hold:
-
-* Every member and chunk daemon of this host is up, except those that the supervisor has given up on.
-* There is a leader.
-* Each API process has responded to `GET /status`.
-
-The command does not wait for stewards, nor for hosts that are down. If a majority of the members responds, it waits up
-to `CONTACT_S` until this host has found the nodes of the others. A signal that was ignored when this process started
-(nohup, `&`) stays ignored.
+A signal that was ignored when this process started (nohup, `&`) stays ignored.
 """
 
 import contextlib
@@ -21,7 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import trio
+from msgspec.structs import replace
 
+from api.cli.local import readiness
 from api.cli.output import say
 from api.client.endpoint import local
 from api.client.http import Client, decode
@@ -29,7 +23,7 @@ from cluster.config import FILE_NAME, Config, UnixAddress, address
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import read_cluster_key
 from cluster.local.create import ensure_private_folder
-from cluster.local.endpoints import ENDPOINTS_FILE, write_endpoints
+from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, Missing, write_endpoints
 from cluster.local.hints import program
 from cluster.local.supervisor import Supervisor
 from cluster.local.systemd import notify
@@ -38,12 +32,11 @@ from cluster.ports import is_loopback, join_listen, listens_on_all_addresses, pa
 READY_S = 120.0  # a start that takes longer prints a message, and continues
 _STATUS_S = 5.0  # timeout of one status request
 _POLL_S = 0.1
+_RECHECK_S = 2.0  # while something is missing; the pace of `trilith status --watch`
 
 CONTACT_S = 5.0
 """Time to find the nodes of other hosts. cluster.toml omits their chunk daemons and may have old addresses of members,
 so an API process reads both from the members, which takes two or three seconds."""
-
-Facts = dict[str, Any]
 
 
 @contextlib.contextmanager
@@ -64,7 +57,7 @@ def socket_folders(config: Config) -> Iterator[None]:
                     folder.rmdir()
 
 
-async def run(supervisor: Supervisor, config: Config, folder: Path) -> None:
+async def run(supervisor: Supervisor, config: Config, folder: Path, left_out: dict[str, str]) -> None:
     """Run the cluster until SIGINT, SIGTERM or SIGHUP. Raises Unavailable (StartFailed) if it cannot start."""
     wanted = [number for number in _SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]
     failure: TrilithError | None = None
@@ -75,7 +68,7 @@ async def run(supervisor: Supervisor, config: Config, folder: Path) -> None:
                 async def announce() -> None:
                     nonlocal failure
                     try:
-                        await _announce(supervisor, config, folder)
+                        await _announce(supervisor, config, folder, left_out)
                     except (TrilithError, OSError) as error:
                         failure = error if isinstance(error, TrilithError) else Unavailable("StartFailed", str(error))
                         nursery.cancel_scope.cancel()
@@ -103,77 +96,69 @@ async def _drain(signals: Any) -> None:
         say(f"{signal.Signals(number).name}: still stopping")
 
 
-async def _announce(supervisor: Supervisor, config: Config, folder: Path) -> None:
-    """Wait until all processes are ready. Then write the endpoints file, print example commands and notify systemd."""
-    endpoints = supervisor.endpoints
-    if not config.api:
-        while supervisor.starting:  # noqa: ASYNC110 - several children, each with its own event
-            await trio.sleep(_POLL_S)
-        write_endpoints(folder, endpoints)
-        say(f"This host's nodes run: {', '.join(node.name for node in config.nodes)}")
-        notify("READY=1")
-        return
-    logs = config.path(config.run)
-    started = trio.current_time()
-    late = False
-    contact_until = math.inf
-    seen: set[str] = set()
-    apis, own = {api.name for api in config.api}, {node.name for node in config.nodes}
-
-    def request_status() -> Facts | str:
-        try:  # the keys are read each time: a host that was down may receive a new root key while it starts
-            with Client(local(config, endpoints.operator), timeout_s=_STATUS_S) as client:
-                return decode(client.call("GET", "/status", repeatable=False), Facts)
-        except TrilithError as error:
-            return error.message
-
+async def _announce(supervisor: Supervisor, config: Config, folder: Path, left_out: dict[str, str]) -> None:
+    """Report the outcome of the start. If something is missing, report each change until the host is ready."""
+    logs, late_at, contact_until = config.path(config.run), trio.current_time() + READY_S, math.inf
     while True:
-        gone = supervisor.given_up
-        if apis <= gone:
+        if config.api and {api.name for api in config.api} <= supervisor.given_up:
             raise Unavailable("StartFailed", f"no API process can run; see above, and the logs in {logs}")
-        found = await trio.to_thread.run_sync(request_status, abandon_on_cancel=True)
-        if isinstance(found, str):
-            trouble: str | None = found
-        else:
-            seen.add(found["api"]["name"])
-            trouble = missing(found, gone, apis - seen, own)
-            if trouble is None:
-                contact_until = min(contact_until, trio.current_time() + CONTACT_S)
-                if not is_finding_hosts(found, own) or trio.current_time() >= contact_until:
-                    break
-        if trouble is not None and not late and trio.current_time() - started > READY_S:
-            late = True
-            say(f"not ready after {READY_S:.0f} s, still trying: {trouble}; logs are in {logs}")
+        found, may_find_more = await _examine(supervisor, config, left_out)
+        if not isinstance(found, str):
+            contact_until = min(contact_until, trio.current_time() + CONTACT_S)
+            if not may_find_more or trio.current_time() >= contact_until:
+                break
+        elif trio.current_time() > late_at:
+            late_at = math.inf
+            say(f"not ready after {READY_S:.0f} s, still trying: {found}; logs are in {logs}")
+            notify(f"STATUS={found}")
         await trio.sleep(_POLL_S)
+    _report(replace(supervisor.endpoints, missing=found), config, folder)
+    while found is not None:
+        await trio.sleep(_RECHECK_S)
+        latest, _ = await _examine(supervisor, config, left_out)
+        if not isinstance(latest, str) and latest != found:
+            found = latest
+            with contextlib.suppress(OSError):  # a full disk or a closed terminal must not end a running cluster
+                _report(replace(supervisor.endpoints, missing=found), config, folder)
+
+
+async def _examine(
+    supervisor: Supervisor, config: Config, left_out: dict[str, str]
+) -> tuple[Missing | str | None, bool]:
+    """What is missing, or as text what is still starting; and whether the API may find more nodes in a moment."""
+    own, failed = {child.name for child in supervisor.children}, left_out | supervisor.failed
+    if supervisor.starting:
+        return f"{', '.join(sorted(supervisor.starting))} not up", False
+    if all(api.name in failed for api in config.api):  # only an API knows the state of the cluster
+        serves = not config.api and not left_out and bool(own - failed.keys())
+        return Missing(serves, failed) if failed else None, False
+
+    def request_status() -> readiness.Facts:
+        # The keys are read each time: a host that was down may receive a new root key while it starts.
+        with Client(local(config, supervisor.endpoints.operator), timeout_s=_STATUS_S) as client:
+            return decode(client.call("GET", "/status", repeatable=False), dict[str, Any])
+
+    try:
+        facts = await trio.to_thread.run_sync(request_status, abandon_on_cancel=True)
+    except TrilithError as error:
+        return error.message, False
+    found = readiness.awaited(facts, own, failed) or readiness.missing(facts, own, failed)
+    return found, readiness.may_find_more(facts, own)
+
+
+def _report(endpoints: Endpoints, config: Config, folder: Path) -> None:
+    """Write the endpoints file, notify systemd, and print the outcome."""
     write_endpoints(folder, endpoints)
-    say(welcome(folder, logs, endpoints.object, endpoints.operator, sorted(supervisor.given_up)))
-    notify("READY=1")
-
-
-def missing(facts: Facts, given_up: frozenset[str], apis_unseen: set[str], own: set[str]) -> str | None:
-    """Return what is not ready according to `/status`, or None.
-
-    The result ignores the nodes in `given_up` and the nodes of other hosts, which are not in `own`. If there are other
-    hosts, a leader is not required either, because an election may need their members.
-    """
-    nodes = {node["name"]: node["up"] for kind in ("members", "chunkds") for node in facts[kind]}
-    down = {name for name, up in nodes.items() if not up and name in own}
-    waited = sorted((down | apis_unseen) - given_up)
-    if waited:
-        return f"{', '.join(waited)} not up"
-    if not own.issuperset(nodes):
-        return None
-    if facts["leader"] is None:
-        return "no leader yet"
-    return None if facts["ready"] else "disks and the default bucket are not registered yet"
-
-
-def is_finding_hosts(facts: Facts, own: set[str]) -> bool:
-    """Whether a majority of the members responds, while the leader or a node of another host does not."""
-    others = [node["up"] for kind in ("members", "chunkds") for node in facts[kind] if node["name"] not in own]
-    counted = [member["up"] for member in facts["members"] if not member.get("joining")]
-    has_majority = 2 * sum(counted) > len(counted)
-    return has_majority and bool(others) and not (all(others) and facts["leader"] is not None)
+    found = endpoints.missing
+    if found is None or found.serves:
+        notify("READY=1")
+    notify(f"STATUS={' '.join(readiness.describe(found).split()) if found else ''}")
+    if found is not None:
+        say(readiness.describe(found))
+    elif config.api:
+        say(welcome(folder, config.path(config.run), endpoints.object, endpoints.operator))
+    else:
+        say(f"This host's nodes run: {', '.join(node.name for node in config.nodes)}")
 
 
 def as_listened(url: str) -> str:
@@ -185,12 +170,11 @@ def as_listened(url: str) -> str:
     return f"{scheme}://{join_listen('::' if ':' in host else '0.0.0.0', port)} (all addresses of this host)"  # noqa: S104
 
 
-def welcome(folder: Path, logs: Path, object_url: str, operator_url: str, given_up: list[str]) -> str:
+def welcome(folder: Path, logs: Path, object_url: str, operator_url: str) -> str:
     """The message with endpoints, files, and commands to copy."""
     where = "" if folder == Path("data") else f" --dir {shlex.quote(str(folder))}"
     command = _shortest(program())
-    without = f"\nTrilith runs without {', '.join(given_up)}." if given_up else ""
-    return f"""Trilith is ready.{without}
+    return f"""Trilith is ready.
   objects   {as_listened(object_url)}
   operator  {as_listened(operator_url)}
   console   {operator_url}/console/

@@ -16,7 +16,7 @@ import msgspec
 import trio
 
 from api.cli.grammar import Renamed
-from api.cli.local import foreground
+from api.cli.local import foreground, readiness
 from api.cli.local.first_start import (
     advice_for_clients,
     disk_option,
@@ -35,7 +35,7 @@ from cluster.exit_codes import CommandExit
 from cluster.identity import read_credentials
 from cluster.limits import Timings
 from cluster.local.create import STEWARD_NAME, Shape, create
-from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
+from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, read_endpoints
 from cluster.local.hints import program
 from cluster.local.hosts import local_nodes_only, own_host
 from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, Supervisor, locked
@@ -126,7 +126,7 @@ def _say_advice(config: Config) -> None:
 
 @click.command()
 @directory_argument()
-@click.option("--detach", is_flag=True, help="Run in the background; return when it is ready.")
+@click.option("--detach", is_flag=True, help="Run in the background; return when it is ready, or say what is missing.")
 @_address_option
 @disk_option
 @root_key_option
@@ -137,6 +137,10 @@ def up(directory: str | None, detach: bool, **shape: Any) -> None:
 
     If the cluster has several hosts, this runs the processes of this one. The first start takes the options of `trilith
     init`.
+
+    \b
+    Exit codes with --detach: 0 ready, or only other hosts are missing;
+    5 this host does not serve; 8 it serves, but something is missing.
     """
     folder = directory_of(directory)
     if shape["chunkds"] is not None:
@@ -147,9 +151,10 @@ def up(directory: str | None, detach: bool, **shape: Any) -> None:
         except subprocess.CalledProcessError as exited:
             say(exited.output)
             sys.exit(max(exited.returncode, CommandExit.REFUSED))
-        _print_ready(folder)
+        endpoints = read_endpoints(folder, needs_api=False)
+        _print_outcome(folder, endpoints)
         _say_advice(load(folder / FILE_NAME))
-        return
+        sys.exit(readiness.exit_code(endpoints.missing))
     with locked(folder / RUN_NAME), _supervisor_log(folder):
         whole = _config(folder, shape)
         config = local_nodes_only(whole)
@@ -163,7 +168,7 @@ def up(directory: str | None, detach: bool, **shape: Any) -> None:
         with reserved_ports(config.api) as ports, foreground.socket_folders(config):
             supervisor = Supervisor(config, say=say, ports=ports)
             try:
-                trio.run(foreground.run, supervisor, config, folder)
+                trio.run(foreground.run, supervisor, config, folder, readiness.left_out(whole, config))
             except* (OSError, TrilithError) as errors:
                 raise next(leaves(errors)) from errors
     say("stopped")
@@ -292,7 +297,7 @@ def supervisor_command(folder: Path, shape: dict[str, Any]) -> list[str]:
 
 
 def start_detached(folder: Path, shape: dict[str, Any]) -> None:
-    """Start the supervisor in a new session, and wait until it is ready. Ctrl-C during the wait terminates it.
+    """Start the supervisor in a new session, and wait for its endpoints file. Ctrl-C during the wait terminates it.
 
     Raises CalledProcessError with the supervisor's output if the supervisor exits. Also raises Refused (AlreadyRunning)
     and Unavailable (NotReady).
@@ -331,16 +336,15 @@ def start_detached(folder: Path, shape: dict[str, Any]) -> None:
     )
 
 
-def _print_ready(folder: Path) -> None:
-    try:
-        endpoints = read_endpoints(folder)
-    except Unavailable:  # this host has no API
+def _print_outcome(folder: Path, endpoints: Endpoints) -> None:
+    if endpoints.missing is not None:
+        say(readiness.describe(endpoints.missing))
+    elif endpoints.operator:
+        objects, operator = map(foreground.as_listened, (endpoints.object, endpoints.operator))
+        click.echo(f"Trilith is ready: objects {objects}, operator {operator}\nkeys {folder / 'credentials.json'}")
+    else:
         names = ", ".join(node.name for node in local_nodes_only(load(folder / FILE_NAME)).nodes)
         click.echo(f"this host's nodes run: {names}")
-        return
-    objects, operator = map(foreground.as_listened, (endpoints.object, endpoints.operator))
-    click.echo(f"Trilith is ready: objects {objects}, operator {operator}")
-    click.echo(f"keys {folder / 'credentials.json'}")
 
 
 def _options(shape: dict[str, Any]) -> list[str]:

@@ -1,4 +1,4 @@
-"""`trilith up`: when the cluster counts as ready, what is printed then, and the options of the detached process."""
+"""`trilith up`: what is printed when the cluster is ready, and the options of the detached process."""
 
 import os
 import shlex
@@ -18,63 +18,20 @@ from cluster.identity import make_cluster_key, make_credentials
 from cluster.local import create
 from cluster.local.create import Shape
 
-NONE_FAILED: frozenset[str] = frozenset()
-LOCAL = {"meta-1", "meta-2", "meta-3", "chunk-1", "chunk-2", "api-1"}
-
-
-def facts(*down: str, leader: str | None = "meta-1", ready: bool = True) -> foreground.Facts:
-    return {
-        "members": [{"name": name, "up": name not in down} for name in ("meta-1", "meta-2", "meta-3")],
-        "chunkds": [{"name": name, "up": name not in down} for name in ("chunk-1", "chunk-2")],
-        "leader": leader,
-        "ready": ready,
-    }
-
-
-def test_a_cluster_is_ready_when_all_nodes_are_up() -> None:
-    assert foreground.missing(facts(), NONE_FAILED, set(), LOCAL) is None
-    assert foreground.missing(facts("meta-2", "chunk-1"), NONE_FAILED, set(), LOCAL) == "chunk-1, meta-2 not up"
-    assert foreground.missing(facts(), NONE_FAILED, {"api-2"}, LOCAL) == "api-2 not up"
-    assert foreground.missing(facts(leader=None), NONE_FAILED, set(), LOCAL) == "no leader yet"
-    assert foreground.missing(facts(ready=False), NONE_FAILED, set(), LOCAL) is not None
-
-
-def test_nodes_that_failed_permanently_are_not_awaited() -> None:
-    failed = frozenset({"meta-2", "api-2"})
-    assert foreground.missing(facts("meta-2"), failed, {"api-2"}, LOCAL) is None
-    assert foreground.missing(facts("meta-2", "meta-3"), failed, set(), LOCAL) == "meta-3 not up"
-
-
-def test_nodes_of_other_hosts_are_not_awaited() -> None:
-    here = {"meta-1", "chunk-1", "api-1"}
-    assert foreground.missing(facts("meta-2", "meta-3", "chunk-2", leader=None), NONE_FAILED, set(), here) is None
-    assert foreground.missing(facts("chunk-1", "meta-3"), NONE_FAILED, set(), here) == "chunk-1 not up"
-
-
-def test_other_hosts_are_awaited_for_a_moment_if_a_majority_responds() -> None:
-    here = {"meta-1", "chunk-1", "api-1"}
-    assert foreground.is_finding_hosts(facts("meta-3", leader=None), here)
-    assert foreground.is_finding_hosts(facts("chunk-2"), here)
-    assert foreground.is_finding_hosts(facts(leader=None), here)
-    assert not foreground.is_finding_hosts(facts(), here)
-    assert not foreground.is_finding_hosts(facts("meta-2", "meta-3", leader=None), here)
-    assert not foreground.is_finding_hosts(facts("meta-2"), LOCAL)
-
 
 def test_a_port_that_is_open_on_all_addresses_is_printed_so(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(foreground, "listens_on_all_addresses", lambda port: port == 9000)
-    text = foreground.welcome(Path("data"), Path("logs"), "https://127.0.0.1:9000", "http://127.0.0.1:9001", [])
+    text = foreground.welcome(Path("data"), Path("logs"), "https://127.0.0.1:9000", "http://127.0.0.1:9001")
     assert "objects   https://0.0.0.0:9000 (all addresses of this host)\n  operator  http://127.0.0.1:9001\n" in text
     assert foreground.as_listened("http://[::1]:9000").startswith("http://[::]:9000 ")
 
 
 def test_printed_example_commands_can_be_copied_unchanged() -> None:
     folder = Path("/a b/c'd")
-    text = foreground.welcome(folder, folder / "logs", "http://o:1", "http://p:2", [])
+    text = foreground.welcome(folder, folder / "logs", "http://o:1", "http://p:2")
     command = next(line for line in text.splitlines() if " ls " in line)
     assert shlex.split(command)[-4:] == ["ls", "default", "--dir", str(folder)]
-    assert "--dir" not in foreground.welcome(Path("data"), folder / "logs", "http://o:1", "http://p:2", [])
-    assert "runs without meta-2" in foreground.welcome(folder, folder / "logs", "http://o:1", "http://p:2", ["meta-2"])
+    assert "--dir" not in foreground.welcome(Path("data"), folder / "logs", "http://o:1", "http://p:2")
 
 
 def test_the_detached_process_gets_the_same_options() -> None:

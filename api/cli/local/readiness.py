@@ -1,0 +1,93 @@
+"""Decides whether a host that has started is ready, and otherwise what is missing.
+
+A host serves if its API reaches a leader and a disk. It is ready if the cluster also accepts writes, and all processes
+of this host work. Nodes of other hosts may be down.
+"""
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from cluster.config import ChunkdConfig, Config, MemberConfig
+from cluster.exit_codes import CommandExit
+from cluster.local.endpoints import Missing
+from cluster.local.hosts import required_host
+
+type Facts = dict[str, Any]
+"""The response to `GET /status`."""
+
+_UNREGISTERED = "disks and the default bucket are not registered yet"
+_UNUSABLE = ("failed", "read_only", "new_disk")
+
+
+def left_out(whole: Config, own: Config) -> dict[str, str]:
+    """Why the members and disks in this folder are not started, if the host has the address of none of them."""
+    nodes: list[MemberConfig | ChunkdConfig] = [] if own.member or own.chunkd else [*whole.member, *whole.chunkd]
+    return {
+        node.name: f"{node.name} is not started, because this host does not have the address "
+        f"{required_host(whole, node)}; restore that address, or see `trilith host replace --help`"
+        for node in nodes
+        if whole.path(node.directory).exists() and (whole.path(whole.identity.tls) / f"{node.name}.key").exists()
+    }
+
+
+def awaited(facts: Facts, own: Collection[str], failed: Collection[str]) -> str | None:
+    """What a start waits for, because it comes without an operator and without other hosts."""
+    nodes = _up(facts)
+    if down := sorted(name for name, up in nodes.items() if not up and name in own and name not in failed):
+        return f"{', '.join(down)} not up"
+    voters = [member["up"] for member in facts["members"] if not member.get("joining")]
+    if nodes.keys() - own or 2 * sum(voters) <= len(voters):
+        return None
+    if facts["leader"] is None:
+        return "no leader yet"
+    return None if facts["ready"] or nodes.keys() & failed else _UNREGISTERED
+
+
+def may_find_more(facts: Facts, own: Collection[str]) -> bool:
+    """Whether the API lacks something that it may not have found yet."""
+    is_blocked = facts["state"] == "unavailable" and not _is_forming(facts)
+    return is_blocked or not all(up or name in own for name, up in _up(facts).items())
+
+
+def missing(facts: Facts, own: Collection[str], failed: Mapping[str, str]) -> Missing | None:
+    """None if the host is ready. `own` names the supervised nodes; `failed` says why nodes of this host do not run."""
+    up = _up(facts)
+    others = [up[name] for name in up if name not in own]
+    nodes = {name: why for name, why in failed.items() if not up.get(name)}  # a member may have moved to another host
+    for disk in facts["chunkds"]:
+        if disk["name"] in own and disk["state"] in _UNUSABLE:
+            nodes[disk["name"]] = f"{disk['name']} has the state {disk['state']}: {disk['reason']}"
+    if facts["leader"] is None:
+        down = ", ".join(member["name"] for member in facts["members"] if not member["up"])
+        cluster = "no quorum: " + (f"no response from {down}" if down else "the members have elected no leader")
+    elif facts["state"] == "unavailable":
+        cluster = facts["reasons"][0]
+    else:
+        cluster = "" if facts["ready"] or others else _UNREGISTERED
+    if not nodes and not cluster:
+        return None
+    reads = any(disk["up"] and disk["state"] not in ("failed", "new_disk") for disk in facts["chunkds"])
+    serves = facts["leader"] is not None and reads and all(name in own for name in nodes)
+    return Missing(serves, nodes, cluster, _is_forming(facts) or (bool(others) and not (serves and all(others))))
+
+
+def exit_code(found: Missing | None) -> CommandExit:
+    """Hosts start one after the other, so a host that only waits for others has started well."""
+    if found is None or (found.waits_for_hosts and not found.nodes):
+        return CommandExit.OK
+    return CommandExit.INCOMPLETE if found.serves else CommandExit.UNAVAILABLE
+
+
+def describe(found: Missing) -> str:
+    """A heading, and a line for each missing thing. Scripts look for the word "ready", so the heading avoids it."""
+    heading = "Trilith serves, but something is missing:" if found.serves else "Trilith runs, but does not serve yet:"
+    return "\n  ".join(filter(None, (heading, *found.nodes.values(), found.cluster)))
+
+
+def _is_forming(facts: Facts) -> bool:
+    """Whether the cluster has fewer disks than replicas, as it has until further hosts join the first."""
+    return facts["leader"] is not None and len(facts["chunkds"]) < (facts.get("copies") or 0)
+
+
+def _up(facts: Facts) -> dict[str, bool]:
+    return {node["name"]: node["up"] for kind in ("members", "chunkds") for node in facts[kind]}

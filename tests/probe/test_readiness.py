@@ -1,0 +1,127 @@
+"""`trilith up` says "ready", to the operator and to systemd, only if the host serves. Otherwise it says why not."""
+
+import os
+import socket
+import subprocess
+from contextlib import suppress
+
+import pytest
+
+from chaos.harness.local_cluster import LocalCluster
+from cluster.exit_codes import CommandExit
+from cluster.local.create import Shape
+from cluster.local.endpoints import read_endpoints
+from tests.patience import patient
+from tests.polling import block_until
+from tests.probe.conftest import Http
+from tests.probe.namespaces import NEEDED, address_of, command_line, connected_hosts, trilith
+
+pytestmark = pytest.mark.probe
+
+
+@pytest.fixture
+def notified(folder, monkeypatch):
+    """Returns all that a stand-in for systemd has received."""
+    received = []
+
+    def read():
+        with suppress(BlockingIOError):
+            while True:
+                received.append(manager.recv(4096, socket.MSG_DONTWAIT).decode())
+        return "\n".join(received)
+
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(str(folder.with_name("notify")))
+        monkeypatch.setenv("NOTIFY_SOCKET", manager.getsockname())
+        yield read
+
+
+@pytest.fixture
+def host(folder):
+    yield (cluster := LocalCluster(folder))
+    cluster.down()
+
+
+def start_without(host, *names, **options):
+    """Start the host with the folders of these nodes set aside."""
+    for name in names:
+        (host.folder / name).rename(host.folder / f"{name}.aside")
+    done = host.command("up", str(host.folder), "--detach", check=False, **options)
+    assert "ready" not in done.stdout + done.stderr
+    return done
+
+
+def with_exiting(role, folder):
+    """The environment in which the processes of a role exit at once."""
+    exits = f"import os, sys\nif {role!r} in sys.orig_argv:\n    print('out of order', flush=True)\n    os._exit(70)"
+    (folder / "sitecustomize.py").write_text(exits)
+    return os.environ | {"PYTHONPATH": str(folder)}
+
+
+def test_a_host_without_the_folder_of_a_disk_serves_and_names_the_disk(host):
+    patient(host.folder, Shape(members=1))
+    host.up()
+    host.down()
+    done = start_without(host, "chunk-2")
+    assert done.returncode == CommandExit.INCOMPLETE
+    assert done.stderr.startswith("Trilith serves, but something is missing:\n  chunk-2 ")
+    assert str(host.folder / "chunk-2") in done.stderr
+    assert Http(host.access())("PUT", "/objects/k", bytes(100_000)).status == 201
+
+
+def test_a_host_without_a_quorum_is_ready_once_its_members_are_back(host, notified):
+    patient(host.folder, Shape(chunkds=1))
+    done = start_without(host, "meta-2", "meta-3")
+    assert done.returncode == CommandExit.UNAVAILABLE
+    assert "no quorum: no response from meta-2, meta-3" in done.stderr
+    assert "READY" not in block_until(notified, lambda text: "no quorum" in text)
+    for name in ("meta-2", "meta-3"):
+        (host.folder / f"{name}.aside").rename(host.folder / name)
+        host.command("process", "start", name, "--dir", str(host.folder))
+        block_until(notified, lambda text: "READY=1" in text)
+    block_until(lambda: "Trilith is ready." in (host.folder / "run/supervisor.out").read_text())
+    assert read_endpoints(host.folder).missing is None
+
+
+@pytest.mark.parametrize(
+    ("role", "name", "serves"),
+    [("api.steward", "steward-1", True), ("api", "api-1", False), ("chunkd", "chunk-1", False)],
+)
+def test_a_role_that_keeps_exiting_is_named_with_its_reason(host, notified, tmp_path, role, name, serves):
+    patient(host.folder, Shape(members=1, chunkds=1))
+    done = start_without(host, env=with_exiting(role, tmp_path))
+    assert done.returncode == (CommandExit.INCOMPLETE if serves else CommandExit.UNAVAILABLE)
+    assert f"{name} keeps exiting, and last ended with code 70 (INTERNAL): out of order; see " in done.stderr
+    assert ("READY=1" in block_until(notified, lambda text: f"{name} keeps exiting" in text)) == serves
+
+
+@NEEDED
+def test_a_host_with_another_address_names_the_one_that_it_lacks(host, notified):
+    with connected_hosts(2):
+        trilith(1, "init", str(host.folder), "--address", address_of(1), "--members", "1")
+        done = trilith(2, "up", str(host.folder), "--detach", check=False)
+        assert "READY" not in block_until(notified, lambda text: address_of(1) in text)
+        host.down()
+    assert (done.returncode, done.stdout) == (CommandExit.UNAVAILABLE, "")
+    for name in ("meta-1", "chunk-1"):
+        assert f"{name} is not started, because this host does not have the address {address_of(1)};" in done.stderr
+
+
+@NEEDED
+def test_a_join_names_a_process_that_does_not_run(host, tmp_path):
+    first, second = str(host.folder), str(host.folder.with_name("second"))
+    with connected_hosts(2):
+        trilith(1, "up", first, "--detach", "--address", address_of(1), "--members", "1")
+        with subprocess.Popen(command_line(1, "host", "add", "--dir", first), stdout=subprocess.PIPE) as invitation:
+            try:
+                words = next(line for line in invitation.stdout if b" join " in line).decode().split()
+                token = words[words.index("join") + 1]
+                done = trilith(2, "join", token, second, check=False, env=with_exiting("api.steward", tmp_path))
+            finally:
+                invitation.terminate()
+                trilith(2, "down", second)
+                host.down()
+    assert done.returncode == CommandExit.INCOMPLETE
+    assert "steward-2 keeps exiting" in done.stderr
+    assert "api-2" in done.stdout
+    assert "steward-2" not in done.stdout
