@@ -35,7 +35,6 @@ from api.http.messages import Handler, Request, Response
 from api.iam.composition import compose_iam
 from api.key_files import KeyUpdates
 from api.kms.administration import KeyAdministration
-from api.kms.names import key_name
 from api.kms.object_keys import ObjectKeys
 from api.kms.problems import KeyProblems
 from api.kms.service import KeyService
@@ -43,8 +42,8 @@ from api.native.cursors import Cursors
 from api.native.dialect import compose_native
 from api.native.errors import error_response
 from api.native.jobs import JobHandlers
+from api.operations.access_control import build_access_control
 from api.operations.jobs.jobs import Jobs
-from api.operations.names import may_exist
 from api.operations.operations import Operations
 from api.operations.permissions.accounts import Accounts
 from api.operations.permissions.bucket_access import BucketAccess
@@ -153,7 +152,7 @@ class Apps(ObjectApp):
 def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, cluster_key: bytes) -> Apps:
     """All parts of one API process, connected but not running."""
     parts = _with_object_port(_data_path(config, me, root, cluster_key), config, name, root, cluster_key)
-    return _with_operator_port(parts, config, name, me, root)
+    return _with_operator_port(parts, config, name, me)
 
 
 def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key: bytes) -> DataPath:
@@ -164,13 +163,8 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
     buffers = BufferPool(limits, wait_s=config.timings.memory_wait_s)
     writer = Writer(nodes, meta, buffers, config)
     reader = Reader(nodes, meta, buffers, config)
-    clock = trio.current_time
     sealer, key_uses = Sealer(cluster_key), KeyUses(meta, commit_s)
-    keyring = Keyring(meta, sealer, root, clock, uses=key_uses)
-    keys = KeyService(meta, sealer, keyring, Regions(config.s3.region).of(None))
-    authorizer = Authorizer(
-        meta, keyring, may_exist, Regions(config.s3.region).of, lambda key_id: keys.arn(key_name(key_id))
-    )
+    keyring, keys, authorizer = build_access_control(meta, sealer, root, Regions(config.s3.region).of, key_uses)
     operations = Operations.over(
         meta,
         writer,
@@ -180,7 +174,7 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
         scheme=scheme,
         coded=config.coded,
         limits=limits,
-        clock=clock,
+        clock=trio.current_time,
         commit_s=commit_s,
         day_s=config.timings.lifecycle_day_s,
         new_bucket_key=config.s3.new_bucket_encryption,
@@ -254,7 +248,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     )
 
 
-def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIdentity, root: Credentials) -> Apps:
+def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIdentity) -> Apps:
     meta, nodes, keyring, router = parts.meta, parts.nodes, parts.keyring, parts.router
     key_problems = KeyProblems(parts.keys)
     status = Status(config, meta, nodes, parts.process, key_problems)
@@ -275,7 +269,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         status_blueprint(status),
         targets_blueprint(Targets(meta, parts.sealer, probe_target), config.limits),
         notifications_blueprint(Notifications(meta, parts.sealer), config.limits),
-        users_blueprint(Users(meta, keyring, parts.sealer, root.access_key), meta, config.limits),
+        users_blueprint(Users(meta, keyring, parts.authorizer, parts.sealer), meta, config.limits),
     ]
 
     # The console reaches a second instance of the operator API, which has two more subjects.

@@ -101,11 +101,12 @@ class Users:
     keys and ids differ in each attempt, so the retry of any other request is refused because the user exists.
     """
 
-    def __init__(self, meta: AccessMetadata, keyring: Keyring, sealer: Sealer, root_access_key: str) -> None:
+    def __init__(self, meta: AccessMetadata, keyring: Keyring, authorizer: Authorizer, sealer: Sealer) -> None:
         self._meta = meta
         self._keyring = keyring
         self._sealer = sealer
-        self._root = root_access_key
+        self._authorizer = authorizer
+        self._root = keyring.root
 
     async def add(self, new: NewUser, call: Call) -> tuple[User, Credentials]:
         """Add a user with a first key. Raises Refused (InvalidArgument, UserExists, KeyExists, TooManyUsers,
@@ -206,7 +207,7 @@ class Users:
         Each right is tested by authorizing one typical request.
         """
         user = replace(identity_of(await read(self._meta, GetIdentity(access_key), call)).caller, key_policy=None)
-        authorizer, found = Authorizer(self._meta, self._keyring, may_exist), []
+        found = []
         for place, rights in ((place, grant.rights) for grant in granted.grants for place in grant.places):
             bucket, _, prefix = place.partition("/")
             lacking: list[Right] = []
@@ -215,7 +216,7 @@ class Users:
                 on_bucket = right in ("list", "past", "snapshot")
                 key, facts = ("", {"s3:prefix": prefix}) if on_bucket else (f"{prefix}*", {})
                 check = Check(_MAIN_ACTIONS[right], bucket, key, context.with_facts(facts))
-                if not (await authorizer.explain(user, check, call)).allowed:
+                if not (await self._authorizer.explain(user, check, call)).allowed:
                     lacking.append(right)
             if lacking:
                 found.append(Grant((place,), tuple(lacking)))

@@ -7,17 +7,12 @@ because a person waits for them. Other writes wait for one batch at most.
 import time
 from contextlib import suppress
 
-import trio
-
-from api.access.authorizer import Authorizer
 from api.access.keyring import Keyring
-from api.kms.names import key_name
 from api.kms.object_keys import ObjectKeys
-from api.kms.service import KeyService
+from api.operations.access_control import build_access_control
 from api.operations.commits import maybe_commit
 from api.operations.jobs.actors import Acting, act_as, decode_actor
 from api.operations.jobs.batches import Batch, Batches
-from api.operations.names import may_exist
 from api.s3.formats.regions import Regions
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
@@ -111,9 +106,6 @@ class JobTurns:
                 root_key = read_credentials(config.path(config.identity.credentials))
             except Refused:  # a host without an API; only temporary credentials that root has made need its secret
                 root_key = Credentials(root, random_credentials().secret_key)
-            keyring = Keyring(meta, self._sealer, root_key, trio.current_time)
-            regions = Regions(config.s3.region)
-            keys = KeyService(meta, self._sealer, keyring, regions.of(None))
-            authorizer = Authorizer(meta, keyring, may_exist, regions.of, lambda key_id: keys.arn(key_name(key_id)))
+            keyring, keys, authorizer = build_access_control(meta, self._sealer, root_key, Regions(config.s3.region).of)
             self._deciders[root] = keyring, Batches(meta, authorizer, ObjectKeys(meta, keys))
         return self._deciders[root]

@@ -48,7 +48,7 @@ class Door:
         began = trio.current_time()
         self.keyring = Keyring(self.meta, SEALER, ROOT_KEY, trio.current_time, lambda: trio.current_time() - began)
         self.authenticator = Authenticator(self.keyring)
-        self.users = Users(self.meta, self.keyring, SEALER, ROOT_KEY.access_key)
+        self.users = Users(self.meta, self.keyring, Authorizer(self.meta, self.keyring, may_exist), SEALER)
         self.add("ann", "ANNKEY", SECRET, display_name="Ann")
 
     def add(self, name: str, access_key: str, secret: str, *, sealer: Sealer = SEALER, display_name: str = "") -> None:
