@@ -1,5 +1,6 @@
 """Runs one API process: opens its sockets, starts its services, makes the default bucket, and shuts down in order."""
 
+import math
 import os
 import socket
 from collections.abc import Callable, Sequence
@@ -14,15 +15,15 @@ from api.access.principal import Principal
 from api.app import Apps, compose
 from api.host_sync.follower import HostSync
 from api.host_sync.restarts import wait_for_restart
-from api.operations.buckets import Buckets
 from api.server.certificates import Certificate
 from api.server.connection_limits import Listener
 from api.server.lifetime import await_signal, begin_shutdown
 from api.server.public_port import open_public_port
 from api.server.server import serve
 from api.server.sockets import BatchListener, address_of, bind
+from api.workers.worker import Worker, run_workers
 from cluster.config import ApiConfig, Config
-from cluster.errors import Refused, TrilithError
+from cluster.errors import Refused
 from cluster.exit_codes import RoleExit
 from cluster.identity import Credentials, NodeIdentity
 from cluster.log import get_logger
@@ -106,17 +107,12 @@ async def run_api(
 
     apps.links.port = ports.object.getsockname()[1]
     async with trio.open_nursery() as services:
-        await services.start(apps.meta.run)
-        for first in (HostSync(config, apps.meta, me), apps.key_updates):
-            await services.start(first.run, apps.nodes.workers)
-        for service in (apps.nodes, apps.writer, apps.reader, apps.s3.long_responses):
-            await services.start(service.run)
-        for task in (apps.reader.notes, apps.audit, apps.key_uses, apps.traffic, apps.events, apps.siblings):
-            services.start_soon(task.run)
-        services.start_soon(apps.keys.run)
+        await start_services(services, apps, config, me)
+        await services.start(apps.key_updates.run, apps.nodes.workers)
+        for sampler in (apps.key_uses, apps.traffic, apps.events):
+            services.start_soon(sampler.run)
         services.start_soon(apps.request_limit.run, apps.read_revision, lambda: apps.object.port.in_flight)
         services.start_soon(apps.operations.feeds.end_waits, stopping)
-        services.start_soon(make_default_bucket, apps, credentials.access_key, config)
         async with trio.open_nursery() as serving:
             start = partial(serve, ids=apps.ids, stopping=stopping, graceful_s=graceful_s)
             with_public = partial(start, open_later=partial(open_public_port, config, ports.object))
@@ -134,35 +130,32 @@ async def run_api(
         services.cancel_scope.cancel()
 
 
-async def make_default_bucket(apps: Apps, owner: str, config: Config) -> None:
-    """Make the bucket `default`, if it does not exist, as soon as there is a quorum."""
-    timings = config.timings
-    logged = ""
-    while True:
-        began = trio.current_time()
-        call = Call(Principal(owner, "root"), began + timings.metadata_deadline_s, next(apps.ids))
-        try:
-            await _ensure_bucket(apps.operations.buckets, config.copies, call)
-        except TrilithError as error:
-            if error.code != logged:
-                _log.info("default_bucket_not_made", code=error.code, reason=error.message)
-            logged = error.code
-        else:
-            apps.process.bucket_made.set()
-            return
-        await trio.sleep_until(began + timings.reconnect_s)
+async def start_services(nursery: trio.Nursery, apps: Apps, config: Config, me: NodeIdentity) -> None:
+    """Start all that requests rely on. That excludes the ports, the reloading of key files, and periodic samples."""
+    await nursery.start(apps.meta.run)
+    await nursery.start(HostSync(config, apps.meta, me).run, apps.nodes.workers)
+    for service in (apps.nodes, apps.writer, apps.reader, apps.s3.long_responses):
+        await nursery.start(service.run)
+    for task in (apps.reader.notes, apps.audit, apps.keys, apps.siblings):
+        nursery.start_soon(task.run)
+    step, log = partial(_make_default_bucket, apps, config), partial(_log.info, "default_bucket_not_made")
+    worker = Worker("default_bucket", step, config.timings.reconnect_s, log=log)
+    nursery.start_soon(run_workers, [worker], config.timings, apps.nodes.workers)
 
 
-async def _ensure_bucket(buckets: Buckets, copies: int, call: Call) -> None:
+async def _make_default_bucket(apps: Apps, config: Config) -> float:
+    """Make the bucket `default` if it does not exist. The step is not repeated after it has succeeded."""
+    buckets, deadline = apps.operations.buckets, trio.current_time() + config.timings.metadata_deadline_s
+    call = Call(Principal(apps.keyring.root, "root"), deadline, next(apps.ids))
     try:
         await buckets.find(DEFAULT_BUCKET, call)
     except Refused as error:
         if error.code != "NoSuchBucket":
             raise
-    else:
-        return
-    try:
-        await buckets.create(DEFAULT_BUCKET, call, Replicated(copies))  # the disks for a coding are not known yet
-    except Refused as error:
-        if error.code != "BucketAlreadyExists":
-            raise
+        try:  # with replicas, because the disks for a coding are not known yet
+            await buckets.create(DEFAULT_BUCKET, call, Replicated(config.copies))
+        except Refused as refusal:
+            if refusal.code != "BucketAlreadyExists":
+                raise
+    apps.process.bucket_made.set()
+    return math.inf

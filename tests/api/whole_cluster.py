@@ -18,7 +18,7 @@ import msgspec
 import trio
 
 from api.app import Apps, compose
-from api.process import make_default_bucket
+from api.process import start_services
 from api.steward.process import run_steward
 from chunkd.server import ChunkServer
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, MetricsConfig, S3Config, StewardConfig
@@ -269,11 +269,7 @@ async def running_cluster(
             found = WholeCluster(config, apps, nursery, memory)
             for name in [member.name for member in config.member] + [chunkd.name for chunkd in config.chunkd]:
                 await found.start(name)
-            nursery.start_soon(apps.audit.run)
-            nursery.start_soon(apps.keys.run)
-            for part in (apps.meta, apps.nodes, apps.writer, apps.reader, apps.s3.long_responses):
-                await nursery.start(part.run)
-            nursery.start_soon(make_default_bucket, apps, ACCESS, config)
+            await start_services(nursery, apps, config, apps.nodes.me)
             if ready:
                 with trio.fail_after(PATIENCE_S), skipping_idle_time():
                     await apps.process.bucket_made.wait()

@@ -18,7 +18,8 @@ def succeeded(found, process):
     return {state.name for state in found.by_process.get(process, ()) if state.condition == "ok"}
 
 
-async def test_the_workers_of_the_lease_move_to_the_next_steward_and_are_readable_without_a_quorum():
+async def test_the_workers_of_the_lease_move_to_the_next_steward_and_are_readable_without_a_quorum(monkeypatch):
+    monkeypatch.setattr("api.steward.lease.RENEW_S", 0.1)
     async with running_cluster(stewards=2, metadata_deadline_s=1.0) as cluster:
 
         def read():
@@ -33,6 +34,7 @@ async def test_the_workers_of_the_lease_move_to_the_next_steward_and_are_readabl
 
         await cluster.stop("steward-1")
         await until(read, lambda found: "steward-1" not in found.by_process)
+        monkeypatch.setattr("metaraft.state.lease.STEWARD_LEASE_MS", 0)
         with skipping_idle_time():
             found = await until(read, lambda found: "lifecycle" in succeeded(found, "steward-2"))
             assert found.steward == "steward-2"
