@@ -25,6 +25,7 @@ from cluster.errors import TrilithError
 from cluster.limits import GIB, KIB, Limits
 from metaraft.check.feeds import wrong_feed_rows
 from metaraft.protocol import targets as stored
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.feeds import ReplayChanges, SetSubscriptions
 from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.feed import Subscriber
@@ -80,10 +81,10 @@ async def _play(limits: Limits, world: ClockedWorld, nursery: trio.Nursery) -> N
 
 async def _subscribe(world: ClockedWorld, meta: MetadataClient, checker: FeedChecker) -> _Targets:
     for name in ("one", "two"):
-        await meta.commit(SetTarget(stored.Target(name, "webhook", "http://target")), deadline=_deadline())
+        await MetaCalls(meta, _TIMINGS).commit(SetTarget(stored.Target(name, "webhook", "http://target")))
     targets: _Targets = {}
     for bucket, subscribers in _SUBSCRIBERS.items():
-        await meta.commit(SetSubscriptions(bucket, subscribers), deadline=_deadline())
+        await MetaCalls(meta, _TIMINGS).commit(SetSubscriptions(bucket, subscribers))
         targets |= {(bucket, one.name): Target(world, checker, bucket, blocks=one.blocks) for one in subscribers}
     return targets
 
@@ -120,11 +121,7 @@ async def _inject(
             targets[bucket, name].rejected = random.choice(KEYS)
         else:
             with suppress(TrilithError):
-                found = (await meta.read(GetFeed(bucket), deadline=_deadline())).state
+                found = (await MetaCalls(meta, _TIMINGS).read(GetFeed(bucket))).state
                 assert found is not None, "the feed has subscriptions"
                 subscription = random.choice(found.subscriptions).subscription
-                await meta.commit(ReplayChanges(subscription.id, found.feed.floor), deadline=_deadline())
-
-
-def _deadline() -> float:
-    return trio.current_time() + _TIMINGS.metadata_deadline_s
+                await MetaCalls(meta, _TIMINGS).commit(ReplayChanges(subscription.id, found.feed.floor))

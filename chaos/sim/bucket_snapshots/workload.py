@@ -40,13 +40,13 @@ class SnapshotWorkload(Workload):
 
     async def finish(self) -> None:
         """End the jobs and the schedules, and remove about half of the snapshots."""
-        while jobs := (await self._read(ListJobs())).jobs:
+        while jobs := (await self._meta.read(ListJobs())).jobs:
             await self._advance(jobs[0])
         for name in BUCKETS:
-            await self._commit(SetSchedules(name, ()))
-            for listed in (await self._read(GetSnapshots(name))).snapshots:
+            await self._meta.commit(SetSchedules(name, ()))
+            for listed in (await self._meta.read(GetSnapshots(name))).snapshots:
                 if self._world.chance(0.5):
-                    await self._commit(RemoveSnapshot(name, listed.snapshot.label))
+                    await self._meta.commit(RemoveSnapshot(name, listed.snapshot.label))
 
     # ---- clients
 
@@ -59,11 +59,11 @@ class SnapshotWorkload(Workload):
                 name, key = random.choice(places)
                 operation = await self._operation(name, key, stack)
                 if random.random() < 0.4:
-                    found = (await self._read(ListObjects(name, key))).objects
+                    found = (await self._meta.read(ListObjects(name, key))).objects
                     condition = Condition(if_match=(found[0].etag,)) if found else Condition(if_none_match=("*",))
                     operation = replace(operation, condition=condition)
                 operations.append(operation)
-            await self._commit(Transact(tuple(operations)))
+            await self._meta.commit(Transact(tuple(operations)))
 
     async def _operation(self, name: str, key: str, stack: AsyncExitStack) -> Operation:
         match self._random.choice(("put", "put", "upload", "copy", "rename", "tag", "delete", "check")):
@@ -86,16 +86,16 @@ class SnapshotWorkload(Workload):
                 return CheckObject(name, key)
 
     async def _rename(self, name: str, key: str) -> None:
-        await self._commit(RenameObject(name, self._random.choice(KEYS), key))
+        await self._meta.commit(RenameObject(name, self._random.choice(KEYS), key))
 
     async def _hide(self, name: str, key: str) -> None:
-        await self._commit(DeleteObject(name, key))
+        await self._meta.commit(DeleteObject(name, key))
 
     async def _copy_back(self, name: str, key: str) -> None:
         """Copy an object out of a snapshot or the history, which may be trimmed meanwhile."""
-        found = await self._read(GetSnapshots(self._random.choice(BUCKETS)))
+        found = await self._meta.read(GetSnapshots(self._random.choice(BUCKETS)))
         if (point := self._point(found)) is not None:
-            await self._commit(await self._copy_of(alias_of(found.past.bucket, point), key, name, key))
+            await self._meta.commit(await self._copy_of(alias_of(found.past.bucket, point), key, name, key))
             self._world.counts["copies from the past"] += 1
 
     def _point(self, found: SnapshotsFound) -> Point | None:
@@ -111,47 +111,47 @@ class SnapshotWorkload(Workload):
         while True:
             await self._world.clock.sleep(4 * self._random.random())
             with suppress(TrilithError):
-                await self._keep(await self._read(GetSnapshots(self._random.choice(BUCKETS))))
+                await self._keep(await self._meta.read(GetSnapshots(self._random.choice(BUCKETS))))
 
     async def _keep(self, found: SnapshotsFound) -> None:
         random, bucket = self._random, found.past.bucket
         name, draw = bucket.name, random.random()
         if len(found.snapshots) > random.randint(0, 2 * SNAPSHOTS):
-            await self._commit(RemoveSnapshot(name, random.choice(found.snapshots).snapshot.label))
+            await self._meta.commit(RemoveSnapshot(name, random.choice(found.snapshots).snapshot.label))
         elif draw < 0.35:
-            await self._commit(AddSnapshot(name, random.randbytes(4).hex()))
+            await self._meta.commit(AddSnapshot(name, random.randbytes(4).hex()))
         elif draw < 0.55:
-            await self._commit(SetHistory(name, random.choice(WINDOWS_MS)))
+            await self._meta.commit(SetHistory(name, random.choice(WINDOWS_MS)))
         elif draw < 0.6:
-            await self._commit(SetSchedules(name, random.choice(((), (Schedule(15_000, 2),)))))
+            await self._meta.commit(SetSchedules(name, random.choice(((), (Schedule(15_000, 2),)))))
         elif draw < 0.7:
-            await self._commit(EraseKey(name, random.choice(KEYS)))
+            await self._meta.commit(EraseKey(name, random.choice(KEYS)))
         elif draw < 0.8:
             await self._start(found)
         elif draw < 0.85:
             await self._start(found, random.choice(CLONES))
         elif bucket.versioning != "off" or draw < 0.86:
-            await self._commit(SetVersioning(name, random.choice(("enabled", "suspended"))))
+            await self._meta.commit(SetVersioning(name, random.choice(("enabled", "suspended"))))
 
     async def _start(self, found: SnapshotsFound, clone: str = "") -> None:
         """Start a restore, or a clone of that name."""
         name = found.past.bucket.name
         scope = Scope("clone" if clone else "restore", name, self._point(found), "", clone or name, "")
         new = CreateBucket(clone, "root", self._random.choice(SCHEMES)) if clone else None
-        await self._commit(StartJob(scope, Starter("root", "root"), new))
+        await self._meta.commit(StartJob(scope, Starter("root", "root"), new))
 
     async def _run_jobs(self) -> None:
         """Advance the jobs slowly, until cancelled."""
         while True:
             await self._world.clock.sleep(4 * self._random.random())
             with suppress(TrilithError):
-                for job in (await self._read(ListJobs())).jobs:
+                for job in (await self._meta.read(ListJobs())).jobs:
                     await self._advance(job)
 
     async def _advance(self, job: BucketJob) -> None:
         """Take the steps for one or two keys, some time after they were read."""
-        page = await self._read(ListPairs(job.scope, job.base, job.cursor))
+        page = await self._meta.read(ListPairs(job.scope, job.base, job.cursor))
         await self._world.clock.sleep(self._random.random())
         pairs = page.pairs[: self._random.randint(1, 2)]
         until = page.until if pairs == page.pairs else pairs[-1].key
-        await self._commit(AdvanceJob(job.job_id, False, job.cursor, until, tuple(pair.step for pair in pairs)))
+        await self._meta.commit(AdvanceJob(job.job_id, False, job.cursor, until, tuple(pair.step for pair in pairs)))

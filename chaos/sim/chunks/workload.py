@@ -12,6 +12,7 @@ from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.uploads import Uploader
 from chaos.sim.chunks.world import TIMINGS, World
 from cluster.errors import TrilithError
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, PutObject
 from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CopyPart, CreateUpload, PutPart
 from metaraft.protocol.model import Bucket
@@ -43,7 +44,7 @@ class Workload:
         self, world: World, meta: MetadataClient, uploader: Uploader, checker: InvariantChecker, buckets: Sequence[str]
     ) -> None:
         self._world = world
-        self._meta = meta
+        self._meta = MetaCalls(meta, TIMINGS)
         self._uploader = uploader
         self._checker = checker
         self._names = buckets
@@ -85,7 +86,7 @@ class Workload:
     async def _bucket(self, name: str) -> Bucket:
         """A bucket; its number of copies may have changed since it was read."""
         if name not in self._buckets or self._world.chance(0.1):
-            self._buckets[name] = (await self._meta.read(GetBucket(name), deadline=self._deadline())).bucket
+            self._buckets[name] = (await self._meta.read(GetBucket(name))).bucket
         return self._buckets[name]
 
     def _chunks(self, name: str) -> list[bytes]:
@@ -112,15 +113,15 @@ class Workload:
         await self._uploader.upload(self._chunks(name), bucket.scheme, build)
 
     async def _delete(self, name: str, key: str) -> None:
-        await self._meta.commit(DeleteObject(name, key), deadline=self._deadline())
+        await self._meta.commit(DeleteObject(name, key))
 
     async def _copy(self, name: str, key: str) -> None:
         source = self._world.random.choice(self._names), str(self._world.random.randrange(KEYS))
-        await self._meta.commit(CopyObject(*source, name, key), deadline=self._deadline())
+        await self._meta.commit(CopyObject(*source, name, key))
 
     async def _read(self, name: str, key: str) -> None:
         """Read an object: its chunks stay readable, whatever happens to it meanwhile."""
-        found = await self._meta.read(GetObject(name, key), deadline=self._deadline())
+        found = await self._meta.read(GetObject(name, key))
         began = trio.current_time()
         chunk_ids = [*found.holders, *(stripe.chunk_id for stripe in found.stripes)]
         pause_s = TIMINGS.horizon_full_s / len(chunk_ids) if chunk_ids and self._world.chance(0.1) else 0.01
@@ -134,7 +135,7 @@ class Workload:
 
     async def _create_upload(self, name: str, key: str) -> None:
         command = CreateUpload(name, key, self._world.random.randbytes(8), "")
-        done = await self._meta.commit(command, deadline=self._deadline())
+        done = await self._meta.commit(command)
         self._uploads = [*self._uploads[-UPLOADS_MAX:], (name, key, done.upload.upload_id)]
 
     async def _put_part(self, _name: str, _key: str) -> None:
@@ -161,7 +162,7 @@ class Workload:
         if not self._uploads:
             return
         name, key, upload_id = self._world.random.choice(self._uploads)
-        found = await self._meta.read(GetObject(source, source_key), deadline=self._deadline())
+        found = await self._meta.read(GetObject(source, source_key))
         command = CopyPart(
             bucket=name,
             key=key,
@@ -176,28 +177,25 @@ class Workload:
             start=0,
             stop=found.version.size // 2,
         )
-        await self._meta.commit(command, deadline=self._deadline())
+        await self._meta.commit(command)
 
     async def _complete(self, _name: str, _key: str) -> None:
         """Complete an upload with some of its parts."""
         if not self._uploads:
             return
         name, key, upload_id = self._world.random.choice(self._uploads)
-        found = await self._meta.read(ListParts(name, key, upload_id), deadline=self._deadline())
+        found = await self._meta.read(ListParts(name, key, upload_id))
         numbers = tuple(part.number for part in found.parts if self._world.chance(0.8))
         command = CompleteUpload(name, key, upload_id, found.upload.generation, numbers, "")
-        await self._meta.commit(command, deadline=self._deadline())
+        await self._meta.commit(command)
         self._forget((name, key, upload_id))
 
     async def _abort(self, _name: str, _key: str) -> None:
         if self._uploads:
             upload = self._world.random.choice(self._uploads)
-            await self._meta.commit(AbortUpload(*upload), deadline=self._deadline())
+            await self._meta.commit(AbortUpload(*upload))
             self._forget(upload)
 
     def _forget(self, upload: Upload) -> None:
         if upload in self._uploads:
             self._uploads.remove(upload)
-
-    def _deadline(self) -> float:
-        return trio.current_time() + TIMINGS.metadata_deadline_s

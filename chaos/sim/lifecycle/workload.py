@@ -12,7 +12,7 @@ from chaos.sim.chunks.world import TIMINGS
 from chaos.sim.lifecycle.invariants import DAY_MS
 from chaos.sim.lifecycle.metadata import ClockedWorld
 from cluster.errors import TrilithError
-from metaraft.protocol.command_and_query import Command
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.lifecycle import SetLifecycle
 from metaraft.protocol.commands.locks import SetBucketLock, SetLegalHold, SetRetention
@@ -36,7 +36,7 @@ class Workload:
     def __init__(self, world: ClockedWorld, meta: MetadataClient) -> None:
         self._world = world
         self._random = world.random
-        self._meta = meta
+        self._meta = MetaCalls(meta, TIMINGS)
         self._ids: dict[str, int] = {}
         weights: dict[Callable[[str, str], Awaitable[object]], int] = {
             self._put: 30,
@@ -56,9 +56,9 @@ class Workload:
         """Create the buckets with their first rules, before any fault."""
         for name in BUCKETS:
             command = CreateBucket(name, "", Replicated(3), lock=BucketLock() if name == "locked" else None)
-            self._ids[name] = (await self._commit(command)).bucket.bucket_id
+            self._ids[name] = (await self._meta.commit(command)).bucket.bucket_id
             await self._set_rules(name, "")
-        await self._commit(SetVersioning("versioned", "enabled"))
+        await self._meta.commit(SetVersioning("versioned", "enabled"))
 
     async def run_client(self) -> None:
         """Do one operation after the other, while the world has some left."""
@@ -70,49 +70,51 @@ class Workload:
 
     async def _put(self, bucket: str, key: str) -> None:
         data = bytes(self._random.randrange(4))
-        await self._commit(
+        await self._meta.commit(
             PutObject(bucket, self._ids[bucket], key, len(data), "", "", Inline(data), tags=self._tags())
         )
 
     async def _delete(self, bucket: str, key: str) -> None:
-        await self._commit(DeleteObject(bucket, key))
+        await self._meta.commit(DeleteObject(bucket, key))
 
     async def _delete_version(self, bucket: str, key: str) -> None:
         which, bypass = await self._some_version(bucket, key), self._world.chance(0.3)
         if self._world.chance(0.5):
-            await self._commit(DeleteObject(bucket, key, which=which, bypass=bypass))
+            await self._meta.commit(DeleteObject(bucket, key, which=which, bypass=bypass))
         else:
-            await self._commit(DeleteObjects(bucket, (Deletion(key, which=which, bypass=bypass),)))
+            await self._meta.commit(DeleteObjects(bucket, (Deletion(key, which=which, bypass=bypass),)))
 
     async def _tag(self, bucket: str, key: str) -> None:
-        await self._commit(SetTags(bucket, key, self._tags(), await self._some_version(bucket, key)))
+        await self._meta.commit(SetTags(bucket, key, self._tags(), await self._some_version(bucket, key)))
 
     async def _lock(self, bucket: str, key: str) -> None:
         which = await self._some_version(bucket, key)
         if self._world.chance(0.5):
-            await self._commit(SetLegalHold(bucket, key, self._world.chance(0.4), which))
+            await self._meta.commit(SetLegalHold(bucket, key, self._world.chance(0.4), which))
         else:
             retention = self._retention() if self._world.chance(0.8) else None
-            await self._commit(SetRetention(bucket, key, retention, which, self._world.chance(0.3)))
+            await self._meta.commit(SetRetention(bucket, key, retention, which, self._world.chance(0.3)))
 
     async def _write_locked(self, _bucket: str, key: str) -> None:
         """Put, copy or complete an object in the bucket with object lock, often with a lock of its own."""
         bucket, chance = "locked", self._world.chance
         lock = Lock(self._retention() if chance(0.6) else None, chance(0.1)) if chance(0.7) else None
         if chance(0.3):
-            await self._commit(PutObject(bucket, self._ids[bucket], key, 0, "", "", Inline(b""), lock=lock))
+            await self._meta.commit(PutObject(bucket, self._ids[bucket], key, 0, "", "", Inline(b""), lock=lock))
         elif chance(0.5):
-            await self._commit(CopyObject(bucket, self._random.choice(KEYS), bucket, key, lock=lock))
+            await self._meta.commit(CopyObject(bucket, self._random.choice(KEYS), bucket, key, lock=lock))
         else:
-            upload = (await self._commit(CreateUpload(bucket, key, self._random.randbytes(8), "", lock=lock))).upload
+            upload = (
+                await self._meta.commit(CreateUpload(bucket, key, self._random.randbytes(8), "", lock=lock))
+            ).upload
             part = Part(0, bytes(16), (), Replicated(3))
-            await self._commit(PutPart(bucket, self._ids[bucket], key, upload.upload_id, 1, "", part))
-            await self._commit(CompleteUpload(bucket, key, upload.upload_id, 1, (1,), ""))
+            await self._meta.commit(PutPart(bucket, self._ids[bucket], key, upload.upload_id, 1, "", part))
+            await self._meta.commit(CompleteUpload(bucket, key, upload.upload_id, 1, (1,), ""))
 
     async def _set_default(self, _bucket: str, _key: str) -> None:
         """A default has real days, so its versions outlast the run. It is therefore seldom set."""
         default = DefaultRetention(self._mode(), 1) if self._world.chance(0.15) else None
-        await self._commit(SetBucketLock("locked", BucketLock(default)))
+        await self._meta.commit(SetBucketLock("locked", BucketLock(default)))
 
     def _retention(self) -> Retention:
         return Retention(self._mode(), self._world.true_ms + self._random.randrange(4 * DAY_MS))
@@ -121,15 +123,15 @@ class Workload:
         return "GOVERNANCE" if self._world.chance(0.5) else "COMPLIANCE"
 
     async def _create_upload(self, bucket: str, key: str) -> None:
-        await self._commit(CreateUpload(bucket, key, self._random.randbytes(8), ""))
+        await self._meta.commit(CreateUpload(bucket, key, self._random.randbytes(8), ""))
 
     async def _switch_versioning(self, _bucket: str, _key: str) -> None:
         for bucket in ("versioned", "locked"):
-            await self._commit(SetVersioning(bucket, "enabled" if self._world.chance(0.7) else "suspended"))
+            await self._meta.commit(SetVersioning(bucket, "enabled" if self._world.chance(0.7) else "suspended"))
 
     async def _set_rules(self, bucket: str, _key: str) -> None:
         rules = [self._rule() for _ in range(self._random.randrange(5))]
-        await self._commit(SetLifecycle(bucket, stored.encode(parse({"Rules": rules})) if rules else None))
+        await self._meta.commit(SetLifecycle(bucket, stored.encode(parse({"Rules": rules})) if rules else None))
 
     def _rule(self) -> dict[str, object]:
         choice, chance = self._random.choice, self._world.chance
@@ -155,14 +157,8 @@ class Workload:
         return {"kind": self._random.choice(("temp", "kept"))}
 
     async def _some_version(self, bucket: str, key: str) -> Which | None:
-        found = await self._meta.read(ListVersions(bucket, key), deadline=self._deadline())
+        found = await self._meta.read(ListVersions(bucket, key))
         if not found.versions:
             return None
         version = self._random.choice(found.versions)
         return Which(None if version.null else version.revision)
-
-    async def _commit[R](self, command: Command[R]) -> R:
-        return await self._meta.commit(command, deadline=self._deadline())
-
-    def _deadline(self) -> float:
-        return trio.current_time() + TIMINGS.metadata_deadline_s

@@ -4,7 +4,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from hashlib import sha256
 
-import trio
 from msgspec.structs import replace
 
 from api.operations.lifecycle import stored
@@ -14,8 +13,8 @@ from chaos.sim.chunks.world import TIMINGS, World
 from chaos.sim.rewrites.content import SimulatedContent
 from cluster.errors import TrilithError
 from cluster.limits import KIB, MIB
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.classes import CLASS_NAMES
-from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketEncryption, SetScheme, SetVersioning
 from metaraft.protocol.commands.classes import AddClass, RemoveClass, SetClassDisks
 from metaraft.protocol.commands.feeds import SwitchFeed
@@ -53,17 +52,17 @@ class Workload:
     def __init__(self, world: World, meta: MetadataClient, content: SimulatedContent) -> None:
         self._world = world
         self._random = world.random
-        self._meta = meta
+        self._meta = MetaCalls(meta, TIMINGS)
         self._content = content
 
     async def create_buckets(self) -> None:
         """With a feed and a quota, which no rewrite may touch."""
         for name in BUCKETS:
-            await self._commit(CreateBucket(name, "root", Replicated(3)))
-            await self._commit(SwitchFeed(name, on=True))
-            await self._commit(SetQuota("bucket", name, 1 << 60))
-            await self._commit(SetLifecycle(name, stored.encode(parse({"Rules": [_RULE]}))))
-        await self._commit(SetVersioning("versioned", "enabled"))
+            await self._meta.commit(CreateBucket(name, "root", Replicated(3)))
+            await self._meta.commit(SwitchFeed(name, on=True))
+            await self._meta.commit(SetQuota("bucket", name, 1 << 60))
+            await self._meta.commit(SetLifecycle(name, stored.encode(parse({"Rules": [_RULE]}))))
+        await self._meta.commit(SetVersioning("versioned", "enabled"))
 
     def acts(self) -> list[Act]:
         """What a client does with a key."""
@@ -93,25 +92,25 @@ class Workload:
             name, draw = self._random.choice(BUCKETS), self._random.random()
             with suppress(TrilithError):
                 if draw < 0.6:
-                    await self._commit(SetScheme(name, self._random.choice(SCHEMES)))
+                    await self._meta.commit(SetScheme(name, self._random.choice(SCHEMES)))
                 elif draw < 0.8:
-                    await self._commit(SetBucketEncryption(name, None))
+                    await self._meta.commit(SetBucketEncryption(name, None))
                 else:
-                    await self._commit(SetBucketEncryption(name, BucketEncryption("s3")))
-                    await self._commit(EncryptExisting(name))
+                    await self._meta.commit(SetBucketEncryption(name, BucketEncryption("s3")))
+                    await self._meta.commit(EncryptExisting(name))
 
     async def _run_class_operator(self) -> None:
         """Add a class, change its disks or try to remove it now and then, until cancelled."""
         while True:
             name, scheme = self._random.choice([*CLASSES.items()])
             with suppress(TrilithError):
-                disks = (await self._read(GetSpace())).space.disks
+                disks = (await self._meta.read(GetSpace())).space.disks
                 zones = sorted({disk.zone for disk in disks}) if self._random.random() < 0.7 else []
                 own = tuple(self._random.choice([one.disk_id for one in disks if one.zone == zone]) for zone in zones)
                 commands = AddClass(name, scheme, own), SetClassDisks(name, own), RemoveClass(name)
                 for command in commands[: 3 if self._random.random() < 0.3 else 2]:
                     with suppress(TrilithError):
-                        await self._commit(command)
+                        await self._meta.commit(command)
                         self._world.counts[f"{type(command).__name__} applied"] += 1
             await self._world.clock.sleep(30 * self._random.random())
 
@@ -120,7 +119,7 @@ class Workload:
 
     async def _part(self, name: str, storage_class: str) -> tuple[int, Part]:
         """The id of a bucket, and a part for it."""
-        bucket, scheme = (await self._read(GetBucket(name))).bucket, CLASSES.get(storage_class)
+        bucket, scheme = (await self._meta.read(GetBucket(name))).bucket, CLASSES.get(storage_class)
         scheme = bucket.scheme if scheme is None else replace(scheme, pool=CLASS_NAMES.index(storage_class))
         chunks = tuple(self._random.sample(_POOL, self._random.randint(1, 3)))
         size = sum(ref.length for ref in chunks)
@@ -130,52 +129,48 @@ class Workload:
         bucket_id, part = await self._part(name, storage_class := self._class())
         async with self._content.stored(part.chunks, part.scheme) as pending:
             command = PutObject(name, bucket_id, key, part.size, part.md5.hex(), "", Parts((part,)))
-            await self._commit(replace(command, chunks=pending.for_commit(), storage_class=storage_class))
+            await self._meta.commit(replace(command, chunks=pending.for_commit(), storage_class=storage_class))
 
     async def _put_inline(self, name: str, key: str) -> None:
-        bucket_id, data = (await self._read(GetBucket(name))).bucket.bucket_id, self._random.randbytes(20)
-        await self._commit(PutObject(name, bucket_id, key, len(data), data.hex(), "", Inline(data)))
+        bucket_id, data = (await self._meta.read(GetBucket(name))).bucket.bucket_id, self._random.randbytes(20)
+        await self._meta.commit(PutObject(name, bucket_id, key, len(data), data.hex(), "", Inline(data)))
 
     async def _upload(self, name: str, key: str) -> None:
-        await self._commit(await self._staged(name, key))
+        await self._meta.commit(await self._staged(name, key))
 
     async def _staged(self, name: str, key: str) -> CompleteUpload:
         command = CreateUpload(name, key, self._random.randbytes(8), "", storage_class=self._class())
-        upload_id = (await self._commit(command)).upload.upload_id
+        upload_id = (await self._meta.commit(command)).upload.upload_id
         numbers = sorted(self._random.sample(range(1, 6), self._random.randint(1, 3)))
         for number in numbers:
             bucket_id, part = await self._part(name, command.storage_class)
             async with self._content.stored(part.chunks, part.scheme) as pending:
-                await self._commit(PutPart(name, bucket_id, key, upload_id, number, "", part, pending.for_commit()))
+                await self._meta.commit(
+                    PutPart(name, bucket_id, key, upload_id, number, "", part, pending.for_commit())
+                )
         return CompleteUpload(name, key, upload_id, len(numbers), tuple(numbers), upload_id.hex())
 
     async def _copy(self, name: str, key: str) -> None:
-        await self._commit(await self._copy_of(self._random.choice(BUCKETS), self._random.choice(KEYS), name, key))
+        await self._meta.commit(await self._copy_of(self._random.choice(BUCKETS), self._random.choice(KEYS), name, key))
 
     async def _copy_of(self, source_bucket: str, source_key: str, name: str, key: str) -> CopyObject:
-        version = (await self._read(GetObject(source_bucket, source_key))).version
+        version = (await self._meta.read(GetObject(source_bucket, source_key))).version
         await self._world.clock.sleep(self._random.random())
         command = CopyObject(source_bucket, source_key, name, key, source_revision=version.revision)
         return replace(command, encryption=version.encryption, storage_class=self._class())
 
     async def _transition(self, name: str, key: str) -> None:
         """Move a version, as the scan of a lifecycle rule does."""
-        found = await self._read(GetObject(name, key))
+        found = await self._meta.read(GetObject(name, key))
         await self._world.clock.sleep(self._random.random())
         expiry = Expiry("current", key, 0, found.version.revision, storage_class=self._random.choice([*CLASSES]))
-        done = await self._commit(Expire(name, found.bucket.lifecycle, (expiry,)))
+        done = await self._meta.commit(Expire(name, found.bucket.lifecycle, (expiry,)))
         self._world.counts["transitions"] += done.moved
 
     async def _tag(self, name: str, key: str) -> None:
-        await self._commit(SetTags(name, key, {"tag": str(self._random.random())}))
+        await self._meta.commit(SetTags(name, key, {"tag": str(self._random.random())}))
 
     async def _delete(self, name: str, key: str) -> None:
         """Delete the newest version for good."""
-        version = (await self._read(GetObject(name, key))).version
-        await self._commit(DeleteObject(name, key, which=Which(None if version.null else version.revision)))
-
-    async def _read[A](self, query: Query[A]) -> A:
-        return await self._meta.read(query, deadline=trio.current_time() + TIMINGS.metadata_deadline_s)
-
-    async def _commit[R](self, command: Command[R]) -> R:
-        return await self._meta.commit(command, deadline=trio.current_time() + TIMINGS.metadata_deadline_s)
+        version = (await self._meta.read(GetObject(name, key))).version
+        await self._meta.commit(DeleteObject(name, key, which=Which(None if version.null else version.revision)))
