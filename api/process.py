@@ -23,7 +23,7 @@ from api.server.server import serve
 from api.server.sockets import BatchListener, address_of, bind
 from api.workers.worker import Worker, run_workers
 from cluster.config import ApiConfig, Config
-from cluster.errors import Refused
+from cluster.errors import suppress_refused
 from cluster.exit_codes import RoleExit
 from cluster.identity import Credentials, NodeIdentity
 from cluster.log import get_logger
@@ -109,7 +109,8 @@ async def run_api(
     async with trio.open_nursery() as services:
         await start_services(services, apps, config, me)
         await services.start(apps.key_updates.run, apps.nodes.workers)
-        for sampler in (apps.key_uses, apps.traffic, apps.events):
+        services.start_soon(run_workers, [apps.key_uses.worker()], config.timings, apps.nodes.workers)
+        for sampler in (apps.traffic, apps.events):
             services.start_soon(sampler.run)
         services.start_soon(apps.request_limit.run, apps.read_revision, lambda: apps.object.port.in_flight)
         services.start_soon(apps.operations.feeds.end_waits, stopping)
@@ -147,15 +148,11 @@ async def _make_default_bucket(apps: Apps, config: Config) -> float:
     """Make the bucket `default` if it does not exist. The step is not repeated after it has succeeded."""
     buckets, deadline = apps.operations.buckets, trio.current_time() + config.timings.metadata_deadline_s
     call = Call(Principal(apps.keyring.root, "root"), deadline, next(apps.ids))
-    try:
-        await buckets.find(DEFAULT_BUCKET, call)
-    except Refused as error:
-        if error.code != "NoSuchBucket":
-            raise
-        try:  # with replicas, because the disks for a coding are not known yet
+    found = None
+    with suppress_refused("NoSuchBucket"):
+        found = await buckets.find(DEFAULT_BUCKET, call)
+    if found is None:
+        with suppress_refused("BucketAlreadyExists"):  # replicas, because the disks for a coding are not known yet
             await buckets.create(DEFAULT_BUCKET, call, Replicated(config.copies))
-        except Refused as refusal:
-            if refusal.code != "BucketAlreadyExists":
-                raise
     apps.process.bucket_made.set()
     return math.inf

@@ -9,6 +9,7 @@ Every error has a `code` (one CamelCase word, stable, for clients to match), a m
 and what is allowed, and, if a limit was the reason, that limit.
 """
 
+from contextlib import AbstractContextManager
 from typing import Any, ClassVar, Literal
 
 import msgspec
@@ -89,6 +90,16 @@ class Corrupt(TrilithError):
 
 
 _KINDS: dict[Kind, type[TrilithError]] = {kind.kind: kind for kind in (Refused, Unavailable, OutcomeUnknown, Corrupt)}
+
+
+class suppress_refused(AbstractContextManager[None, bool]):  # noqa: N801 - named like `contextlib.suppress`
+    """Ends its block without an error at a refusal with one of these codes."""
+
+    def __init__(self, *codes: str) -> None:
+        self._codes = codes
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool:
+        return isinstance(error, Refused) and error.code in self._codes
 
 
 def from_wire(wire: WireError) -> TrilithError:

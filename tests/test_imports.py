@@ -44,7 +44,7 @@ api.data.coding, api.workers < api.data
 api.operations < api.operations.transactions < api.native, api.s3.protocol
 api.data < api.host_sync < api.operator, api.steward
 api.openapi < api.native
-api.access.policies < api.access
+api.access.policies, api.workers < api.access
 api.http < api.operations.lifecycle
 api.http, api.workers < api.feed < api.events, api.operations
 api.native < api.origin < api.operator

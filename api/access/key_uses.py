@@ -3,11 +3,12 @@ a minute. Those of the last minute are lost when the process ends."""
 
 import time
 from collections.abc import Callable
+from functools import partial
 from itertools import islice
 
 import trio
 
-from cluster.errors import TrilithError
+from api.workers.worker import Worker
 from cluster.log import get_logger
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.iam.commands import ReportKeyUse
@@ -39,22 +40,16 @@ class KeyUses:
             used_ms = int(self._now() * 1000)
             self._uses[access_key] = KeyUse(used_ms, service, region[:_REGION_CHARACTERS_MAX])
 
-    async def run(self) -> None:
-        """Report until cancelled."""
-        while True:
-            await trio.sleep(REPORT_S)
-            await self.report()
+    def worker(self) -> Worker:
+        return Worker("key_uses", self.report, REPORT_S, log=partial(_log.info, "key_uses_not_reported"))
 
-    async def report(self) -> None:
-        """Report what was noted. What cannot be stored waits for the next time."""
+    async def report(self) -> float:
+        """Report what was noted, as the step of a worker. After an error it waits for the next step."""
         if not self._uses or not self._meta.access_revision:  # members at level 1 do not store it
-            return
+            return REPORT_S
         batch = dict(islice(self._uses.items(), KEYS_MAX))
-        try:
-            await self._meta.commit(ReportKeyUse(batch), deadline=trio.current_time() + self._commit_s)
-        except TrilithError as error:
-            _log.info("key_uses_not_reported", code=error.code, reason=error.message)
-            return
+        await self._meta.commit(ReportKeyUse(batch), deadline=trio.current_time() + self._commit_s)
         for access_key, use in batch.items():
             if self._uses[access_key] is use:
                 del self._uses[access_key]
+        return REPORT_S

@@ -1,1 +1,1 @@
-"""The steward: background jobs for garbage collection, orphans, repair, rewrites, lifecycle and deliveries."""
+"""The steward: workers for garbage collection, orphans, repair, rewrites, lifecycle and deliveries."""

@@ -1,4 +1,4 @@
-"""`python -P -m api.steward --config FILE --node NAME`: one steward, the background worker.
+"""`python -P -m api.steward --config FILE --node NAME`: one steward, which does the background work.
 
 Exit codes are those of `cluster.exit_codes.RoleExit`. If several stewards run, only one works at a time.
 """

@@ -11,7 +11,7 @@ import trio
 from api.steward.lifecycle import SLEEP_PER_COMMAND
 from api.workers.throttle import throttled
 from api.workers.worker import Worker
-from cluster.errors import Refused
+from cluster.errors import suppress_refused
 from cluster.limits import Timings
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
@@ -46,10 +46,7 @@ class SnapshotTending:
 
     async def _tend(self, bucket: str, epoch: int) -> bool:
         """Send one command, and return whether the bucket has more to free."""
-        try:
+        with suppress_refused("NoSuchBucket"):
             async with throttled(SLEEP_PER_COMMAND):
                 return (await self._meta.commit(TendSnapshots(bucket, epoch))).more
-        except Refused as error:
-            if error.code != "NoSuchBucket":
-                raise
-            return False
+        return False

@@ -14,7 +14,7 @@ import trio
 from api.data.nodes import Nodes, NodeState
 from api.workers.worker import Worker
 from chunkd.protocol.failure_detector import DOWN_S
-from cluster.errors import Refused
+from cluster.errors import suppress_refused
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
@@ -37,11 +37,8 @@ class DownDisks:
         return Worker("down_disks", partial(self._step, epoch), self._timings.reconnect_s)
 
     async def _step(self, epoch: int) -> float:
-        try:
+        with suppress_refused("LevelTooLow"):  # at level 1 the metadata cannot store that a disk is down
             await self.note(epoch)
-        except Refused as error:
-            if error.code != "LevelTooLow":  # at level 1 the metadata cannot store that a disk is down
-                raise
         return self._timings.reconnect_s
 
     async def note(self, epoch: int) -> None:
@@ -68,11 +65,8 @@ class DownDisks:
                 _log.info("disk_returned", node=disk.node, disk=disk.disk_id.hex())
 
     async def _commit(self, command: NoteDown) -> None:
-        try:
+        with suppress_refused("NoSuchDisk"):  # the disk was removed meanwhile
             await self._meta.commit(command)
-        except Refused as error:
-            if error.code != "NoSuchDisk":  # the disk was removed meanwhile
-                raise
 
 
 def _serves(state: NodeState) -> bool:

@@ -122,13 +122,13 @@ class _Links:
         """Search for existing versions, and delete the backlogs of removed links."""
         while True:
             due = [link for link in self._links.values() if link.removed or link.scan is not None]
-            try:
-                for link in due:
+            for link in due:
+                try:
                     async with throttled(SLEEP_PER_STEP):
                         await self._cluster.meta.commit(AdvanceLink(link.link_id, self._cluster.epoch))
-            except TrilithError as error:
-                _log.warning("replication_interrupted", code=error.code, reason=error.message)
-                note_error(error, f"bucket {link.bucket}")
-                await trio.sleep(IDLE_POLL_S)
+                except TrilithError as error:
+                    _log.warning("replication_interrupted", code=error.code, reason=error.message)
+                    note_error(error, f"bucket {link.bucket}")
+                    await trio.sleep(IDLE_POLL_S)
             if not due:
                 await self._polled.wait()

@@ -9,7 +9,7 @@ from typing import Any, Final
 import trio
 from msgspec.structs import replace
 
-from cluster.errors import Refused
+from cluster.errors import suppress_refused
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Command, Query
@@ -42,12 +42,9 @@ class MetaCalls[M: Metadata = Metadata]:
 
     async def read_or[A, D](self, query: Query[A], default: D) -> A | D:
         """The result, or `default` if the leader runs a release that lacks the query."""
-        try:
+        with suppress_refused("BadQuery"):
             return await self.read(query)
-        except Refused as error:
-            if error.code != "BadQuery":
-                raise
-            return default
+        return default
 
     def pages[A](self, query: Query[A], around: Around = nullcontext) -> AsyncIterator[A]:
         """The pages from that of `query` on. Each read runs inside `around()`, which may throttle it."""

@@ -5,13 +5,14 @@ blocks, together they hold the whole chunk. Reads by clients combine replicas in
 (`api.data.replica_reader`).
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Self
 
 import trio
 
 from chunkd.protocol.chunk_format import name_chunk
-from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.client import ChunkClient, NodeStatus
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
@@ -32,6 +33,11 @@ class Quarantined:
     replicas: dict[bytes, set[bytes]]
     complete: bool
 
+    @classmethod
+    def of(cls, statuses: Mapping[bytes, NodeStatus]) -> Self:
+        replicas = {disk_id: {replica.chunk_id for replica in status.bad} for disk_id, status in statuses.items()}
+        return cls(replicas, all(status.bad_count <= len(status.bad) for status in statuses.values()))
+
     def may_have(self, chunk: ListedChunk) -> bool:
         """Whether some disk may have a corrupt replica or fragment."""
         return not self.complete or any(file.chunk_id in ids for ids in self.replicas.values() for file in chunk.files)
@@ -41,23 +47,18 @@ async def find_quarantined(
     disks: Iterable[ChunkClient], timings: Timings, on_silent: Callable[[bytes], object]
 ) -> Quarantined:
     """What the daemons have in quarantine; `on_silent` is called with the disks of those that do not respond."""
-    found: dict[bytes, set[bytes]] = {}
-    more: set[bytes] = set()
+    found: dict[bytes, NodeStatus] = {}
 
     async def query(disk: ChunkClient) -> None:
         try:
-            status = await disk.status(deadline=trio.current_time() + timings.metadata_deadline_s)
+            found[disk.disk_id] = await disk.status(deadline=trio.current_time() + timings.metadata_deadline_s)
         except TrilithError:
             on_silent(disk.disk_id)
-        else:
-            found[disk.disk_id] = {replica.chunk_id for replica in status.bad}
-            if status.bad_count > len(status.bad):
-                more.add(disk.disk_id)
 
     async with trio.open_nursery() as nursery:
         for disk in disks:
             nursery.start_soon(query, disk)
-    return Quarantined(found, complete=not more)
+    return Quarantined.of(found)
 
 
 async def read_chunk(

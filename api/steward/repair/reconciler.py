@@ -246,16 +246,10 @@ class Reconciler:
 
     async def _finish_pass(self, disks: DiskSet) -> None:
         """Scan the chunks from the cursor on, to finish the present step and the next. Raises DisksChanged."""
-
-        async def restore(chunks: Sequence[ListedChunk]) -> Work:
-            return await self._replicas.restore(chunks, disks)
-
-        async def move(chunks: Sequence[ListedChunk]) -> Work:
-            return await self._replicas.move(chunks, disks, self._epoch)
-
         if self._progress.step == "restoring":
-            await self._each_page(disks, partial(self._work_on, disks, restore))
+            await self._each_page(disks, partial(self._work_on, disks, self._replicas.restore))
             await self._save(step="moving", cursor=b"", checked=0)
+        move = partial(self._replicas.move, epoch=self._epoch)
         if self._can_drop and await self._each_page(disks, partial(self._work_on, disks, move)):
             self._on_surplus()
 
@@ -286,17 +280,15 @@ class Reconciler:
                 await self._replicas.restore(batch, disks)
 
     async def _work_on(
-        self, disks: DiskSet, work: Callable[[Sequence[ListedChunk]], Awaitable[Work]], page: ChunksFound
-    ) -> Work:
-        """Work on those chunks of a page that need it, `WORKED_MAX` at a time."""
+        self, disks: DiskSet, work: Callable[[Sequence[ListedChunk], DiskSet], Awaitable[Work]], page: ChunksFound
+    ) -> int:
+        """Work on those chunks of a page that need it, `WORKED_MAX` at a time. Returns the dropped replicas."""
         plans = self._replicas.plan(await self._replicas.locate(page.chunks), disks)
-        total = Work()
+        dropped = 0
         for batch in batched([one.chunk for one, plan in plans if plan.to_do], WORKED_MAX, strict=False):
             await self._check_disks(disks)
-            done = await work(batch)
-            total.made += done.made
-            total.dropped += done.dropped
-        return total
+            dropped += (await work(batch, disks)).dropped
+        return dropped
 
     async def count(self, epoch: int) -> Count:
         """Check all chunks, and report the number of under-replicated ones. Raises DisksChanged."""
@@ -312,7 +304,7 @@ class Reconciler:
         )
         found, layout = Count(REMEMBERED_MAX), Layout.of(space, self._nodes)
 
-        async def check(page: ChunksFound) -> Work:
+        async def check(page: ChunksFound) -> int:
             found.garbage_bytes += page.garbage_bytes
             found.crowded += layout.count_crowded(page.chunks)
             located = await self._replicas.locate(page.chunks)
@@ -321,7 +313,7 @@ class Reconciler:
                 found.fragile += one.is_fragile(disks.zones, disks.absent)
                 for disk_id in disks.draining.intersection(one.chunk.holders):
                     found.draining[disk_id] = found.draining.get(disk_id, 0) + 1
-            return Work()
+            return 0
 
         self._triggers.note_nodes(self._nodes.status())
         self._triggers.note_begun()
@@ -361,12 +353,12 @@ class Reconciler:
                 found.add(one, plan, disks.absent)
         return found
 
-    async def _each_page(self, disks: DiskSet, work: Callable[[ChunksFound], Awaitable[Work]]) -> int:
+    async def _each_page(self, disks: DiskSet, work: Callable[[ChunksFound], Awaitable[int]]) -> int:
         """Work on all chunks from the cursor on. Returns how many replicas were dropped. Raises DisksChanged."""
         dropped = 0
         async for page in self._meta.pages(ListChunks(self._progress.cursor, _QUERIED_MAX), throttled):
             await self._check_disks(disks)
-            dropped += (await work(page)).dropped
+            dropped += await work(page)
             checked = self._progress.checked + len(page.chunks)
             self._progress = msgspec.structs.replace(self._progress, cursor=page.cursor or b"", checked=checked)
             if page.cursor is not None:

@@ -69,7 +69,7 @@ type Made = dict[Place, set[bytes]]
 
 
 @dataclass(frozen=True, slots=True)
-class CopyJob:
+class CopyTask:
     """Replicas to make: `count` new ones on the first of `targets` that take one, from any of `sources`."""
 
     chunk: ListedChunk
@@ -85,7 +85,7 @@ class CopyJob:
 
 
 @dataclass(frozen=True, slots=True)
-class DecodeJob:
+class DecodeTask:
     """Fragments to make from the others of their stripe. `targets` has the disks for each of them, by index."""
 
     stripe: Located
@@ -109,11 +109,11 @@ class _Failures:
         left = [source for source in sources if (source, target) not in self.pairs]
         return min(left, key=suspect.__contains__, default=None)
 
-    def note(self, outcome: Outcome, job: CopyJob, source: bytes, target: bytes) -> None:
+    def note(self, outcome: Outcome, task: CopyTask, source: bytes, target: bytes) -> None:
         """Record the outcome of a copy. A target also counts as failed if copies from all of several sources failed."""
         if outcome == "either failed":
             self.pairs.add((source, target))
-        with_all = len(job.sources) > 1 and all((each, target) in self.pairs for each in job.sources)
+        with_all = len(task.sources) > 1 and all((each, target) in self.pairs for each in task.sources)
         if outcome == "target failed" or with_all:
             self.targets.add(target)
 
@@ -177,17 +177,17 @@ class Repair:
 
     async def carry_out(self, plans: Sequence[tuple[Located, ChunkPlan]], disks: Mapping[bytes, ChunkClient]) -> int:
         """Make the files that the plans ask for, and record them in each `Located`. Returns their number."""
-        jobs: list[CopyJob | DecodeJob] = []
+        tasks: list[CopyTask | DecodeTask] = []
         for one, plan in plans:
             decoded = {}
             for index, (found, wanted) in enumerate(zip(one.files, plan.files, strict=True)):
                 if wanted.missing and (sources := frozenset(found.confirmed & disks.keys())):
-                    jobs.append(CopyJob(found.file, sources, wanted.targets, wanted.missing))
+                    tasks.append(CopyTask(found.file, sources, wanted.targets, wanted.missing))
                 elif wanted.missing and wanted.lacking and one.chunk.fragments:
                     decoded[index] = wanted.targets
             if decoded and one.confirmed().state != "lost":
-                jobs.append(DecodeJob(one, decoded))
-        return _record(await self.make(jobs, disks), (one for one, _ in plans))
+                tasks.append(DecodeTask(one, decoded))
+        return _record(await self.make(tasks, disks), (one for one, _ in plans))
 
     async def salvage(self, lost: Located, disks: Sequence[ChunkClient]) -> int:
         """Store a chunk again that is lost unless the valid blocks of its corrupt files count, and record the new files
@@ -201,15 +201,15 @@ class Repair:
             for index, one in enumerate(lost.files)
             if not one.there
         }
-        return _record(await self.make([DecodeJob(lost, targets)], by_id), [lost])
+        return _record(await self.make([DecodeTask(lost, targets)], by_id), [lost])
 
-    async def make(self, jobs: Iterable[CopyJob | DecodeJob], disks: Mapping[bytes, ChunkClient]) -> Made:
+    async def make(self, tasks: Iterable[CopyTask | DecodeTask], disks: Mapping[bytes, ChunkClient]) -> Made:
         """Make files, and add them to the metadata, a batch at a time."""
         made: Made = {}
         failures = _Failures()
-        for batch in batched(jobs, CHUNKS_PER_REVISION, strict=False):
+        for batch in batched(tasks, CHUNKS_PER_REVISION, strict=False):
             space = (await self._meta.read(GetSpace())).space
-            chunks = (job.chunk if isinstance(job, CopyJob) else job.stripe.chunk for job in batch)
+            chunks = (task.chunk if isinstance(task, CopyTask) else task.stripe.chunk for task in batch)
             files = {file.place: file for chunk in chunks for file in chunk.files}
             new = await self._make(batch, disks, space.revision, failures)
             await self._add(new, files, space.revision)
@@ -219,54 +219,54 @@ class Repair:
         return made
 
     async def _make(
-        self, jobs: Sequence[CopyJob | DecodeJob], disks: Mapping[bytes, ChunkClient], seen: int, failures: _Failures
+        self, tasks: Sequence[CopyTask | DecodeTask], disks: Mapping[bytes, ChunkClient], seen: int, failures: _Failures
     ) -> Made:
         """Make files under the revision `seen`, on disks that have not failed."""
         made: Made = {}
 
-        async def make_one(job: CopyJob, targets: Iterator[bytes]) -> None:
-            """Make one replica, on the first target that accepts it. The tasks of one chunk share the iterator."""
+        async def make_one(task: CopyTask, targets: Iterator[bytes]) -> None:
+            """Make one replica, on the first target that accepts it. The calls for one chunk share the iterator."""
             for target in targets:
-                sources = job.ordered_sources()
+                sources = task.ordered_sources()
                 while sources:
-                    async with self._slot(job.chunk.size):
+                    async with self._slot(task.chunk.size):
                         if (source := failures.next_source(sources, target)) is None:
                             break
                         sources.remove(source)
-                        await self._pace.wait(job.chunk.size, self._bytes_per_s)
+                        await self._pace.wait(task.chunk.size, self._bytes_per_s)
                         began = trio.current_time()
-                        outcome = await self._copy(job.chunk.chunk_id, disks[source], disks[target], seen)
-                        failures.note(outcome, job, source, target)
+                        outcome = await self._copy(task.chunk.chunk_id, disks[source], disks[target], seen)
+                        failures.note(outcome, task, source, target)
                         if outcome != "either failed":  # the time of a stall is no measure of load
                             await trio.sleep(REST_PER_COPY * (trio.current_time() - began))
                     if outcome == "made":
-                        made.setdefault(job.chunk.place, set()).add(target)
+                        made.setdefault(task.chunk.place, set()).add(target)
                         return
 
         async with trio.open_nursery() as nursery:
-            for job in jobs:
-                if isinstance(job, DecodeJob):
-                    nursery.start_soon(self._decode, job, disks, seen, failures, made)
+            for task in tasks:
+                if isinstance(task, DecodeTask):
+                    nursery.start_soon(self._decode, task, disks, seen, failures, made)
                     continue
-                targets = iter(job.targets)
-                for _ in range(job.count):
-                    nursery.start_soon(make_one, job, targets)
+                targets = iter(task.targets)
+                for _ in range(task.count):
+                    nursery.start_soon(make_one, task, targets)
         return made
 
     async def _decode(
-        self, job: DecodeJob, disks: Mapping[bytes, ChunkClient], seen: int, failures: _Failures, made: Made
+        self, task: DecodeTask, disks: Mapping[bytes, ChunkClient], seen: int, failures: _Failures, made: Made
     ) -> None:
         """Decode fragments, store them, and add them to `made`."""
-        stripe = job.stripe.chunk
+        stripe = task.stripe.chunk
         async with self._slot(stripe.size):
-            if all(failures.targets.issuperset(targets) for targets in job.targets.values()):
+            if all(failures.targets.issuperset(targets) for targets in task.targets.values()):
                 return
             await self._pace.wait(stripe.size, self._bytes_per_s)
             began = trio.current_time()
-            fragments = await decode_fragments(job.stripe, disks, self._timings, failures.sources, job.targets)
+            fragments = await decode_fragments(task.stripe, disks, self._timings, failures.sources, task.targets)
             for index, fragment in fragments.items():
                 file, data = stripe.fragments[index], b"".join((fragment.blocks, fragment.tail))
-                for target in [disk_id for disk_id in job.targets[index] if disk_id not in failures.targets]:
+                for target in [disk_id for disk_id in task.targets[index] if disk_id not in failures.targets]:
                     deadline, node = trio.current_time() + self._timings.request_deadline_s, disks[target]
                     try:
                         await node.put(file.chunk_id, fragment.hashes, data, seen=seen, deadline=deadline, cached=False)

@@ -14,6 +14,7 @@ import trio
 
 from api.data.nodes import Nodes
 from api.steward.repair.located import Located, LocatedFile
+from api.steward.repair.rebuild import Quarantined
 from api.steward.repair.repair import Repair
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet, ReplicaPlan
 from api.steward.repair.stripe_plan import plan_chunk
@@ -111,11 +112,9 @@ class Replicas:
 
     async def _salvage(self, lost: Sequence[Located]) -> None:
         """Store chunks again that have too few good files, but whose corrupt files may have enough valid blocks."""
-        statuses = [state.status for state in self._nodes.status() if state.status is not None]
-        quarantined = {replica.chunk_id for status in statuses for replica in status.bad}
-        complete = all(status.bad_count <= len(status.bad) for status in statuses)
+        quarantined = Quarantined.of({state.disk_id: state.status for state in self._nodes.status() if state.status})
         for one in lost:
-            if not complete or any(file.chunk_id in quarantined for file in one.chunk.files):
+            if quarantined.may_have(one.chunk):
                 await self._repair.salvage(one, self._nodes.responding())
 
     async def move(self, chunks: Sequence[ListedChunk], disks: DiskSet, epoch: int) -> Work:

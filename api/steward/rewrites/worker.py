@@ -21,7 +21,7 @@ from api.workers.throttle import throttled
 from api.workers.worker import Worker
 from cluster.backoff import Backoff
 from cluster.config import Config
-from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError
+from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, suppress_refused
 from cluster.limits import MIB
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
@@ -107,11 +107,8 @@ class _Rewriting:
         self._passes = {name: self._passes.get(name) or _Pass() for name in buckets}
         done, goes_on = self._done, False
         for name, progress in buckets.items():
-            try:
+            with suppress_refused("NoSuchBucket"):
                 goes_on |= await self._turn(name, progress, self._passes[name])
-            except Refused as error:
-                if error.code != "NoSuchBucket":
-                    raise
         return 0.0 if goes_on or self._done > done else POLL_S
 
     async def _turn(self, bucket: str, progress: RewriteProgress, this: _Pass) -> bool:

@@ -10,7 +10,7 @@ from botocore.awsrequest import AWSRequest
 from api.iam.dialect import is_query_request
 from api.iam.entities import access_keys
 from api.s3.auth.signature import parse
-from cluster.errors import OutcomeUnknown, Refused
+from cluster.errors import OutcomeUnknown, Refused, Unavailable
 from metaraft.protocol.iam.commands import AddAccessKey, CreateUser, ReportKeyUse
 from tests.api.iam.local_iam import ROOT, LocalIam, Signer, signed
 from tests.api.iam.sdk import document
@@ -158,7 +158,8 @@ async def test_the_last_use_of_a_key_is_reported_in_batches() -> None:
     assert (used.value(*shown, "ServiceName"), used.value(*shown, "Region")) == ("iam", "eu-west-1")
     assert (await iam("GetAccessKeyLastUsed", ann, AccessKeyId="UNKNOWN")).code == "AccessDenied"
     iam.meta.gone = True
-    await iam.uses.report()
+    with pytest.raises(Unavailable):
+        await iam.uses.report()
     iam.meta.gone = False
     await iam.uses.report()
     assert len([call for call in iam.meta.commits if isinstance(call, ReportKeyUse)]) == 2

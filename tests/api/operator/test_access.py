@@ -1,5 +1,6 @@
 """`/access`: checks of policies, and explanations that agree with what requests get."""
 
+import json
 from urllib.parse import urlencode
 
 import msgspec
@@ -185,6 +186,11 @@ async def test_a_new_key_has_a_warning_for_rights_that_its_user_lacks() -> None:
         assert ") read, write, delete, list on other." in await warning("other", "all")
         await cluster.put("/buckets/other/access", b'{"access": "authenticated-read"}')
         assert await warning("other", "read") == ""
+        in_region = {"StringEquals": {"aws:RequestedRegion": "us-east-1"}}
+        denial = {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::other/*"}
+        policy = {"Version": "2012-10-17", "Statement": [denial | {"Condition": in_region}]}
+        assert (await cluster.call("PUT", "/buckets/other/policy", json.dumps(policy).encode())).status < 300
+        assert ") read on other." in await warning("other", "read")
 
 
 async def test_an_account_is_removed_after_its_users() -> None:

@@ -1,4 +1,4 @@
-"""The steward's job for snapshots and histories, over the real state machine."""
+"""The steward's worker for snapshots and histories, over the real state machine."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Lifecycle's transitions, by the steward's job over the real state machine."""
+"""Lifecycle's transitions, by the steward's worker over the real state machine."""
 
 import pytest
 from msgspec.structs import replace

@@ -13,7 +13,7 @@ from api.steward.orphans import OrphanSweep
 from api.steward.repair import reconciler
 from api.steward.repair import repair as repair_module
 from api.steward.repair.reconciler import Reconciler
-from api.steward.repair.repair import CopyJob
+from api.steward.repair.repair import CopyTask
 from api.workers.worker import run_workers
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
@@ -187,8 +187,8 @@ async def test_a_corrupt_source_is_passed_over_and_repaired_next(
         data = await stored(o, "k")
         (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
         numbers = {client.disk_id: number for number, client in enumerate(o.disks.clients[:2])}
-        job = CopyJob(ListedChunk(Replicated(3), chunk_id, DATA_BYTES, ()), frozenset(numbers), (), 1)
-        first, second, third = *(numbers[disk_id] for disk_id in job.ordered_sources()), 2
+        task = CopyTask(ListedChunk(Replicated(3), chunk_id, DATA_BYTES, ()), frozenset(numbers), (), 1)
+        first, second, third = *(numbers[disk_id] for disk_id in task.ordered_sources()), 2
         kept = o.disks.chunk_file(first, chunk_id).read_bytes()
         o.disks.flip(first, chunk_id, 100)
         o.disks.chunk_file(third, chunk_id).unlink()

@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 from api.steward.repair.located import Located
-from api.steward.repair.repair import SMALL_AT_ONCE, CopyJob, Repair
+from api.steward.repair.repair import SMALL_AT_ONCE, CopyTask, Repair
 from cluster.errors import Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo
@@ -74,8 +74,8 @@ async def make(*, stalling: str = "") -> tuple[Counter[bytes], dict[bytes, Any]]
     metadata: Any = Metadata()
     sources = (b"a1", b"a2")
     chunks = [ListedChunk(Replicated(3), number.to_bytes(32), 1000, sources) for number in range(100)]
-    jobs = [CopyJob(chunk, frozenset(sources), (b"b1", b"b2"), 1) for chunk in chunks]
-    made = await Repair(metadata, Timings()).make(jobs, daemons)
+    tasks = [CopyTask(chunk, frozenset(sources), (b"b1", b"b2"), 1) for chunk in chunks]
+    made = await Repair(metadata, Timings()).make(tasks, daemons)
     return Counter(disk for new in made.values() for disk in new), daemons
 
 
