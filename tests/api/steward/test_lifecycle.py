@@ -12,6 +12,8 @@ from api.operations.lifecycle.scan import STEP_ROWS
 from api.operator.status.lifecycle import lifecycle_facts, lifecycle_note
 from api.steward.garbage_collector import Tally
 from api.steward.lifecycle import Expiration
+from api.workers.states import WorkerStates
+from api.workers.worker import run_workers
 from cluster.errors import Unavailable
 from cluster.limits import Timings
 from metaraft.check.references import compare
@@ -157,6 +159,21 @@ async def test_unreadable_rules_stop_only_their_bucket_and_show_as_a_stuck_backl
     facts = lifecycle_facts(site.meta.state.ask(ListScans(DAY_MS)), DAY_MS)
     assert (facts.buckets, facts.backlog, facts.backlog_s, facts.stalled_s, facts.expired) == (2, 1, 172_800, 43_200, 1)
     assert "no scan has advanced for 720 minutes" in lifecycle_note(facts, 86_400)
+
+
+async def test_the_worker_fails_until_unreadable_rules_are_replaced(autojump_clock):
+    site, workers = Site(), WorkerStates()
+    site.do(SetLifecycle("b", b"\xc1"))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(run_workers, [Expiration(site.meta, Timings()).worker(0)], Timings(), workers)
+        await trio.sleep(60)
+        (state,) = workers.states
+        assert (state.condition, state.succeeded_at) == ("failing", None)
+        assert state.error.startswith("UnreadableSetting: bucket b")
+        site.rules(days(1))
+        await trio.sleep(60)
+        assert state.condition == "ok"
+        nursery.cancel_scope.cancel()
 
 
 async def test_rules_go_with_their_bucket_and_equal_rules_let_a_scan_continue():

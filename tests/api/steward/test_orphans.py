@@ -12,6 +12,7 @@ from api.steward import orphans
 from api.steward.orphans import OrphanSweep
 from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
+from api.workers.states import WorkerStates
 from api.workers.worker import run_workers
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
@@ -190,7 +191,7 @@ async def test_a_failing_daemon_is_left_for_the_next_sweep(tmp_path: Path, monke
         await interrupted_write(o, "lost")
         await s.rounds(2)
         short = msgspec.structs.replace(o.disks.config.timings, horizon_s=0.1)
-        failed = trio.Event()
+        failed, workers = trio.Event(), WorkerStates()
         client = o.disks.clients[0]
 
         async def fail(*_: object, **__: object) -> None:
@@ -200,11 +201,14 @@ async def test_a_failing_daemon_is_left_for_the_next_sweep(tmp_path: Path, monke
         async with trio.open_nursery() as nursery:
             with monkeypatch.context() as patched:
                 patched.setattr(client, "list", fail)
-                nursery.start_soon(run_workers, [OrphanSweep(o.meta, o.disks.nodes, short).worker()], short)
+                nursery.start_soon(run_workers, [OrphanSweep(o.meta, o.disks.nodes, short).worker()], short, workers)
                 with trio.fail_after(60):
                     await failed.wait()
                     await until(lambda: sorted(replicas(o).values()) == [1])
-            await until(lambda: replicas(o) == Counter())
+                    (state,) = workers.states
+                    await until(lambda: state.failures > 1)
+                    assert state.error == f"DiskFailed: {client.name}: the disk is broken"
+            await until(lambda: replicas(o) == Counter() and state.condition == "ok")
             nursery.cancel_scope.cancel()
 
 
