@@ -1,6 +1,7 @@
 """The Containerfile, compose.yaml and the systemd unit run a cluster, as they are written (see `image`)."""
 
 import json
+import re
 import subprocess
 import sys
 import tempfile
@@ -68,6 +69,11 @@ def new_volume(image: Image, folder: Path) -> dict[str, Path]:
     return {image.settings["VOLUME"]: folder}
 
 
+def with_defaults(variables: dict[str, str]) -> dict[str, str]:
+    """The variables of a service as Compose passes them if the user has set none: `${NAME:-DEFAULT}` is DEFAULT."""
+    return {name: re.sub(r"\$\{\w+:-(.*?)\}", r"\1", value) for name, value in variables.items()}
+
+
 def check_reachable(host: int, port: str) -> None:
     """Another host reaches the port, so an engine can publish it."""
     url = f"http://{address_of(host)}:{port}/minio/health/live"
@@ -119,7 +125,7 @@ def test_the_services_of_compose_form_a_cluster_that_survives_the_loss_of_one(im
             assert (volume in compose["volumes"], inside) == (True, image.settings["VOLUME"])
             mounts = {f"/run/secrets/{name}": folder / compose["secrets"][name]["file"] for name in service["secrets"]}
             mounts |= new_volume(image, folder / volume) | {"/etc/hosts": folder / "hosts"}
-            own = replace(image, environment=image.environment | service["environment"])
+            own = replace(image, environment=image.environment | with_defaults(service["environment"]))
             line = own.command_line(image.words("ENTRYPOINT") + service["command"], mounts, service["hostname"])
             containers[host] = stack.enter_context(running(own, on_host(host) + line))
         for host, container in containers.items():
