@@ -255,7 +255,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     events, traffic = History(status.read), Traffic(parts.counters, nodes)
     ports = {"object": (parts.object.port, parts.connections)}
     siblings = Siblings(config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events))
-    metrics = Metrics(config, name, meta, status, siblings)
+    metrics = Metrics(config, name, status, siblings)
     listen = next(api.object_listen for api in config.api if api.name == name)
     links = Links(config.s3.public_url, int(listen.rpartition(":")[2]), Regions(config.s3.region).of(None))
     blueprints = [

@@ -199,7 +199,7 @@ def _worker(worker: WorkerFacts) -> str:
     last = ", ".join(
         f"last {name} {human_seconds(max(0, int(time.time() - at)))} ago" for name, at in times.items() if at
     )
-    return f"{worker.process:<10} {worker.name:<16} {worker.state:<9} {last}{_because(worker.error)}".rstrip()
+    return f"{worker.process:<10} {worker.name:<19} {worker.state:<9} {last}{_because(worker.error)}".rstrip()
 
 
 def _member(member: MemberFacts) -> str:

@@ -23,6 +23,11 @@ _PORTS: tuple[Row[Port], ...] = (
     ("trilith_http_stalled_connections", "Connections whose clients do not read.", lambda port: port.stalled),
 )
 
+_BODIES: tuple[Row[Requests], ...] = (
+    ("trilith_http_received_bytes_total", "Bytes of request bodies.", lambda requests: requests.received_bytes),
+    ("trilith_http_sent_bytes_total", "Bytes of response bodies.", lambda requests: requests.sent_bytes),
+)
+
 _BUFFERS: tuple[Row[ProcessMetrics], ...] = (
     ("trilith_buffer_bytes", "Transfer memory in use.", lambda process: process.buffers.lent_bytes),
     ("trilith_buffer_bytes_max", "Transfer memory that may be used.", lambda process: process.buffers.bytes_max),
@@ -80,35 +85,26 @@ def _series[K: tuple[str, ...]](
 
 def of_requests(processes: Mapping[str, Requests]) -> Iterator[Metric]:
     """The metrics of the requests that have ended, by the name of the process."""
-    ended = CounterMetricFamily(
-        "trilith_http_requests",
-        "Requests that have ended, by HTTP status and error code.",
-        labels=("process", "operation", "status", "error"),
-    )
-    received = CounterMetricFamily("trilith_http_received_bytes", "Bytes of request bodies.", labels=("process",))
-    sent = CounterMetricFamily("trilith_http_sent_bytes", "Bytes of response bodies.", labels=("process",))
-    durations = HistogramMetricFamily(
-        "trilith_http_request_duration_seconds",
-        "Time to the end of the response, with the transfers.",
-        labels=("process", "operation"),
-    )
-    first_bytes = HistogramMetricFamily(
-        "trilith_http_first_byte_seconds", "Time to the first byte of the response.", labels=("process", "operation")
-    )
-    for name, requests in processes.items():
-        for operation, status, error, count in requests.ended:
-            ended.add_metric((name, operation, str(status), error), count)
-        received.add_metric((name,), requests.received_bytes)
-        sent.add_metric((name,), requests.sent_bytes)
-        _add_histograms(durations, name, requests.durations)
-        _add_histograms(first_bytes, name, requests.first_bytes)
-    yield from (ended, received, sent, durations, first_bytes)
+    ended = {
+        (name, operation, str(status), error): count
+        for name, requests in processes.items()
+        for operation, status, error, count in requests.ended
+    }
+    yield from _series("trilith_http_requests_total", "Requests that ended.", ("operation", "status", "error"), ended)
+    yield from gauges(("process",), _BODIES, [((name,), requests) for name, requests in processes.items()])
+    durations = {name: requests.durations for name, requests in processes.items()}
+    yield _histograms("trilith_http_request_duration_seconds", "Time to the end of the response.", durations)
+    first_bytes = {name: requests.first_bytes for name, requests in processes.items()}
+    yield _histograms("trilith_http_first_byte_seconds", "Time to the first byte of the response.", first_bytes)
 
 
-def _add_histograms(family: HistogramMetricFamily, process: str, found: Mapping[str, Durations]) -> None:
-    for operation, histogram in found.items():
-        buckets = list(zip(_BOUNDS, accumulate(histogram.counts), strict=True))
-        family.add_metric((process, operation), buckets, histogram.seconds)
+def _histograms(name: str, text: str, processes: Mapping[str, Mapping[str, Durations]]) -> Metric:
+    family = HistogramMetricFamily(name, text, labels=("process", "operation"))
+    for process, found in processes.items():
+        for operation, histogram in found.items():
+            buckets = list(zip(_BOUNDS, accumulate(histogram.counts), strict=True))
+            family.add_metric((process, operation), buckets, histogram.seconds)
+    return family
 
 
 def of_host(processes: Iterable[ProcessFacts], certificates: Iterable[tuple[str, float]]) -> Iterator[Metric]:

@@ -16,7 +16,6 @@ import trio
 from quart import Blueprint, ResponseReturnValue
 
 from api.access.bearer import pair
-from api.http.counters import Row
 from api.http.messages import Request
 from api.openapi.operations import described
 from api.operator.adapter import NO_STORE, request
@@ -26,21 +25,9 @@ from api.operator.metrics.token import PREFIX, derived_tokens
 from api.operator.status.handler import Status
 from api.operator.status.report import Table
 from cluster.config import Config
-from cluster.errors import Refused, TrilithError
+from cluster.errors import Refused
 from cluster.identity import read_token
 from cluster.log import get_logger
-from metaraft.protocol.client import Metadata
-from metaraft.protocol.queries.buckets import GetUsage, UsageFound
-
-_USAGE: tuple[Row[UsageFound], ...] = (
-    ("trilith_buckets", "Buckets.", lambda found: found.buckets),
-    ("trilith_objects", "Objects, with all versions.", lambda found: found.usage.objects),
-    ("trilith_object_bytes", "Bytes of the objects, each counted once.", lambda found: found.usage.bytes),
-)
-_BUCKET_USAGE: tuple[Row[UsageFound], ...] = (
-    ("trilith_bucket_objects", "Objects of a bucket named in [metrics].", lambda found: found.usage.objects),
-    ("trilith_bucket_object_bytes", "Bytes of these objects.", lambda found: found.usage.bytes),
-)
 
 _log = get_logger("metrics")
 
@@ -62,10 +49,9 @@ def metrics_blueprint(metrics: "Metrics") -> Blueprint:
 class Metrics:
     """Collects the metrics, and checks the token that permits reading them."""
 
-    def __init__(self, config: Config, name: str, meta: Metadata, status: Status, siblings: Siblings) -> None:
+    def __init__(self, config: Config, name: str, status: Status, siblings: Siblings) -> None:
         self._config = config
         self._name = name
-        self._meta = meta
         self._status = status
         self._siblings = siblings
         self._token_file = config.path(config.metrics.token_file)
@@ -108,23 +94,13 @@ class Metrics:
     async def read(self, message: Request) -> tuple[bytes, str]:
         """The metrics in the format that the request accepts, and the content type of that format."""
         processes: dict[str, ProcessMetrics | None] = {}
-        usage: dict[str, UsageFound] = {}
 
         async def ask_siblings() -> None:
             processes.update(await self._siblings.all())
 
-        async def ask_usage(bucket: str) -> None:
-            with contextlib.suppress(TrilithError):  # no leader, no such bucket, or an older member
-                query = GetUsage(bucket)
-                usage[bucket] = await self._meta.read(query, deadline=message.deadline, trace_id=message.request_id)
-
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask_siblings)
-            for bucket in ("", *self._config.metrics.buckets):
-                nursery.start_soon(ask_usage, bucket)
             _, tables = await self._status.measure()
-        tables.append(((), _USAGE, [((), one) for name, one in usage.items() if not name]))
-        tables.append((("bucket",), _BUCKET_USAGE, [((name,), one) for name, one in usage.items() if name]))
         return await trio.to_thread.run_sync(self._rendered, message.headers.get("accept", ""), processes, tables)
 
     def _rendered(

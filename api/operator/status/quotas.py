@@ -1,13 +1,26 @@
-"""The quotas in the status. A quota that is reached works as intended, so it does not change the state."""
+"""Usage and quotas in the status. A quota that is reached works as intended, so it does not change the state."""
+
+from contextlib import suppress
 
 from api.http.counters import Row
 from api.operations.quotas import all_quotas
 from api.operator.status.report import Report, Survey
+from cluster.errors import Refused
 from metaraft.protocol.model import SpaceInfo
+from metaraft.protocol.queries.buckets import GetUsage, UsageFound
 from metaraft.protocol.quotas import Quota
 
 NEARLY_FULL = 0.9
 
+_USAGE: tuple[Row[UsageFound], ...] = (
+    ("trilith_buckets", "Buckets.", lambda found: found.buckets),
+    ("trilith_objects", "Objects, with all versions.", lambda found: found.usage.objects),
+    ("trilith_object_bytes", "Bytes of the objects, each counted once.", lambda found: found.usage.bytes),
+)
+_BUCKET_USAGE: tuple[Row[UsageFound], ...] = (
+    ("trilith_bucket_objects", "Objects of a bucket named in [metrics].", lambda found: found.usage.objects),
+    ("trilith_bucket_object_bytes", "Bytes of these objects.", lambda found: found.usage.bytes),
+)
 _QUOTAS: tuple[Row[Quota], ...] = (
     ("trilith_quota_bytes", "Most bytes of a bucket, or of a user's buckets.", lambda one: one.limit.bytes or None),
     ("trilith_quota_objects", "Most objects, with all versions.", lambda one: one.limit.objects or None),
@@ -24,3 +37,9 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         text = f"the quota of {one.kind} {one.name} is {int(100 * one.share)} % full"
         report.add("advice", text, one.kind, "set", one.name, "--quota" if is_size else "--quota-objects", "LIMIT")
     report.measure(_QUOTAS, quotas, kind="kind", name="name")
+    usage = {}
+    for bucket in ("", *survey.config.metrics.buckets):
+        with suppress(Refused):  # no such bucket, or a leader of the first release
+            usage[bucket] = await survey.calls.read(GetUsage(bucket))
+    report.measure(_USAGE, [usage.pop("")] if "" in usage else [])
+    report.tables.append((("bucket",), _BUCKET_USAGE, [((name,), one) for name, one in usage.items()]))

@@ -46,6 +46,7 @@ class Memory:
     drives: dict[int, str] = field(default_factory=dict)  # by slot
     hosts: dict[str, str] = field(default_factory=dict)  # by chunk daemon
     folders: dict[tuple[str, str], str] = field(default_factory=dict)  # by host and node; without a node, the cluster's
+    quorum_since_s: float = 0.0  # Unix time of the first reading after an outage; infinite during one
     schemes: tuple[float, dict[Scheme, list[str]]] = (-math.inf, {})  # until when they are fresh, and their buckets
 
 

@@ -1,5 +1,8 @@
 """The background work of all API processes and stewards in the status (`api.data.worker_reports`)."""
 
+import math
+import time
+
 from api.http.counters import Row
 from api.operator.schema import ServiceFacts, Severity, WorkerFacts
 from api.operator.status.report import Report, Survey, listed
@@ -15,14 +18,15 @@ _WORKERS: tuple[Row[WorkerFacts], ...] = (
 
 def read(survey: Survey, report: Report) -> None:
     """Report each worker, and the processes that report none."""
-    facts, by_process = survey.facts, survey.workers.by_process
+    facts, by_process, memory = survey.facts, survey.workers.by_process, survey.memory
+    memory.quorum_since_s = math.inf if survey.space is None else min(memory.quorum_since_s, time.time())
     running = [service for service in facts.services if service.state == "up"]
     for service in running:
         for one in by_process.get(service.name, ()):
             last = (one.succeeded_at, one.error, one.error_at)
             facts.workers.append(WorkerFacts(one.name, service.name, one.condition, *last))
             if survey.space is not None:  # without a quorum most workers fail, which would bury the cause
-                _report_worker(one, service, report)
+                _report_worker(one, service, memory.quorum_since_s, report)
     if silent := [service.name for service in running if service.name not in by_process]:
         # This is normal during a rolling upgrade, which waits for the state `ok` before each step.
         report.add("advice", f"not known: the workers of {listed(silent)} (just started, or an earlier release)")
@@ -31,12 +35,14 @@ def read(survey: Survey, report: Report) -> None:
     report.measure(_WORKERS, facts.workers, service="process", worker="name")
 
 
-def _report_worker(state: WorkerState, service: ServiceFacts, report: Report) -> None:
+def _report_worker(state: WorkerState, service: ServiceFacts, quorum_since_s: float, report: Report) -> None:
+    """A worker that has not tried again since an outage only waits for the end of its backoff."""
+    is_failing = state.condition == "failing" and (state.error_at or 0) > quorum_since_s
     since_s, fault = state.failing_since, f"has failed {plural(state.failures, 'time')}: {state.error}"
     if state.condition == "stuck":
         since_s, fault = state.stuck_since, "hangs"
     if since_s is not None:
-        severity: Severity = "advice" if state.condition == "retrying" else "degraded"
+        severity: Severity = "degraded" if is_failing or state.condition == "stuck" else "advice"
         words = ("process", "restart", service.name) if severity == "degraded" else ()
         text = f"the worker {state.name} of {service.name} {fault}"
         report.add(severity, text, *words, host=service.host, since_ms=int(1000 * since_s))

@@ -13,7 +13,7 @@ MEANINGS = """
 --address             | where other hosts reach this host               | host init join up
 --admin-listen        | the address that the operator port binds        | autojoin backup edge init up
 --admin-port          | the number of the operator port                 | backup edge init up
---all                 | all, not only the usual part                    | settings target
+--all                 | all, not only the usual part                    | settings status target
 --apis                | the number of API processes                     | backup init up
 --bucket              | the bucket that it is limited to                | group key policy target user
 --bypass              | override governance retention                   | bucket lock rm

@@ -357,6 +357,27 @@ async def test_one_unreadable_subject_degrades_the_state_and_hides_no_other(hang
     assert (facts["state"], facts["unknown"], facts["jobs"], "edges" in facts) == ("degraded", ["edges"], [], False)
 
 
+async def test_the_errors_of_an_outage_that_has_ended_are_no_problem(monkeypatch):
+    async def severities():
+        return [one["severity"] for one in (await w.facts())["findings"] if one["subject"] == "workers"]
+
+    monkeypatch.setattr(states, "FAILING_S", 0.0)
+    async with watched() as w:
+        worker = w.cluster.apps.nodes.workers.add("sweep")
+        skip_idle_time()
+        await w.cluster.stop("meta-1")
+        worker.note_error("NoQuorum")
+        assert await severities() == []
+        await w.cluster.start("meta-1")
+        assert await until(severities) == ["advice"]
+
+        async def after_another_error():
+            worker.note_error("NoSpace")
+            return await severities()
+
+        await until(after_another_error, lambda found: found == ["degraded"])
+
+
 async def test_many_findings_are_counted_and_keep_the_time_when_they_were_first_seen():
     async with watched() as w:
         for number in range(FINDINGS_MAX + 2):
