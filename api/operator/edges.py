@@ -1,9 +1,4 @@
-"""Edges on the operator port, as JSON:
-
-GET /edges            all edges, with their last reports
-POST /edges           {name, origins?}: 201, with the token
-DELETE /edges/{name}  204
-"""
+"""Edges on the operator port, as JSON."""
 
 from collections.abc import Awaitable, Callable
 

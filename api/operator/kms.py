@@ -1,12 +1,4 @@
-"""Named keys on the operator port, as JSON (`api.kms.schema`).
-
-GET /kms                        all keys with their uses
-POST /kms                       {name, users?, vault?}: 201
-GET /kms/{name}
-PUT /kms/{name}                 {enabled?, users?, vault?}
-POST /kms/{name}/rotate
-DELETE /kms/{name}?in_use=true  204; without `in_use` a key that objects use is not removed
-"""
+"""Named keys on the operator port, as JSON (`api.kms.schema`)."""
 
 from dataclasses import replace
 
@@ -78,7 +70,7 @@ def kms_blueprint(keys: KeyAdministration, limits: Limits) -> Blueprint:
     @blueprint.delete("/kms/<name:name>")
     @described(action="trilith:ManageNamedKeys", query=("in_use",))
     async def remove_named_key(name: str) -> ResponseReturnValue:
-        """Remove a key."""
+        """Remove a key. A key that objects use is removed only with `in_use=true`."""
         call, in_use = begin("kms:DeleteKey", "in_use"), parse_query(request.query_string).get("in_use", "false")
         if in_use not in ("true", "false"):
             raise Refused("InvalidArgument", f"in_use is {in_use[:40]!r}; true and false are allowed")

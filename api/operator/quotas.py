@@ -1,8 +1,4 @@
-"""The quotas of users on the operator port, as JSON.
-
-GET /users/{name}/quota   the quota of a user
-PUT /users/{name}/quota   {bytes_max?, objects_max?}; null removes a limit
-"""
+"""The quotas of users on the operator port, as JSON."""
 
 from quart import Blueprint, ResponseReturnValue, jsonify
 
@@ -29,7 +25,7 @@ def quotas_blueprint(quotas: Quotas, limits: Limits) -> Blueprint:
     @blueprint.put("/users/<name:name>/quota")
     @described(action="trilith:ManageQuotas", body=QuotaChange, returns=QuotaList)
     async def change_user_quota(name: str) -> ResponseReturnValue:
-        """Change the limits that the body names."""
+        """Change the limits that the body names. Null removes a limit."""
         call, body = begin("admin:SetQuota"), await read_body(QuotaChange, limits)
         await quotas.set(quota_command("user", name, body), call)
         return await listed(name, call.deadline)

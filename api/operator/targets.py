@@ -1,17 +1,4 @@
-"""Targets and notification rules on the operator port, as JSON.
-
-GET /targets                         all targets, with the lag of each bucket
-POST /targets                        {name, url, blocks?, and the fields of PUT}: 201
-PUT /targets/{name}                  {url?, user?, secret?, signing_secret?, ca?, certificate?, allow?, region?,
-                                     bytes_per_s?}
-DELETE /targets/{name}?force=        204; force=true: with its notification rules
-POST /targets/{name}/test            {"ok": false, "error": "..."}
-POST /targets/{name}/replay          {since, bucket?}
-POST /targets/{name}/skip            {all?, bucket?}
-GET /notifications/{bucket}          the rules of a bucket
-POST /notifications/{bucket}         {id, target, events, prefix?, suffix?}: adds a rule, or replaces that of the id
-DELETE /notifications/{bucket}?id=   removes a rule
-"""
+"""Targets and notification rules on the operator port, as JSON."""
 
 from quart import Blueprint, ResponseReturnValue, jsonify
 
@@ -66,7 +53,7 @@ def targets_blueprint(targets: Targets, limits: Limits) -> Blueprint:
     @blueprint.delete("/targets/<name:name>")
     @described(action="trilith:ManageTargets", query=("force",))
     async def remove_target(name: str) -> ResponseReturnValue:
-        """Remove a target."""
+        """Remove a target; with `force=true` also its notification rules."""
         call, force = begin("admin:RemoveTarget", "force"), request.parameters("force").get("force", "false")
         if force not in ("true", "false"):
             raise Refused("InvalidArgument", f"force is {force[:40]!r}; true and false are allowed")

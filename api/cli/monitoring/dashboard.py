@@ -39,8 +39,14 @@ def _number(title: str, expression: str, unit: str = "short", legend: str = "", 
     return Panel(title, unit, ((expression, legend),), "stat", **given)
 
 
-def _graph(title: str, unit: str, *queries: tuple[str, str]) -> Panel:
-    return Panel(title, unit, queries)
+def _graph(title: str, unit: str, *queries: str | tuple[str, str]) -> Panel:
+    return Panel(title, unit, tuple((one, _legend(one)) if isinstance(one, str) else one for one in queries))
+
+
+def _legend(expression: str) -> str:
+    """The labels by which an expression groups its series."""
+    labels = expression.partition(" by (")[2].partition(")")[0].split(", ")
+    return " ".join(f"{{{{{label}}}}}" for label in labels if label != "le")
 
 
 _PROBLEMS = 'sum by (subject) (max by (subject, severity) (trilith_findings{severity!="advice"}))'
@@ -48,151 +54,105 @@ _RATE = "[$__rate_interval]"
 _READS = '{operation=~"(Get|Head)Object|rest:(GET|HEAD) object"}'
 _FIRST_BYTES = f"sum by (le) (rate(trilith_http_first_byte_seconds_bucket{_READS}{_RATE}))"
 
-ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
-    (
-        "Health",
-        (
-            _number("State", "max by (state) (trilith_cluster_state) == 1", legend="{{state}}"),
-            _number("Members up", "sum(max by (member) (trilith_member_up))"),
-            _number("Disks in use", 'sum(max by (disk) (trilith_disk_state{state="ok"}))'),
-            _number("Chunks that lack replicas", "max(trilith_under_replicated_chunks)", colours=_NONE_EXPECTED),
-            _number("Lost chunks", "max(trilith_lost_chunks)", colours=_NONE_EXPECTED),
-            _number("Buckets", "max(trilith_buckets)"),
-            _number("Objects", "max(trilith_objects)"),
-            _number("Size of the objects", "max(trilith_object_bytes)", "bytes"),
+ROWS: dict[str, tuple[Panel, ...]] = {
+    "Health": (
+        _number("State", "max by (state) (trilith_cluster_state) == 1", legend="{{state}}"),
+        _number("Members up", "sum(max by (member) (trilith_member_up))"),
+        _number("Disks in use", 'sum(max by (disk) (trilith_disk_state{state="ok"}))'),
+        _number("Chunks that lack replicas", "max(trilith_under_replicated_chunks)", colours=_NONE_EXPECTED),
+        _number("Lost chunks", "max(trilith_lost_chunks)", colours=_NONE_EXPECTED),
+        _number("Buckets", "max(trilith_buckets)"),
+        _number("Objects", "max(trilith_objects)"),
+        _number("Size of the objects", "max(trilith_object_bytes)", "bytes"),
+    ),
+    "Findings": (
+        _graph("Problems", "short", _PROBLEMS),
+        _graph("Unknown", "short", "1 - max by (subject) (trilith_subject_known)"),
+        _graph("Failing workers", "short", "max by (worker) (trilith_worker_failing)"),
+    ),
+    "Requests": (
+        _graph("By operation", "reqps", f"sum by (operation) (rate(trilith_http_requests_total{_RATE}))"),
+        _graph(
+            "By error code",
+            "reqps",
+            f'sum by (status, error) (rate(trilith_http_requests_total{{status=~"[45].."}}{_RATE}))',
+        ),
+        _graph(
+            "In progress",
+            "short",
+            "sum by (process) (trilith_http_requests_in_progress)",
+            ('sum by (process) (trilith_http_requests_in_progress_max{port="object"})', "limit of {{process}}"),
         ),
     ),
-    (
-        "Findings",
-        (
-            _graph("Problems", "short", (_PROBLEMS, "{{subject}}")),
-            _graph("Unknown", "short", ("1 - max by (subject) (trilith_subject_known)", "{{subject}}")),
-            _graph("Failing workers", "short", ("max by (worker) (trilith_worker_failing)", "{{worker}}")),
+    "Latency and throughput": (
+        _graph(
+            "First byte of reads",
+            "s",
+            (f"histogram_quantile(0.5, {_FIRST_BYTES})", "half"),
+            (f"histogram_quantile(0.99, {_FIRST_BYTES})", "99 %"),
+        ),
+        _graph(
+            "Whole requests, 99 %",
+            "s",
+            "histogram_quantile(0.99, "
+            f"sum by (le, operation) (rate(trilith_http_request_duration_seconds_bucket{_RATE})))",
+        ),
+        _graph(
+            "Bytes",
+            "Bps",
+            (f"sum(rate(trilith_http_received_bytes_total{_RATE}))", "received"),
+            (f"sum(rate(trilith_http_sent_bytes_total{_RATE}))", "sent"),
         ),
     ),
-    (
-        "Requests",
-        (
-            _graph(
-                "By operation",
-                "reqps",
-                (f"sum by (operation) (rate(trilith_http_requests_total{_RATE}))", "{{operation}}"),
-            ),
-            _graph(
-                "By error code",
-                "reqps",
-                (
-                    f'sum by (status, error) (rate(trilith_http_requests_total{{status=~"[45].."}}{_RATE}))',
-                    "{{status}} {{error}}",
-                ),
-            ),
-            _graph(
-                "In progress",
-                "short",
-                ("sum by (process) (trilith_http_requests_in_progress)", "{{process}}"),
-                ('sum by (process) (trilith_http_requests_in_progress_max{port="object"})', "limit of {{process}}"),
-            ),
+    "Space": (
+        _graph("Free per disk", "bytes", "max by (disk) (trilith_disk_free_bytes)"),
+        _graph(
+            "All disks",
+            "bytes",
+            ("max(trilith_size_bytes)", "size"),
+            ("max(trilith_free_bytes)", "free"),
+            ("max(predict_linear(trilith_free_bytes[1d], 7 * 86400))", "free in a week"),
+            ("max(trilith_garbage_bytes)", "of deleted objects"),
+        ),
+        _number(
+            "Time until the disks are full (10 years: never)",
+            "clamp_max(max(trilith_free_bytes) / clamp_min(-max(deriv(trilith_free_bytes[1d])), 1), 10 * 365 * 86400)",
+            "s",
+            colours=_A_WEEK_EXPECTED,
         ),
     ),
-    (
-        "Latency and throughput",
-        (
-            _graph(
-                "First byte of reads",
-                "s",
-                (f"histogram_quantile(0.5, {_FIRST_BYTES})", "half"),
-                (f"histogram_quantile(0.99, {_FIRST_BYTES})", "99 %"),
-            ),
-            _graph(
-                "Whole requests, 99 %",
-                "s",
-                (
-                    "histogram_quantile(0.99, "
-                    f"sum by (le, operation) (rate(trilith_http_request_duration_seconds_bucket{_RATE})))",
-                    "{{operation}}",
-                ),
-            ),
-            _graph(
-                "Bytes",
-                "Bps",
-                (f"sum(rate(trilith_http_received_bytes_total{_RATE}))", "received"),
-                (f"sum(rate(trilith_http_sent_bytes_total{_RATE}))", "sent"),
-            ),
+    "Repair": (
+        _graph(
+            "Chunks",
+            "short",
+            ("max(trilith_under_replicated_chunks)", "lack replicas"),
+            ("max(trilith_repair_left_replicas)", "replicas to be made"),
+        ),
+        _graph("Bytes to be copied", "bytes", ("max(trilith_repair_left_bytes)", "left")),
+        _graph("Corrupt replicas", "short", "max by (disk) (trilith_disk_corrupt_replicas)"),
+    ),
+    "Members": (
+        _graph("Commands per second", "ops", f"max by (member) (deriv(trilith_member_applied_index{_RATE}))"),
+        _graph(
+            "Entries behind the leader",
+            "short",
+            "scalar(max(trilith_member_commit_index)) - max by (member) (trilith_member_applied_index)",
+        ),
+        _graph("Leader changes per hour", "short", ("max(changes(trilith_leader_term[1h]))", "changes")),
+        _graph(
+            "Log and free space",
+            "bytes",
+            ("max by (member) (trilith_member_log_bytes)", "log of {{member}}"),
+            ("max by (member) (trilith_member_free_bytes)", "free at {{member}}"),
         ),
     ),
-    (
-        "Space",
-        (
-            _graph("Free per disk", "bytes", ("max by (disk) (trilith_disk_free_bytes)", "{{disk}}")),
-            _graph(
-                "All disks",
-                "bytes",
-                ("max(trilith_size_bytes)", "size"),
-                ("max(trilith_free_bytes)", "free"),
-                ("max(predict_linear(trilith_free_bytes[1d], 7 * 86400))", "free in a week"),
-                ("max(trilith_garbage_bytes)", "of deleted objects"),
-            ),
-            _number(
-                "Time until the disks are full (10 years: never)",
-                "clamp_max(max(trilith_free_bytes)"
-                " / clamp_min(-max(deriv(trilith_free_bytes[1d])), 1), 10 * 365 * 86400)",
-                "s",
-                colours=_A_WEEK_EXPECTED,
-            ),
-        ),
+    "Disks and processes": (
+        _graph("Latency of disks", "s", "max by (disk) (trilith_disk_latency_seconds)"),
+        _graph("Scrub", "percentunit", "max by (disk) (trilith_disk_scrub_progress_ratio)"),
+        _graph("CPU", "percentunit", f"max by (process) (rate(trilith_process_cpu_seconds_total{_RATE}))"),
+        _graph("Memory", "bytes", "max by (process) (trilith_process_resident_memory_bytes)"),
     ),
-    (
-        "Repair",
-        (
-            _graph(
-                "Chunks",
-                "short",
-                ("max(trilith_under_replicated_chunks)", "lack replicas"),
-                ("max(trilith_repair_left_replicas)", "replicas to be made"),
-            ),
-            _graph("Bytes to be copied", "bytes", ("max(trilith_repair_left_bytes)", "left")),
-            _graph("Corrupt replicas", "short", ("max by (disk) (trilith_disk_corrupt_replicas)", "{{disk}}")),
-        ),
-    ),
-    (
-        "Members",
-        (
-            _graph(
-                "Commands per second",
-                "ops",
-                (f"max by (member) (deriv(trilith_member_applied_index{_RATE}))", "{{member}}"),
-            ),
-            _graph(
-                "Entries behind the leader",
-                "short",
-                (
-                    "scalar(max(trilith_member_commit_index)) - max by (member) (trilith_member_applied_index)",
-                    "{{member}}",
-                ),
-            ),
-            _graph("Leader changes per hour", "short", ("max(changes(trilith_leader_term[1h]))", "changes")),
-            _graph(
-                "Log and free space",
-                "bytes",
-                ("max by (member) (trilith_member_log_bytes)", "log of {{member}}"),
-                ("max by (member) (trilith_member_free_bytes)", "free at {{member}}"),
-            ),
-        ),
-    ),
-    (
-        "Disks and processes",
-        (
-            _graph("Latency of disks", "s", ("max by (disk) (trilith_disk_latency_seconds)", "{{disk}}")),
-            _graph("Scrub", "percentunit", ("max by (disk) (trilith_disk_scrub_progress_ratio)", "{{disk}}")),
-            _graph(
-                "CPU",
-                "percentunit",
-                (f"max by (process) (rate(trilith_process_cpu_seconds_total{_RATE}))", "{{process}}"),
-            ),
-            _graph("Memory", "bytes", ("max by (process) (trilith_process_resident_memory_bytes)", "{{process}}")),
-        ),
-    ),
-)
+}
 
 
 def dashboard() -> dict[str, Any]:
@@ -223,7 +183,7 @@ def dashboard() -> dict[str, Any]:
 
 def _panels() -> Iterator[dict[str, Any]]:
     top = 0
-    for title, panels in ROWS:
+    for title, panels in ROWS.items():
         yield {"type": "row", "title": title, "gridPos": {"x": 0, "y": top, "w": _COLUMNS, "h": 1}}
         top += 1
         width = _COLUMNS // len(panels)
