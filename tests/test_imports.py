@@ -1,6 +1,7 @@
 """Enforces the import rules of the source."""
 
 import ast
+import re
 from collections.abc import Iterator
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
@@ -112,8 +113,7 @@ def imported(root: Path, path: Path) -> Iterator[tuple[int, str]]:
     """(line, module) of each import in a file, also inside functions, and of `import_module` with a constant."""
     package = path.parent.relative_to(root).parts
     source = path.read_text(encoding="utf-8")
-    tree = ast.parse(source, str(path))
-    for node in ast.walk(tree) if "import_module" in source or "__import__" in source else statements(tree):
+    for node in importing_nodes(source):
         match node:
             case ast.Import():
                 yield from ((node.lineno, alias.name) for alias in node.names)
@@ -128,6 +128,13 @@ def imported(root: Path, path: Path) -> Iterator[tuple[int, str]]:
                     yield node.lineno, str(node.args[0].value)
             case _:
                 pass
+
+
+@cache
+def importing_nodes(source: str) -> list[ast.AST]:
+    """The nodes that may import something. Several tests need those of all files."""
+    walk = ast.walk if "import_module" in source or "__import__" in source else statements
+    return [node for node in walk(ast.parse(source)) if isinstance(node, ast.Import | ast.ImportFrom | ast.Call)]
 
 
 def statements(node: ast.AST) -> Iterator[ast.AST]:
@@ -196,6 +203,13 @@ def layer(module: str) -> str:
     return module if module in NAMED or "." not in module else layer(module.rpartition(".")[0])
 
 
+def imported_test_files(root: Path, path: Path) -> list[str]:
+    """The test files that a file imports. Shared code belongs in a module that is named for what it provides."""
+    if not re.search(r"\btest_\w+\b(?!\()", path.read_text(encoding="utf-8")):  # most files need not be parsed
+        return []
+    return [module for _, module in imported(root, path) if module.rpartition(".")[2].startswith("test_")]
+
+
 def violations(root: Path) -> list[str]:
     """All violations of the rules in the packages below the root."""
     found = []
@@ -205,7 +219,8 @@ def violations(root: Path) -> list[str]:
             if junk := JUNK_DRAWERS.intersection(importer.split(".")):
                 found.append(f"{importer}: the name {', '.join(junk)} does not describe the content")
             if package == "tests":
-                continue  # they may import everything
+                found += [f"{importer} imports the test file {name}" for name in imported_test_files(root, path)]
+                continue  # they may import everything else
             for line, module in imported(root, path):
                 if reason := violation(importer, module):
                     found.append(f"{importer}:{line} imports {module}: {reason}")
@@ -291,6 +306,8 @@ def test_all_packages_are_checked() -> None:
         ("chaos/load/load.py", "importlib.import_module('shelve')"),
         ("metaraft/rows/lmdb.py", "from metaraft.storage.database import Store"),
         ("api/data/writer.py", "from api.operations import objects"),
+        ("tests/test_a.py", "from tests.test_b import shared"),
+        ("tests/shared.py", "from tests import (\n    test_b,\n)"),
         ("api/utils.py", ""),
         ("cluster/common/frames.py", ""),
     ],
@@ -302,6 +319,7 @@ def test_a_violation_is_found(tmp_path: Path, file: str, source: str) -> None:
         "api/s3/protocol/xml.py",
         "api/native/objects.py",
         "api/cli/main.py",
+        "tests/test_b.py",
         file,
     ):
         path = tmp_path / module

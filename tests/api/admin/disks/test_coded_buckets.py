@@ -14,10 +14,11 @@ from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.disks import RemoveDisk
 from metaraft.protocol.model import Replicated
 from tests.api.admin.local_admin import admin_of, disks_of, removal
-from tests.api.cli.local.test_process import config, three_hosts
+from tests.api.cli.local.host_facts import three_hosts
 from tests.api.cli.status_facts import facts_of
 from tests.api.steward.local_steward import stop_daemon
 from tests.api.steward.local_stripes import coded
+from tests.cluster.local.supervised import config
 
 
 @pytest.mark.parametrize(("down", "is_refused"), [((), False), ((4,), False), ((2,), False), ((2, 4), True)])

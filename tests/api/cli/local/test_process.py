@@ -17,6 +17,7 @@ from cluster.config import FILE_NAME, dump
 from cluster.errors import Refused
 from cluster.local.supervisor import locked
 from cluster.process import start_time
+from tests.api.cli.local.host_facts import three_hosts
 from tests.api.cli.status_facts import facts_of, status_of
 from tests.api.client.http_script import answering, scripted
 from tests.cluster.local.supervised import Messages, config, shell, supervisor
@@ -109,16 +110,6 @@ def test_the_state_of_the_others_is_asked_again_before_a_refusal(
     monkeypatch.setattr(nodes, "_SETTLE_S", 0)
     with scripted(*steps[:1]) as script, pytest.raises(Refused, match="add --force"):
         nodes._refuse_outage(config(tmp_path), "chunk-1")
-
-
-def three_hosts(*down: int, full: tuple[int, ...] = ()) -> StatusFacts:
-    """Six disks. Host 1 has the disks 1 and 4, host 2 has 2 and 5, and host 3 has 3 and 6."""
-    chunkds = []
-    for number in range(1, 7):
-        host, state = f"10.0.0.{(number - 1) % 3 + 1}", "down" if number in down else "full" if number in full else "ok"
-        facts = {"up": number not in down, "zone": host, "host": host, "state": state, "weight": 100}
-        chunkds.append(facts_of(ChunkdFacts, name=f"chunk-{number}", **facts))
-    return status_of([], chunkds)
 
 
 def test_a_disk_is_not_stopped_if_only_one_zone_would_take_chunks(tmp_path: Path) -> None:
