@@ -37,7 +37,7 @@ TESTS = (
     "tests/api/replication/test_sending.py",
     "tests/security",
 )
-MARKERS = "not long and not probe and not clients and (sample or not exhaustive)"
+MARKERS = "not long and not probe and not clients"
 HOSTILE = "tests/api/s3/test_hostile.py"
 
 GROUPS = {

@@ -44,6 +44,7 @@ _LONGEST = (
     *(f"tests/probe/test_{name}.py" for name in ("backup", "faults", "rolling_upgrade", "joining_hosts", "upgrade")),
     *(f"tests/probe/test_{name}.py" for name in ("runbook", "coded_hosts", "members", "steward", "notifications")),
     "tests/probe",
+    "tests/test_public_interface.py",
 )
 
 pytest_plugins = ["tests.libraries", "tests.ports", "tests.results", "tests.samples", "tests.steady"]

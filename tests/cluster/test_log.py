@@ -118,6 +118,7 @@ def test_a_process_without_standard_error_runs_without_a_log() -> None:
     assert subprocess.run(["/bin/sh", "-c", shell, code], check=True, stdout=subprocess.PIPE).stdout == b"goes on\n"
 
 
+@pytest.mark.sample(every=2)
 @pytest.mark.parametrize(
     ("modules", "unused"),
     [

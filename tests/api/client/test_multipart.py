@@ -151,6 +151,7 @@ async def test_a_stored_part_that_differs_from_the_file_is_sent_again(tmp_path: 
         assert await p.get() == p.data
 
 
+@pytest.mark.exhaustive
 async def test_a_changed_file_is_uploaded_from_scratch(tmp_path: Path) -> None:
     async with uploading(tmp_path) as p:
         upload = await p.interrupt(stored=2)
@@ -172,6 +173,7 @@ async def test_an_upload_with_other_options_starts_from_scratch(tmp_path: Path, 
         assert (await p.uploads(), kept_files()) == ([], [])
 
 
+@pytest.mark.exhaustive
 async def test_an_aborted_upload_starts_from_scratch(tmp_path: Path) -> None:
     async with uploading(tmp_path) as p:
         upload = await p.interrupt(stored=2)
@@ -182,6 +184,7 @@ async def test_an_aborted_upload_starts_from_scratch(tmp_path: Path) -> None:
         assert await p.get() == p.data
 
 
+@pytest.mark.exhaustive
 async def test_without_resuming_an_upload_starts_from_scratch_and_leaves_no_state(tmp_path: Path) -> None:
     never = UploadOptions(PART_BYTES_MIN, jobs=1, resume=False)
     async with uploading(tmp_path) as p:

@@ -1,6 +1,7 @@
 """Sign-in by an OpenID Connect issuer: who gets which role, what is refused, and what each refusal says."""
 
 import json
+import os
 import time
 from itertools import cycle
 from types import SimpleNamespace
@@ -19,6 +20,13 @@ from tests.api.console.issuer_sign_in import PAGE, cluster_with, come_back, sign
 from tests.api.iam.issuer import running_issuer
 from tests.api.operator.administrators import BUILT_IN, Person, root_of
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, refused
+
+
+@pytest.fixture(autouse=True)
+def no_authorities(monkeypatch):
+    """Each call to the issuer would else load all certificates of the system."""
+    for name in ("SSL_CERT_FILE", "CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE"):
+        monkeypatch.setenv(name, os.devnull)
 
 
 @pytest.fixture

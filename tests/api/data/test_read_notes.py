@@ -21,6 +21,7 @@ def _short_interval(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(read_notes, "INTERVAL_S", 0.01)
 
 
+@pytest.mark.exhaustive
 async def test_all_damaged_files_of_a_disk_are_mended_after_their_objects_were_read(tmp_path: Path) -> None:
     sizes = [5 * KIB] * 22 + [200 * KIB, 300 * KIB, MIB] * 2  # in a call, in a transfer, as a passed file
     async with running_operations(tmp_path) as o:

@@ -211,6 +211,7 @@ async def test_a_piece_that_arrives_as_its_replica_is_given_up_is_not_lost(
         assert await w.fetch(found) == data
 
 
+@pytest.mark.exhaustive
 async def test_returned_bytes_come_again(tmp_path: Path) -> None:
     random = Random(7)
     async with running_daemons(tmp_path) as w:
@@ -254,6 +255,7 @@ async def restart_after(w: ChunkDaemons, logs: Sequence[Mapping[str, Any]], even
         await w.start(number)
 
 
+@pytest.mark.exhaustive
 async def test_a_read_after_a_long_pause_is_cut_only_if_the_object_is_gone(tmp_path: Path, clock: SteadyClock) -> None:
     async with running_daemons(tmp_path, most_s=1e6) as w:
         data = random_bytes(SIZE)

@@ -47,6 +47,7 @@ async def scattered(o: LocalOperations, parts: int = PARTS) -> bytes:
     return b"".join(source[start:stop] for start, stop in cuts)
 
 
+@pytest.mark.exhaustive
 async def test_any_range_of_an_object_in_many_parts_is_the_bytes_of_that_range(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         data = await scattered(o)
@@ -59,6 +60,7 @@ async def test_any_range_of_an_object_in_many_parts_is_the_bytes_of_that_range(t
                 assert await o.content(found, start, stop) == data[start:stop], (start, stop, offset)
 
 
+@pytest.mark.exhaustive
 async def test_queries_are_bounded_in_size_and_number(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         data = await scattered(o)

@@ -59,6 +59,7 @@ async def read_until_error(o, found, start, stop):
     return data, None
 
 
+@pytest.mark.sample("some-Coded(k=4, m=2)")
 @pytest.mark.parametrize("scheme", ZONES, ids=str)
 @pytest.mark.parametrize("each", [2, pytest.param(None, marks=pytest.mark.exhaustive)], ids=["some", "all"])
 async def test_up_to_m_faults_yield_the_right_bytes_and_more_never_wrong_ones(tmp_path, monkeypatch, scheme, each):
@@ -103,6 +104,7 @@ async def test_only_the_needed_blocks_are_read_and_nothing_is_decoded_without_a_
             assert sum(length for _, length in fetched) == needed + hash_list
 
 
+@pytest.mark.exhaustive
 async def test_corrupt_blocks_at_different_offsets_of_all_fragments_are_survived(tmp_path, monkeypatch):
     monkeypatch.setattr("api.data.reader._REPORTS_MAX", 0)
     async with coded_operations(tmp_path) as o:
@@ -181,6 +183,7 @@ async def test_an_encrypted_part_does_not_rely_on_the_fragment_ids_in_the_metada
         assert (data.startswith(read), error) == (True, "NoGoodCopy")
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize(
     ("before", "after"),
     [(Coded(4, 2), Replicated(3)), (Replicated(3), Coded(4, 2)), (Coded(4, 2), Coded(2, 1))],

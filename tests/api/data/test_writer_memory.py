@@ -69,6 +69,7 @@ async def test_stragglers_hold_a_bounded_amount_of_memory(tmp_path: Path) -> Non
         assert await w.fetch(found) == data
 
 
+@pytest.mark.exhaustive
 async def test_many_slow_uploads_leave_memory_for_a_fast_one(tmp_path: Path) -> None:
     async with running_daemons(tmp_path, limits=SMALL, memory_wait_s=30.0) as w:
         stalled = [trio.Event() for _ in range(8)]

@@ -91,7 +91,7 @@ async def test_what_is_written_is_read(mode, sizes):
             await check_reads(store, "k", mode, cut(data), is_multipart=True)
 
 
-@pytest.mark.sample("some-plain-s3", "some-s3-kms", "some-customer-plain")
+@pytest.mark.sample("some-plain-s3", "some-customer-kms")
 @pairs
 @sizes(17, BLOCK_BYTES + 1)
 async def test_what_is_copied_is_read(origin, mode, sizes):

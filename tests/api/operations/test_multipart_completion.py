@@ -80,6 +80,7 @@ async def test_parts_that_do_not_match_the_request_are_refused_and_the_upload_is
         assert await o.get("a") == b"".join(DATAS)
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize(
     ("algorithm", "kind"),
     [(algorithm, kind) for algorithm, known in DIGESTS.items() for kind in known.types],
@@ -215,6 +216,7 @@ async def parts_by_reference(
     return named
 
 
+@pytest.mark.exhaustive
 async def test_an_upload_with_several_pages_of_parts_is_completed(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         upload = await o.begin("a")

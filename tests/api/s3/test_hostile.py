@@ -152,7 +152,7 @@ async def each_body(s3: Composed, ask: Example) -> None:
         await answered(s3, replace(ask, headers=headers), data)
 
 
-@pytest.mark.sample("PutObject", "GetObject", "DeleteObjects", every=8)
+@pytest.mark.sample("PutObject", "GetObject", "DeleteObjects", every=16)
 @each_operation
 async def test_s24_each_operation_responds_to_any_input(tmp_path: Path, operation: Operation) -> None:
     async with composed(tmp_path) as s3:
@@ -162,6 +162,7 @@ async def test_s24_each_operation_responds_to_any_input(tmp_path: Path, operatio
         await each_body(s3, ask)
 
 
+@pytest.mark.exhaustive
 async def test_s24_each_unimplemented_operation_responds_to_any_input(tmp_path: Path) -> None:
     async with composed(tmp_path) as s3:
         for operation in LESS:
@@ -175,6 +176,7 @@ def understood(operation: Operation) -> list[str]:
     return [name.replace("*", "a") for name in operation.understood]
 
 
+@pytest.mark.sample("PutObject")
 @pytest.mark.parametrize("name", ["ListBuckets", "PutBucketTagging", "PutObject", "GetObject", "GetBucketPolicy"])
 async def test_s24_common_headers_may_have_any_value(tmp_path: Path, name: str) -> None:
     async with composed(tmp_path) as s3:
@@ -190,7 +192,7 @@ async def test_a_preflight_request_may_have_any_headers(tmp_path: Path, origin: 
             await each_header(s3, Example("OPTIONS", target, headers=said), names, STATES)
 
 
-@pytest.mark.sample("PutObject", "GetObject", "DeleteObjects", every=8)
+@pytest.mark.sample("PutObject", "GetObject", "DeleteObjects", every=16)
 @each_operation
 async def test_handlers_use_exactly_the_headers_in_the_table(tmp_path: Path, operation: Operation) -> None:
     async with composed(tmp_path) as s3:

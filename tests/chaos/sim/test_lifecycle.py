@@ -15,12 +15,13 @@ from chaos.sim.simulate_lifecycle import simulate
 from tests.conftest import SIM_SEED
 
 
-@pytest.mark.exhaustive
-def test_nothing_expires_early_in_fresh_seeds():
+@pytest.mark.sample("1")
+@pytest.mark.parametrize("seeds", [1, 2])
+def test_nothing_expires_early_in_fresh_seeds(seeds):
     first = int(os.environ[SIM_SEED])
-    tally = run_each(range(first, first + 2), lambda seed, lines: simulate(seed, transcript=lines), echo=click.echo)
+    tally = run_each(range(first, first + seeds), lambda seed, lines: simulate(seed, transcript=lines), echo=click.echo)
     assert tally.broken == {}
-    assert tally.counts["expired objects"] + tally.counts["expired old versions"] > 20
+    assert tally.counts["expired objects"] + tally.counts["expired old versions"] > 10 * seeds
 
 
 @pytest.mark.exhaustive

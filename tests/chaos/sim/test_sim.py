@@ -62,7 +62,8 @@ def test_different_seeds_give_different_histories() -> None:
     assert histories[0] != histories[1]
 
 
-@pytest.mark.parametrize("size", [1, 3, pytest.param(5, marks=pytest.mark.exhaustive)])
+@pytest.mark.sample("3")
+@pytest.mark.parametrize("size", [1, 3, 5])
 def test_no_invariant_is_violated_under_any_fault(size: int) -> None:
     """The faults of a seed may stall the cluster throughout, so seeds are added until they have checked enough."""
     counts: Counter[str] = Counter()

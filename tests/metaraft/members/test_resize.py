@@ -73,6 +73,7 @@ async def site(members: int) -> AsyncIterator[Site]:
             yield cluster
 
 
+@pytest.mark.exhaustive
 async def test_one_member_grows_to_five_and_shrinks_to_another_one() -> None:
     async with site(1) as cluster:
         for slot, voters in ((2, {1}), (3, {1, 2, 3}), (4, {1, 2, 3}), (5, {1, 2, 3, 4, 5})):

@@ -361,6 +361,7 @@ def test_an_undecodable_plan_is_refused_with_advice() -> None:
                 noted(config, config.member[0])
 
 
+@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("options", [[], ["--snapshot", "some-file"]])
 def test_no_further_member_of_an_existing_cluster_can_be_prepared(options: list[str]) -> None:
     with cluster_folder() as config:

@@ -148,6 +148,7 @@ def test_a_common_prefix_costs_one_row_however_many_keys_are_under_it() -> None:
     assert rows.rows_read == 3
 
 
+@pytest.mark.exhaustive
 def test_a_key_costs_one_row_however_many_versions_it_has() -> None:
     metadata = with_bucket()
     for number in range(50):

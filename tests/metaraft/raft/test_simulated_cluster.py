@@ -26,7 +26,8 @@ from tests.metaraft.raft.simulated_member import SimulatedMember, Violation
 SEEDS = 12
 
 
-@pytest.mark.parametrize("size", [1, 3, pytest.param(5, marks=pytest.mark.exhaustive)])
+@pytest.mark.sample("3")
+@pytest.mark.parametrize("size", [1, 3, 5])
 def test_invariants_hold_under_faults(size: int) -> None:
     answered = 0
     for seed in range(SEEDS):

@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 import trio
 
 from api.cli.importing.lifecycle import copyable
@@ -79,6 +80,7 @@ async def test_transitions_are_copied_once_their_class_is_defined():
         assert (lines, days + glacier in rules) == ([], True)
 
 
+@pytest.mark.exhaustive
 async def test_objects_that_were_not_imported_keep_a_bucket_from_getting_its_first_rules():
     async with two_clusters() as (source, target):
 

@@ -190,6 +190,7 @@ def follow(source: Access, target: Access, steps: Iterator[None], monkeypatch: p
     return run(source, target, "--follow", "--json")
 
 
+@pytest.mark.exhaustive
 async def test_following_notices_new_and_deleted_buckets(monkeypatch: pytest.MonkeyPatch) -> None:
     def steps(ours: S3Client) -> Iterator[None]:
         yield

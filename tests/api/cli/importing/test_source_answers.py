@@ -265,6 +265,7 @@ def test_a_throttled_request_waits_as_long_as_the_source_asks(status, code):
     assert paused == [*[45] * 9, SourceClient.retry_after_s_max]
 
 
+@pytest.mark.exhaustive
 @with_cluster
 def test_parts_under_5_mib_are_joined_and_verified_by_the_etag(here):
     parts = (random_bytes(5 << 20), random_bytes(100), random_bytes(1 << 20), b"end")

@@ -284,6 +284,7 @@ async def test_a_command_deletes_the_entries_of_one_key_in_order(tmp_path: Path)
         assert await versions_left(s3) == (["key"], ["key"])
 
 
+@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("level", [2, 3])
 @pytest.mark.parametrize("error", [Unavailable("Overloaded", "busy"), OutcomeUnknown("OutcomeUnknown", "lost")])
 async def test_a_transient_error_fails_the_request_and_its_retry_deletes_each_entry_once(

@@ -269,6 +269,7 @@ EXAMPLES: dict[str, dict[str, Example]] = {
 }  # fmt: skip
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("name", EXAMPLES)
 async def test_each_documented_error_occurs(tmp_path: Path, name: str) -> None:
     operation: Operation = BY_NAME[name]

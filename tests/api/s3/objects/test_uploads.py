@@ -233,6 +233,7 @@ async def test_a_composite_checksum_covers_the_checksums_of_the_parts(tmp_path: 
         assert head.headers["x-amz-checksum-sha256"] == f"{b64(digest)}-3"
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 async def test_the_stated_checksum_of_the_object_is_verified(tmp_path: Path, algorithm: ChecksumAlgorithm) -> None:
     header, kind = f"x-amz-checksum-{algorithm.lower()}", DIGESTS[algorithm].types[0]

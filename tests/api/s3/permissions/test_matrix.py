@@ -180,7 +180,7 @@ def is_denied(answer: HttpResponse) -> bool:
     return answer.status == 403 or b"<Code>AccessDenied</Code>" in answer.body
 
 
-@pytest.mark.sample("policy grant", "policy deny")
+@pytest.mark.sample("policy grant")
 @pytest.mark.parametrize("setting", RIGHTS)
 async def test_each_operation_is_allowed_to_exactly_those_with_the_right(setting: str) -> None:
     wrong = []

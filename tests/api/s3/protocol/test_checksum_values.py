@@ -92,6 +92,7 @@ async def test_a_wrong_checksum_leaves_the_object_unchanged(tmp_path: Path, algo
         assert (await s3.get("key")).body == b"before"
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("algorithm", [name for name in HELLO if name != "CRC64NVME"])
 async def test_parts_have_checksums_and_their_object_a_composite_one(
     tmp_path: Path, algorithm: ChecksumAlgorithm

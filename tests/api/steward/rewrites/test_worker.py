@@ -217,6 +217,7 @@ async def test_an_overwrite_during_a_rewrite_wins(tmp_path, command):
         assert (await b.get("key"), b.progress, rows(o)) == (b"newer", None, {})
 
 
+@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("change", [ENCRYPT, RECODE], ids=["encrypt", "recode"])
 async def test_a_download_outlasts_the_rewrite_and_the_deletion_of_the_old_files(tmp_path, change):
     parts = [random_bytes(MIB + number) for number in range(3)]
