@@ -95,6 +95,15 @@ def test_a_role_that_keeps_exiting_is_named_with_its_reason(host, notified, tmp_
     assert ("READY=1" in block_until(notified, lambda text: f"{name} keeps exiting" in text)) == serves
 
 
+def test_systemd_does_not_wait_for_the_hosts_that_start_later(host, notified):
+    patient(host.folder, Shape(chunkds=1))
+    file = host.folder / "cluster.toml"
+    for name in ("meta-2", "meta-3"):
+        file.write_text(file.read_text().replace(f'name = "{name}"\n', f'name = "{name}"\nhost = "192.0.2.1"\n'))
+    assert start_without(host, "meta-2", "meta-3").returncode == CommandExit.OK
+    assert "READY=1" in block_until(notified, lambda text: "no quorum" in text)
+
+
 @NEEDED
 def test_a_host_with_another_address_names_the_one_that_it_lacks(host, notified):
     with connected_hosts(2):

@@ -21,6 +21,7 @@ from api.client.endpoint import local
 from api.client.http import Client, decode
 from cluster.config import FILE_NAME, Config, UnixAddress, address
 from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.exit_codes import CommandExit
 from cluster.identity import read_cluster_key
 from cluster.local.create import ensure_private_folder
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, Missing, write_endpoints
@@ -150,7 +151,8 @@ def _report(endpoints: Endpoints, config: Config, folder: Path) -> None:
     """Write the endpoints file, notify systemd, and print the outcome."""
     write_endpoints(folder, endpoints)
     found = endpoints.missing
-    if found is None or found.serves:
+    # `systemctl start` waits for this, and a script may start the next host only afterwards.
+    if readiness.exit_code(found) is not CommandExit.UNAVAILABLE:
         notify("READY=1")
     notify(f"STATUS={' '.join(readiness.describe(found).split()) if found else ''}")
     if found is not None:
