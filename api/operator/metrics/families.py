@@ -107,8 +107,6 @@ def _histograms(name: str, text: str, processes: Mapping[str, Mapping[str, Durat
     return family
 
 
-def of_host(processes: Iterable[ProcessFacts], certificates: Iterable[tuple[str, float]]) -> Iterator[Metric]:
+def of_host(processes: Iterable[ProcessFacts]) -> Iterator[Metric]:
     """The metrics of this host."""
     yield from gauges(("process",), _RESOURCES, [((process.name,), process) for process in processes])
-    expiry: Row[float] = ("trilith_certificate_expiry_timestamp_seconds", "When it expires, Unix time.", float)
-    yield from gauges(("certificate",), (expiry,), [((name,), at) for name, at in certificates])

@@ -1,4 +1,4 @@
-"""Metrics of this host: the resources of its processes, found by their pid files, and the expiry of its certificates.
+"""Metrics of this host: the resources of its processes, found by their pid files.
 
 Source: proc(5). These functions block, so call them in a thread.
 """
@@ -10,7 +10,6 @@ from functools import cache
 from pathlib import Path
 
 from cluster.config import Config
-from cluster.local.public import CERTIFICATE
 from cluster.process import read_pid
 
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
@@ -63,28 +62,3 @@ def _process(name: str, folder: Path) -> ProcessFacts:
         open_files_max=int(limit),
         started_s=_booted_s() + int(fields[19]) / _TICKS_PER_S,
     )
-
-
-def certificates(config: Config) -> Iterator[tuple[str, float]]:
-    """The certificates on this host, and when each expires (Unix time).
-
-    A name that ends in `https` is the HTTPS certificate of an API process. The others authenticate the nodes to each
-    other.
-    """
-    for node in config.api:
-        if node.tls_cert:
-            yield from _expiry(f"{node.name} https", config.path(node.tls_cert))
-    folder = config.path(config.identity.tls)
-    yield from _expiry("public https", folder / CERTIFICATE)
-    for name in ("ca", *(node.name for node in config.nodes)):
-        yield from _expiry(name, folder / f"{name}.pem")
-
-
-def _expiry(name: str, file: Path) -> Iterator[tuple[str, float]]:
-    from cryptography import x509  # imported late: it takes megabytes, and only a scrape needs it
-
-    try:
-        found = x509.load_pem_x509_certificate(file.read_bytes())
-    except (OSError, ValueError):
-        return  # not on this host, or being replaced
-    yield name, found.not_valid_after_utc.timestamp()

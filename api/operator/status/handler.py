@@ -26,6 +26,7 @@ from api.operator.process import Process
 from api.operator.schema import Finding, Severity, StatusFacts, UnderReplicatedFacts
 from api.operator.status import (
     bucket_snapshots,
+    certificates,
     classes,
     codings,
     disks,
@@ -59,6 +60,7 @@ OF_NODES = {
     "disks": disks.read,
     "services": services.read,
     "workers": workers.read,
+    "certificates": certificates.read,
 }
 """The subjects that need no quorum."""
 
@@ -145,6 +147,7 @@ class Status:
 
     async def _survey(self) -> Survey:
         config, meta, nodes, memory = self._config, self._meta, self._nodes, self._memory
+        pems = await trio.to_thread.run_sync(certificates.load, config)
         await nodes.polls.poll_all()
         reported, statuses = await read_workers(nodes), await meta.status()
         memory.drives |= {one.slot: one.drive for one in statuses if one.role != "unreachable"}
@@ -181,7 +184,7 @@ class Status:
         )
         facts.hosts = hosts.host_facts(facts, config.base, partial(capacity_of, nodes))
         calls = MetaCalls(meta, until=trio.current_time() + METADATA_SHARE * config.timings.metadata_deadline_s)
-        return Survey(config, meta, nodes, self._keys, memory, statuses, daemons, space, facts, reported, calls)
+        return Survey(config, meta, nodes, self._keys, memory, statuses, daemons, space, facts, reported, calls, pems)
 
 
 async def _read_subjects(survey: Survey, reports: Mapping[str, Report]) -> dict[str, str]:

@@ -6,6 +6,7 @@ import shlex
 import time
 from collections.abc import Awaitable, Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, cast
 
 import trio
@@ -39,6 +40,16 @@ type Table = tuple[tuple[str, ...], Iterable[Row[Any]], list[tuple[tuple[str, ..
 """The names of labels, some metrics, and the items to measure with the values of their labels."""
 
 
+@dataclass(frozen=True)
+class Certificate:
+    """A certificate of this host. `renewal` is the command that replaces it, if one does."""
+
+    name: str
+    file: Path
+    expires_s: float
+    renewal: tuple[str, ...]
+
+
 @dataclass
 class Memory:
     """What an API process remembers between two readings, because a node that is down cannot report it."""
@@ -66,6 +77,7 @@ class Survey:
     facts: StatusFacts
     workers: ClusterWorkers
     calls: MetaCalls
+    certificates: list[Certificate]
     _shared: dict[object, Any] = field(default_factory=dict)
     _locks: dict[object, trio.Lock] = field(default_factory=dict)
 

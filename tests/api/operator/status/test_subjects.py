@@ -4,10 +4,15 @@ import json
 import socket
 import time
 from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
 
 import msgspec
 import pytest
 import trio
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from api.app import compose
 from api.host_sync.items import SETTING
@@ -22,6 +27,7 @@ from chunkd import pollers
 from cluster.errors import Unavailable
 from cluster.identity import Credentials
 from cluster.limits import Limits
+from cluster.local.public import CERTIFICATE
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.buckets import SetScheme
@@ -82,6 +88,29 @@ async def a_host_stops(patch):
     async with watched() as w:
         await w.facts()
         await w.cluster.stop("chunk-3")
+        yield w
+
+
+@asynccontextmanager
+async def certificate_that_lasts(left):
+    key, name, now = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=s3"), datetime.now(UTC)
+    made = x509.CertificateBuilder(name, name, key.public_key(), 1, now - timedelta(1), now + left).sign(key, SHA256())
+    async with watched() as w:
+        folder = w.cluster.config.path(w.cluster.config.identity.tls)
+        folder.mkdir(exist_ok=True)
+        (folder / CERTIFICATE).write_bytes(made.public_bytes(Encoding.PEM))
+        yield w
+
+
+@breaks("certificates", "has expired", "certificate set", is_dated=True)
+async def a_certificate_has_expired(_patch):
+    async with certificate_that_lasts(timedelta(0)) as w:
+        yield w
+
+
+@breaks("certificates", "expires at", "certificate set", "advice")
+async def a_certificate_expires_soon(_patch):
+    async with certificate_that_lasts(timedelta(13)) as w:
         yield w
 
 

@@ -87,6 +87,7 @@ async def watching(cluster: WholeCluster, *, operator: bool = True) -> AsyncIter
 
 def parse_command(line: str) -> None:
     """Raises unless the command exists, and takes these options and arguments."""
+    line = line.replace("CERTIFICATE KEY", shlex.join([__file__] * 2))
     command, words = main, shlex.split(line.replace("LIMIT", "1").replace("NEW_FOLDER", "./new"))[1:]
     while isinstance(command, click.Group):
         command = command.get_command(click.Context(command), words.pop(0))

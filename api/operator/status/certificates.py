@@ -1,0 +1,58 @@
+"""The expiry of this host's certificates in the status."""
+
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from api.http.counters import Row
+from api.http.timestamps import iso_time
+from api.operator.status.report import Certificate, Report, Survey
+from cluster.config import Config
+from cluster.local.public import CERTIFICATE, has_authority
+
+WARNING_S = 14 * 86400
+"""Advice begins this long before a certificate expires, as the alert does."""
+
+_EXPIRY: Row[Certificate] = (
+    "trilith_certificate_expiry_timestamp_seconds",
+    "When it expires, Unix time.",
+    lambda one: one.expires_s,
+)
+
+
+def read(survey: Survey, report: Report) -> None:
+    """Report the certificates that have expired or expire soon."""
+    for one in {one.file: one for one in reversed(survey.certificates)}.values():  # API processes may share a file
+        left_s, at_ms = one.expires_s - time.time(), int(1000 * one.expires_s)
+        if left_s <= 0:
+            report.add("degraded", f"the certificate {one.file} has expired", *one.renewal, since_ms=at_ms)
+        elif left_s < WARNING_S:
+            report.add("advice", f"the certificate {one.file} expires at {iso_time(at_ms)}", *one.renewal)
+    report.measure([_EXPIRY], survey.certificates, certificate="name")
+
+
+def load(config: Config) -> list[Certificate]:
+    """Read the certificates. Those whose name ends in `https` are for clients, the others for nodes. Blocking."""
+    folder = config.path(config.identity.tls)
+    renewal = ["set", "CERTIFICATE", "KEY"]
+    with suppress(OSError, ValueError):  # a damaged authority cannot renew
+        if has_authority(folder):
+            renewal = ["renew"]
+    found = [*_loaded("public https", folder / CERTIFICATE, "certificate", *renewal), *_loaded("ca", folder / "ca.pem")]
+    for api in config.api:
+        if api.tls_cert:
+            found += _loaded(f"{api.name} https", config.path(api.tls_cert))
+    for node in config.nodes:
+        found += _loaded(node.name, folder / f"{node.name}.pem", "process", "cert", node.name, "--renew")
+    return found
+
+
+def _loaded(name: str, file: Path, *renewal: str) -> Iterator[Certificate]:
+    try:
+        pem = file.read_bytes()
+        from cryptography import x509  # imported late: it takes megabytes, and one machine needs no certificate
+
+        yield Certificate(name, file, x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp(), renewal)
+    except (OSError, ValueError):
+        return  # not on this host, or being replaced
