@@ -26,7 +26,7 @@ from metaraft.protocol.named_keys import NamedKey
 from metaraft.rows.access import entity_of
 
 
-def changed_subjects(command: Command) -> Subjects:  # mypy needs seconds to narrow the union of all commands
+def changed_subjects(command: Command[object]) -> Subjects:  # mypy needs seconds to narrow the union of all commands
     """The subjects of a command that has raised the access revision. Without any, it voids all decisions."""
     match command:
         case CreateBucket(name=name) | DeleteBucket(name=name) | SetBucketSetting(bucket=name):
@@ -59,7 +59,7 @@ def changed_subjects(command: Command) -> Subjects:  # mypy needs seconds to nar
             return tuple(map(entity_subject, _changed_entities(command)))
 
 
-def _changed_entities(command: Command) -> tuple[Entity, ...]:
+def _changed_entities(command: Command[object]) -> tuple[Entity, ...]:
     match command:
         case (
             access.CreateUser(user=new)
