@@ -29,9 +29,7 @@ from chaos.sim.chunks.metadata import MetadataClient, State
 from chaos.sim.chunks.uploads import Uploader
 from chaos.sim.chunks.world import Process, World, node_config
 from chaos.sim.cluster.transcript import Transcript
-from chaos.sim.simulate_chunks import deterministic, logging_to
-from cluster.config import ChunkdConfig, Config
-from cluster.identity import NodeIdentity
+from chaos.sim.simulate_chunks import run_world
 from cluster.limits import Timings
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket
@@ -90,12 +88,8 @@ class Site:
     async def process(self, name: str) -> AsyncIterator[tuple[MetadataClient, Nodes, trio.Nursery]]:
         """The connections of an API process or steward, once it has polled all daemons, and its tasks."""
         process, config = Process(self.world, name), self.world.config
-
-        def client(node: ChunkdConfig, _config: Config, _me: NodeIdentity) -> SimulatedClient:
-            return _CountingClient(self.world, process, self.daemons[node.name], node)
-
-        meta, me = MetadataClient(self.world, process, self.state), NodeIdentity(config.cluster_id, name)
-        nodes = Nodes([client(node, config, me) for node in config.chunkd], meta, config, me, client)
+        meta = MetadataClient(self.world, process, self.state)
+        nodes = _CountingClient.to_all(self.world, process, self.daemons, meta)
         nodes.polls.is_sparing = True
         async with trio.open_nursery() as nursery:
             await nursery.start(nodes.run)
@@ -105,34 +99,26 @@ class Site:
             nursery.cancel_scope.cancel()
 
 
-def simulated[T](disks: int, play: Callable[[Site], Awaitable[T]]) -> T:
+def simulated(disks: int, play: Callable[[Site], Awaitable[None]]) -> None:
     """Run `play` on a new site, in virtual time."""
-    clock = VirtualClock()
-    world = World(0, Transcript(), clock)
-
-    async def main() -> T:
-        async with trio.open_nursery() as nursery:
-            world.start(nursery)
-            result = await play(Site(world, disks))
-            nursery.cancel_scope.cancel()
-        return result
-
-    with deterministic(0), logging_to(world.transcript), clock.used_for_sleep():
-        return trio.run(main, clock=clock)
+    world = World(0, Transcript(), VirtualClock())
+    run_world(world, lambda _nursery: play(Site(world, disks)))
 
 
 def run(disks: int, objects: int) -> list[Cost]:
     """Measure `disks` disks with objects of one chunk. Raises RuntimeError if a pass leaves work undone."""
-    return simulated(disks, lambda site: _Measurement(site, objects).run())
+    costs: list[Cost] = []
+    simulated(disks, lambda site: _Measurement(site, objects, costs).run())
+    return costs
 
 
 class _Measurement:
-    def __init__(self, site: Site, objects: int) -> None:
+    def __init__(self, site: Site, objects: int, costs: list[Cost]) -> None:
         self._site = site
         self._keys = [f"{number:08}" for number in range(objects)]
-        self._costs: list[Cost] = []
+        self._costs = costs
 
-    async def run(self) -> list[Cost]:
+    async def run(self) -> None:
         async with self._site.process("api") as (meta, nodes, nursery):
             with self._measuring("idle API process", "second", IDLE_S):
                 await trio.sleep(IDLE_S)
@@ -144,7 +130,6 @@ class _Measurement:
             await trio.sleep(IDLE_S / 2)
             with self._measuring("idle steward", "second", IDLE_S):
                 await trio.sleep(IDLE_S)
-        return self._costs
 
     async def _requests(self, meta: MetadataClient, nodes: Nodes, nursery: trio.Nursery) -> None:
         world = self._site.world

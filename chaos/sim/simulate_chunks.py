@@ -3,8 +3,9 @@ checks."""
 
 import random
 import traceback
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 
@@ -39,25 +40,12 @@ def simulate(
 ) -> Outcome:
     """Run one seed, with buckets that keep replicas or are all `coded`. A violation is part of the outcome, not an
     exception."""
-    clock, stripes = VirtualClock(), stripes_of(CODINGS[seed % len(CODINGS)]) if coded else None
-    world = World(seed, transcript or Transcript(), clock, stripes)
-    small_parts_are_coded = patch.object(model, "CODED_BYTES_MIN", 0)
-    with deterministic(seed), logging_to(world.transcript), clock.used_for_sleep(), small_parts_are_coded:
-        return trio.run(_run, seed, operations, world, clock=clock)
-
-
-async def _run(seed: int, operations: int, world: World) -> Outcome:
-    cluster = Cluster(world, world.random.randint(4, 6) if world.stripes is None else world.random.randint(6, 7))
-    try:
-        async with trio.open_nursery() as nursery:
-            world.start(nursery)
-            await _play(cluster, operations, nursery)
-            nursery.cancel_scope.cancel()
-    except* Exception as errors:  # noqa: BLE001 - an assertion of the product has failed, or one of ours
-        world.trace("!!", "{}", "".join(traceback.format_exception(errors)))
-        world.broken = world.broken or f"no crash: {errors.exceptions[0]!r}"
-    counts = dict(sorted(world.counts.items()))
-    return Outcome(seed, len(cluster.checker.registered), world.clock.current_time(), 0, counts, world.broken, "disks")
+    stripes = stripes_of(CODINGS[seed % len(CODINGS)]) if coded else None
+    world = World(seed, transcript or Transcript(), VirtualClock(), stripes)
+    cluster = Cluster(world, world.random.randint(6, 7) if coded else world.random.randint(4, 6))
+    with patch.object(model, "CODED_BYTES_MIN", 0):  # so that small parts are coded
+        run_seed(world, partial(_play, cluster, operations))
+    return outcome_of(world, len(cluster.checker.registered), "disks")
 
 
 async def _play(cluster: Cluster, operations: int, nursery: trio.Nursery) -> None:
@@ -89,8 +77,36 @@ async def _play(cluster: Cluster, operations: int, nursery: trio.Nursery) -> Non
     cluster.checker.check_counts(cluster.state.rows)
 
 
+def outcome_of(world: World, size: int, nodes: str) -> Outcome:
+    counts = dict(sorted(world.counts.items()))
+    return Outcome(world.seed, size, world.clock.current_time(), 0, counts, world.broken, nodes)
+
+
+def run_seed(world: World, play: Callable[[trio.Nursery], Awaitable[None]]) -> None:
+    """As `run_world`, but an exception counts as a violation."""
+    try:
+        run_world(world, play)
+    except* Exception as errors:  # noqa: BLE001 - an assertion of the product has failed, or one of ours
+        world.trace("!!", "{}", "".join(traceback.format_exception(errors)))
+        world.broken = world.broken or f"no crash: {errors.exceptions[0]!r}"
+
+
+def run_world(world: World, play: Callable[[trio.Nursery], Awaitable[None]]) -> None:
+    """Run `play` in virtual time, until it returns or an invariant is violated."""
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            world.start(nursery)
+            await play(nursery)
+            nursery.cancel_scope.cancel()
+
+    cheap_sleeps = patch.multiple(trio, sleep=world.clock.sleep, sleep_until=world.clock.sleep_until)
+    with _deterministic(world.seed), _logging_to(world.transcript), cheap_sleeps:
+        trio.run(main, clock=world.clock)
+
+
 @contextmanager
-def deterministic(seed: int) -> Iterator[None]:
+def _deterministic(seed: int) -> Iterator[None]:
     """Let trio and the product draw the same numbers each time."""
     core: Any = trio._core._run
     before, state = core._ALLOW_DETERMINISTIC_SCHEDULING, random.getstate()
@@ -105,7 +121,7 @@ def deterministic(seed: int) -> Iterator[None]:
 
 
 @contextmanager
-def logging_to(transcript: Transcript) -> Iterator[None]:
+def _logging_to(transcript: Transcript) -> Iterator[None]:
     """Add the product's log to the transcript."""
 
     def record(_logger: object, _method: str, event: Any) -> Any:

@@ -20,7 +20,7 @@ from chaos.sim.lifecycle.invariants import DAY_MS
 from chaos.sim.lifecycle.metadata import ClockedState, ClockedWorld
 from chaos.sim.lifecycle.workload import BUCKETS, KEYS, Workload
 from chaos.sim.simulate import Outcome
-from chaos.sim.simulate_lifecycle import CLIENTS, simulate_with
+from chaos.sim.simulate_lifecycle import begin_fault, run_clients, simulate_with
 from cluster.errors import TrilithError
 from cluster.limits import GIB, KIB, Limits
 from metaraft.check.feeds import wrong_feed_rows
@@ -53,21 +53,14 @@ async def _play(limits: Limits, world: ClockedWorld, nursery: trio.Nursery) -> N
     state = ClockedState(world)
     checker = FeedChecker(world, state.rows)
     state.watchers.append(checker.watch)
-    meta = MetadataClient(world, Process(world, "api"), state)
+    meta = MetaCalls(MetadataClient(world, Process(world, "api"), state), TIMINGS)
     workload = Workload(world, meta)
     await workload.create_buckets()
     targets = await _subscribe(world, meta, checker)
     stewards = [Process(world, f"steward{number}") for number in (1, 2)]
     for steward in stewards:
         nursery.start_soon(steward.run, partial(_maintain, world, state, limits, targets))
-    world.is_faulty = True
-    async with trio.open_nursery() as faults:
-        faults.start_soon(_inject, world, state, meta, stewards, targets)
-        async with trio.open_nursery() as clients:
-            for _ in range(CLIENTS):
-                clients.start_soon(workload.run_client)
-        faults.cancel_scope.cancel()
-    world.is_faulty = False
+    await run_clients(world, workload.run_client, partial(_inject, world, state, meta, stewards, targets))
     for seconds_left in reversed(range(SETTLE_S)):
         await trio.sleep(1)
         missing = [(name, change) for name, target in targets.items() if (change := target.missing())]
@@ -79,12 +72,12 @@ async def _play(limits: Limits, world: ClockedWorld, nursery: trio.Nursery) -> N
         world.fail("feed", fault)
 
 
-async def _subscribe(world: ClockedWorld, meta: MetadataClient, checker: FeedChecker) -> _Targets:
+async def _subscribe(world: ClockedWorld, meta: MetaCalls, checker: FeedChecker) -> _Targets:
     for name in ("one", "two"):
-        await MetaCalls(meta, _TIMINGS).commit(SetTarget(stored.Target(name, "webhook", "http://target")))
+        await meta.commit(SetTarget(stored.Target(name, "webhook", "http://target")))
     targets: _Targets = {}
     for bucket, subscribers in _SUBSCRIBERS.items():
-        await MetaCalls(meta, _TIMINGS).commit(SetSubscriptions(bucket, subscribers))
+        await meta.commit(SetSubscriptions(bucket, subscribers))
         targets |= {(bucket, one.name): Target(world, checker, bucket, blocks=one.blocks) for one in subscribers}
     return targets
 
@@ -100,28 +93,23 @@ async def _maintain(
 
 
 async def _inject(
-    world: ClockedWorld, state: ClockedState, meta: MetadataClient, stewards: list[Process], targets: _Targets
+    world: ClockedWorld, state: ClockedState, meta: MetaCalls, stewards: list[Process], targets: _Targets
 ) -> None:
     random = world.random
     while True:
         await trio.sleep(random.uniform(0, 6))
         kind = random.choice(("kill", "pause", "no leader", "target down", "key rejected", "replay"))
-        world.counts[f"fault: {kind}"] += 1
-        world.trace("faults", "{}", kind)
         now, (bucket, name) = trio.current_time(), random.choice(list(targets))
-        if kind == "kill":
-            random.choice(stewards).kill()
-        elif kind == "pause":
-            random.choice(stewards).paused_until = now + random.uniform(0, 15)
-        elif kind == "no leader":
+        begin_fault(world, kind, stewards)
+        if kind == "no leader":
             state.available_from = now + random.uniform(0, 6)
         elif kind == "target down":
             targets[bucket, name].down_until = now + random.uniform(0, 20)
         elif kind == "key rejected":
             targets[bucket, name].rejected = random.choice(KEYS)
-        else:
+        elif kind == "replay":
             with suppress(TrilithError):
-                found = (await MetaCalls(meta, _TIMINGS).read(GetFeed(bucket))).state
+                found = (await meta.read(GetFeed(bucket))).state
                 assert found is not None, "the feed has subscriptions"
                 subscription = random.choice(found.subscriptions).subscription
-                await MetaCalls(meta, _TIMINGS).commit(ReplayChanges(subscription.id, found.feed.floor))
+                await meta.commit(ReplayChanges(subscription.id, found.feed.floor))

@@ -1,6 +1,5 @@
 """Simulates lifecycle for one seed: two stewards race clients, while processes die and clocks go wrong."""
 
-import traceback
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, cast
@@ -15,14 +14,15 @@ from api.steward.lifecycle import Expiration
 from api.workers.worker import run_workers
 from chaos.sim.chunks.clock import VirtualClock
 from chaos.sim.chunks.metadata import MetadataClient
-from chaos.sim.chunks.world import TIMINGS, Process
+from chaos.sim.chunks.world import TIMINGS, Process, World
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.lifecycle.invariants import DAY_MS, LifecycleChecker
 from chaos.sim.lifecycle.locks import LockChecker
 from chaos.sim.lifecycle.metadata import TEN_YEARS_MS, ClockedState, ClockedWorld
 from chaos.sim.lifecycle.workload import BUCKETS, Workload
 from chaos.sim.simulate import Outcome
-from chaos.sim.simulate_chunks import deterministic, logging_to
+from chaos.sim.simulate_chunks import outcome_of, run_seed
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.queries.lifecycle import ScansFound
 from metaraft.protocol.queries.objects import VersionsFound
@@ -38,6 +38,7 @@ SETTLE_DAYS = 60
 _DAY_S = DAY_MS / 1000
 _TIMINGS = replace(TIMINGS, lifecycle_day_s=_DAY_S)
 
+type Task = Callable[[], Awaitable[None]]
 type Play = Callable[[ClockedWorld, trio.Nursery], Awaitable[None]]
 
 
@@ -48,44 +49,47 @@ def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript 
 
 def simulate_with(play: Play, seed: int, operations: int, transcript: Transcript | None) -> Outcome:
     """Run one seed of a simulation in a world with clocks."""
-    transcript = transcript or Transcript()
-    clock = VirtualClock()
-    short_steps = patch.object(scan, "STEP_ROWS", (50, 12, 5)[seed % 3])  # so that steps end within a key
-    with deterministic(seed), logging_to(transcript), clock.used_for_sleep(), short_steps:
-        return trio.run(_run, play, seed, operations, transcript, clock, clock=clock)
-
-
-async def _run(play: Play, seed: int, operations: int, transcript: Transcript, clock: VirtualClock) -> Outcome:
-    world = ClockedWorld(seed, transcript, clock)
+    world = ClockedWorld(seed, transcript or Transcript(), VirtualClock())
     world.operations = operations
-    try:
-        async with trio.open_nursery() as nursery:
-            world.start(nursery)
-            await play(world, nursery)
-            nursery.cancel_scope.cancel()
-    except* Exception as errors:  # noqa: BLE001 - an assertion of the product has failed, or one of ours
-        world.trace("!!", "{}", "".join(traceback.format_exception(errors)))
-        world.broken = world.broken or f"no crash: {errors.exceptions[0]!r}"
-    return Outcome(seed, 2, clock.current_time(), 0, dict(sorted(world.counts.items())), world.broken, "stewards")
+    with patch.object(scan, "STEP_ROWS", (50, 12, 5)[seed % 3]):  # so that steps end within a key
+        run_seed(world, partial(play, world))
+    return outcome_of(world, 2, "stewards")
+
+
+async def run_clients(world: World, client: Task, *disturbances: Task) -> None:
+    """Run the clients until no operation is left. Only meanwhile the world is faulty, and `disturbances` run."""
+    world.is_faulty = True
+    async with trio.open_nursery() as faults:
+        for disturbance in disturbances:
+            faults.start_soon(disturbance)
+        async with trio.open_nursery() as clients:
+            for _ in range(CLIENTS):
+                clients.start_soon(client)
+        faults.cancel_scope.cancel()
+    world.is_faulty = False
+
+
+def begin_fault(world: World, kind: str, stewards: list[Process]) -> None:
+    """Record a fault, and inject it if it is one of a steward. The caller injects the other kinds."""
+    world.counts[f"fault: {kind}"] += 1
+    world.trace("faults", "{}", kind)
+    if kind == "kill":
+        world.random.choice(stewards).kill()
+    elif kind == "pause":
+        world.random.choice(stewards).paused_until = trio.current_time() + world.random.uniform(0, 15)
 
 
 async def _play(world: ClockedWorld, nursery: trio.Nursery) -> None:
     state = ClockedState(world)
     checker = LifecycleChecker(world, state.rows, state.revision)
     state.watchers += [checker.watch, LockChecker(world, state.rows).watch]
-    workload = Workload(world, MetadataClient(world, Process(world, "api"), state))
+    workload = Workload(world, MetaCalls(MetadataClient(world, Process(world, "api"), state), TIMINGS))
     await workload.create_buckets()
     stewards = [Process(world, f"steward{number}") for number in (1, 2)]
     for steward in stewards:
         nursery.start_soon(steward.run, partial(_maintain, world, state))
-    world.is_faulty = True
-    async with trio.open_nursery() as faults:
-        faults.start_soon(_inject, world, state, stewards)
-        async with trio.open_nursery() as clients:
-            for _ in range(CLIENTS):
-                clients.start_soon(workload.run_client)
-        faults.cancel_scope.cancel()
-    world.is_faulty, world.ahead_ms = False, 0
+    await run_clients(world, workload.run_client, partial(_inject, world, state, stewards))
+    world.ahead_ms = 0
     for days_left in reversed(range(SETTLE_DAYS)):
         await trio.sleep(_DAY_S)
         overdue = next(filter(None, map(checker.overdue, BUCKETS)), None)
@@ -123,17 +127,12 @@ async def _inject(world: ClockedWorld, state: ClockedState, stewards: list[Proce
     while True:
         await trio.sleep(random.uniform(0, 15 * _DAY_S))
         kind = random.choice(kinds)
-        world.counts[f"fault: {kind}"] += 1
-        world.trace("faults", "{}", kind)
-        if kind == "kill":
-            random.choice(stewards).kill()
-        elif kind == "pause":
-            random.choice(stewards).paused_until = trio.current_time() + random.uniform(0, 15)
-        elif kind == "restart":
+        begin_fault(world, kind, stewards)
+        if kind == "restart":
             state.available_from = trio.current_time() + random.uniform(0, 2 * _DAY_S)
             await trio.sleep_until(state.available_from)
             world.restart_members()
-        else:
+        elif kind == "wrong clock":
             world.ahead_ms = TEN_YEARS_MS
             if world.chance(0.5):
                 world.counts["fault: restart under a wrong clock"] += 1

@@ -37,15 +37,13 @@ from chaos.sim.rewrites.invariants import CheckedState
 from chaos.sim.rewrites.replays import ReplayingClient
 from chaos.sim.rewrites.workload import Workload
 from chaos.sim.simulate import Outcome
-from chaos.sim.simulate_lifecycle import Play, simulate_with
-from cluster.config import ChunkdConfig, Config
-from cluster.identity import NodeIdentity
+from chaos.sim.simulate_lifecycle import Play, begin_fault, run_clients, simulate_with
 from cluster.limits import MIB
+from metaraft.protocol.calls import MetaCalls
 
 OPERATIONS = 300
 """Operations of clients in one seed (chosen: some three simulated minutes)."""
 
-CLIENTS = 3
 DISKS = 9
 
 SETTLE_S = 1500
@@ -75,21 +73,12 @@ def _simulate(play: Play, seed: int, operations: int, transcript: Transcript | N
 async def _play(state: type[CheckedState], clients_of: type[Workload], world: World, nursery: trio.Nursery) -> None:
     cluster = _Cluster(world, state)
     async with cluster.connected(Process(world, "api")) as (meta, nodes, content):
-        workload = clients_of(world, meta, content)
+        workload = clients_of(world, MetaCalls(meta, TIMINGS), content)
         await nodes.wait_registered()
         await workload.create_buckets()
         for steward in cluster.stewards:
             nursery.start_soon(steward.run, cluster.maintain)
-        world.is_faulty = True
-        async with trio.open_nursery() as faults:
-            faults.start_soon(cluster.inject)
-            for operator in workload.operators():
-                faults.start_soon(operator)
-            async with trio.open_nursery() as clients:
-                for _ in range(CLIENTS):
-                    clients.start_soon(workload.run_client)
-            faults.cancel_scope.cancel()
-        world.is_faulty = False
+        await run_clients(world, workload.run_client, cluster.inject, *workload.operators())
         await trio.sleep(_LATE_S)
         await workload.finish()
     cluster.state.check_counts()
@@ -119,12 +108,8 @@ class _Cluster:
     async def connected(self, process: Process) -> AsyncIterator[tuple[MetadataClient, Nodes, SimulatedContent]]:
         """The connections and the writer of one process."""
         world, config = self._world, self._world.config
-        meta, me = ReplayingClient(world, process, self.state), NodeIdentity(config.cluster_id, process.name)
-
-        def client(node: ChunkdConfig, _config: Config, _me: NodeIdentity) -> SimulatedClient:
-            return SimulatedClient(world, process, self.daemons[node.name], node)
-
-        nodes = Nodes([client(node, config, me) for node in config.chunkd], meta, config, me, client)
+        meta = ReplayingClient(world, process, self.state)
+        nodes = SimulatedClient.to_all(world, process, self.daemons, meta)
         buffers = BufferPool(config.limits, wait_s=TIMINGS.memory_wait_s)
         writer = Writer(nodes, meta, buffers, config)
         async with trio.open_nursery() as nursery:
@@ -164,13 +149,8 @@ class _Cluster:
         while True:
             await trio.sleep(random.uniform(0, 20))
             kind, now = random.choice(("kill", "pause", "no leader", "restart a daemon")), trio.current_time()
-            world.counts[f"fault: {kind}"] += 1
-            world.trace("faults", "{}", kind)
-            if kind == "kill":
-                random.choice(self.stewards).kill()
-            elif kind == "pause":
-                random.choice(self.stewards).paused_until = now + random.uniform(0, 15)
-            elif kind == "no leader":
+            begin_fault(world, kind, self.stewards)
+            if kind == "no leader":
                 self.state.available_from = now + random.uniform(0, 4)
-            else:
+            elif kind == "restart a daemon":
                 random.choice([*self.daemons.values()]).start()

@@ -11,12 +11,15 @@ from functools import partial
 import msgspec
 import trio
 
+from api.data.nodes import Nodes
 from chaos.sim.chunks.daemon import Daemon
 from chaos.sim.chunks.world import Process, World
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import NodeStatus, Verdict
 from cluster.config import ChunkdConfig, address
 from cluster.errors import Corrupt, Unavailable
+from cluster.identity import NodeIdentity
+from metaraft.protocol.client import Metadata
 
 _POLL_S = 0.5
 
@@ -35,6 +38,16 @@ class SimulatedClient(ChunkClient):
         self._process = process
         self._daemon = daemon
         self._named = node
+
+    @classmethod
+    def to_all(cls, world: World, process: Process, daemons: dict[str, Daemon], meta: Metadata) -> Nodes:
+        """The connections of a process to all daemons, including those that are added later."""
+
+        def client(node: ChunkdConfig, *_: object) -> ChunkClient:
+            return cls(world, process, daemons[node.name], node)
+
+        me = NodeIdentity(world.config.cluster_id, process.name)
+        return Nodes([client(node) for node in world.config.chunkd], meta, world.config, me, client)
 
     def on_disk(self, disk_id: bytes) -> "SimulatedClient":
         node = msgspec.structs.replace(self._named, disk_id=disk_id.hex())

@@ -6,8 +6,6 @@ needs a cancel scope and a cancellation for each sleep.
 
 import heapq
 import math
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any
 
 import trio
@@ -57,13 +55,3 @@ class VirtualClock(trio.abc.Clock):
     async def sleep(self, seconds: float) -> None:
         """As `trio.sleep`."""
         await self.sleep_until(self._now + seconds)
-
-    @contextmanager
-    def used_for_sleep(self) -> Iterator[None]:
-        """Let the product's calls of `trio.sleep` and `trio.sleep_until` be those of this clock."""
-        before = trio.sleep, trio.sleep_until
-        trio.sleep, trio.sleep_until = self.sleep, self.sleep_until
-        try:
-            yield
-        finally:
-            trio.sleep, trio.sleep_until = before

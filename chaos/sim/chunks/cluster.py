@@ -14,8 +14,8 @@ from chaos.sim.chunks.stripe_invariants import StripeChecker
 from chaos.sim.chunks.uploads import Uploader
 from chaos.sim.chunks.workload import ARCHIVE, Workload
 from chaos.sim.chunks.world import Process, World, node_config
-from cluster.config import ChunkdConfig, Config
-from cluster.identity import NodeIdentity
+from cluster.config import ChunkdConfig
+from metaraft.protocol.calls import MetaCalls
 
 BUCKETS = {"two": 2, "three": 3, ARCHIVE: 3}
 """Buckets, and the copies that they keep at first."""
@@ -62,13 +62,7 @@ class Cluster:
     def connect(self, process: Process) -> tuple[MetadataClient, Nodes]:
         """The connections of one process."""
         meta = MetadataClient(self.world, process, self.state)
-
-        def client(node: ChunkdConfig, _config: Config, _me: NodeIdentity) -> SimulatedClient:
-            return SimulatedClient(self.world, process, self.daemons[node.name], node)
-
-        me = NodeIdentity(self.world.config.cluster_id, process.name)
-        clients = [client(node, self.world.config, me) for node in self.world.config.chunkd]
-        return meta, Nodes(clients, meta, self.world.config, me, client)
+        return meta, SimulatedClient.to_all(self.world, process, self.daemons, meta)
 
     async def run(self) -> None:
         """Run all processes until cancelled."""
@@ -82,7 +76,9 @@ class Cluster:
         """An API process, and its clients."""
         meta, nodes = self.connect(process)
         uploader = Uploader(self.world, nodes, meta, self.damage)
-        workload = Workload(self.world, meta, uploader, self.checker, ("two", "three"))
+        workload = Workload(
+            self.world, MetaCalls(meta, self.world.config.timings), uploader, self.checker, ("two", "three")
+        )
         async with trio.open_nursery() as nursery:
             await nursery.start(nodes.run)
             await nursery.start(uploader.run)

@@ -53,9 +53,8 @@ class Operator:
             await self._admin.nodes.wait_registered()
             for name, copies in BUCKETS.items():
                 await self._admin.meta.commit(CreateBucket(name, "root", self._coding or Replicated(copies)))
-                await self._admin.meta.commit(
-                    SetQuota("bucket", name, 1 << 60)
-                )  # never reached; the checker verifies its count
+                # The quota is never reached; the checker verifies its count.
+                await self._admin.meta.commit(SetQuota("bucket", name, 1 << 60))
             task_status.started()
 
     async def change_nodes(self) -> None:

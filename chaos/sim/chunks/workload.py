@@ -8,7 +8,6 @@ import trio
 from api.data.writer import Stored
 from chaos.sim.chunks.contents import ARCHIVED, POOL
 from chaos.sim.chunks.invariants import InvariantChecker
-from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.uploads import Uploader
 from chaos.sim.chunks.world import TIMINGS, World
 from cluster.errors import TrilithError
@@ -41,7 +40,7 @@ class Workload:
     """The clients of one process. `buckets` are the names of the other buckets."""
 
     def __init__(
-        self, world: World, meta: MetadataClient, uploader: Uploader, checker: InvariantChecker, buckets: Sequence[str]
+        self, world: World, meta: MetaCalls, uploader: Uploader, checker: InvariantChecker, buckets: Sequence[str]
     ) -> None:
         self._world = world
         self._meta = MetaCalls(meta, TIMINGS)

@@ -48,6 +48,7 @@ class World:
     """`is_faulty`: messages are lost, delayed and repeated. `stripes` is set if the buckets are coded."""
 
     def __init__(self, seed: int, transcript: Transcript, clock: VirtualClock, stripes: Stripes | None = None) -> None:
+        self.seed = seed
         self.stripes = stripes
         self.clock = clock
         self.random = Random(seed)
@@ -115,7 +116,7 @@ class World:
 
     def trace(self, actor: str, text: str, *arguments: object) -> None:
         """Add a line to the transcript."""
-        self.transcript.record(trio.current_time(), actor, text, arguments)
+        self.transcript.record(self.clock.current_time(), actor, text, arguments)
 
 
 class Process:

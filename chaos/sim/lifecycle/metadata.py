@@ -29,12 +29,12 @@ class ClockedWorld(World):
         super().__init__(seed, transcript, clock)
         self.ahead_ms = 0
         self.leader = StateClock()
-        self.leader.lead(0, trio.current_time(), self.wall_ms)
+        self.leader.lead(0, clock.current_time(), self.wall_ms)
 
     @property
     def true_ms(self) -> int:
         """The true time, which only the invariants know."""
-        return EPOCH_MS + math.ceil(trio.current_time() * 1000)
+        return EPOCH_MS + math.ceil(self.clock.current_time() * 1000)
 
     @property
     def wall_ms(self) -> int:

@@ -7,8 +7,6 @@ import trio
 
 from api.operations.lifecycle import stored
 from api.operations.lifecycle.configuration import parse
-from chaos.sim.chunks.metadata import MetadataClient
-from chaos.sim.chunks.world import TIMINGS
 from chaos.sim.lifecycle.invariants import DAY_MS
 from chaos.sim.lifecycle.metadata import ClockedWorld
 from cluster.errors import TrilithError
@@ -33,7 +31,7 @@ PAUSE_S = 0.1
 class Workload:
     """The clients of one process."""
 
-    def __init__(self, world: ClockedWorld, meta: MetadataClient) -> None:
+    def __init__(self, world: ClockedWorld, meta: MetaCalls) -> None:
         self._world = world
         self._random = world.random
         self._meta = MetaCalls(meta, TIMINGS)

@@ -8,7 +8,7 @@ import msgspec
 from api.data.pending_chunks import PendingChunks
 from api.steward.repair import replica_plan
 from api.steward.repair.repair import Repair
-from chaos.sim.mutants.mutant import MUTANTS, mutant
+from chaos.sim.mutants.mutant import mutant
 from chaos.sim.simulate_chunks import simulate
 from chunkd.store.seen_revisions import Name, Seen
 from cluster.placement import Placement
@@ -20,8 +20,7 @@ from metaraft.state import chunks, references
 OPERATIONS = 3000
 """Per seed."""
 
-_simulate = partial(simulate, operations=OPERATIONS)
-_chunk_mutant = partial(mutant, simulator=_simulate)
+_chunk_mutant = partial(mutant, simulator=partial(simulate, operations=OPERATIONS))
 
 
 @_chunk_mutant("deletes what was acknowledged", Seen, "of", "garbage collection")
@@ -100,7 +99,3 @@ def _(_: Any, self: replica_plan.DiskSet, chunk: Any, usable: Any) -> Any:
 def _(*arguments: Any) -> Any:
     """a draining disk gives up the last replica outside a zone"""
     return _keep_first(*arguments)
-
-
-CHUNK_MUTANTS = [mutant for mutant in MUTANTS if mutant.simulate is _simulate]
-"""The mutants of this module."""

@@ -6,14 +6,12 @@ from typing import Any
 from msgspec.structs import replace
 
 from api.feed.window import Window
-from chaos.sim.mutants.mutant import MUTANTS, mutant
+from chaos.sim.mutants.mutant import mutant
 from chaos.sim.simulate_feeds import simulate
 from metaraft.state import objects, versions
 from metaraft.state.feed import trimming
 
-_SOURCE = "feeds: no change is lost"
-
-_feed_mutant = partial(mutant, source=_SOURCE, simulator=simulate)
+_feed_mutant = partial(mutant, source="feeds: no change is lost", simulator=simulate)
 
 
 @_feed_mutant("removal not recorded", versions, "record_removed")
@@ -49,7 +47,3 @@ def _(original: Any, subscription: Any, generation: int) -> Any:
 def _(original: Any, _subscriptions: Any) -> Any:
     """changes are trimmed although a target that blocks still needs them"""
     return original([])
-
-
-FEED_MUTANTS = [mutant for mutant in MUTANTS if mutant.source == _SOURCE]
-"""The mutants of this module."""

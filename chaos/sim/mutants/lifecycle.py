@@ -4,14 +4,12 @@ them."""
 from functools import partial
 from typing import Any
 
-from chaos.sim.mutants.mutant import MUTANTS, mutant
+from chaos.sim.mutants.mutant import mutant
 from chaos.sim.simulate_lifecycle import simulate
 from metaraft.protocol.clock import Clock
 from metaraft.state import lifecycle, versions
 
-_SOURCE = "lifecycle: never early"
-
-_lifecycle_mutant = partial(mutant, source=_SOURCE, simulator=simulate)
+_lifecycle_mutant = partial(mutant, source="lifecycle: never early", simulator=simulate)
 
 
 @_lifecycle_mutant("expires by former rules", lifecycle, "_has_rules")
@@ -65,7 +63,3 @@ def _(*_: Any, **_named: Any) -> None:
 def _(_: Any, self: Clock) -> int:
     """retention ends and data expires by a clock that is ten years ahead"""
     return self.wall_ms
-
-
-LIFECYCLE_MUTANTS = [mutant for mutant in MUTANTS if mutant.source == _SOURCE]
-"""The mutants of this module."""

@@ -5,15 +5,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from chaos.sim.mutants.mutant import MUTANTS, mutant
+from chaos.sim.mutants.mutant import mutant
 from chaos.sim.simulate_lifecycle import simulate
 from metaraft.protocol.locks import Lock, Retention
 from metaraft.rows.schema import State
 from metaraft.state import buckets, locks, objects, uploads, versions
 
-_SOURCE = "object lock"
-
-_lock_mutant = partial(mutant, source=_SOURCE, simulator=simulate)
+_lock_mutant = partial(mutant, source="object lock", simulator=simulate)
 
 
 @_lock_mutant("ignores a hold", versions, "protection")
@@ -79,7 +77,3 @@ def _(_: Any, _state: State, _bucket: Any, asked: Lock | None) -> Lock | None:
 @_lock_mutant("suspends under lock", buckets, "fixed_versioning")
 def _(*_: Any) -> None:
     """a bucket with object lock stops keeping versions"""
-
-
-LOCK_MUTANTS = [mutant for mutant in MUTANTS if mutant.source == _SOURCE]
-"""The mutants of this module."""

@@ -3,6 +3,7 @@
 import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
+from unittest.mock import patch
 
 from chaos.sim.simulate import Outcome, simulate
 
@@ -29,9 +30,7 @@ class Mutant(NamedTuple):
         """Plant the fault for the duration of the context."""
         with contextlib.ExitStack() as stack:
             for owner, attribute, faulty in ((self.owner, self.attribute, self.faulty), *self.also):
-                original = vars(owner)[attribute]
-                stack.callback(setattr, owner, attribute, original)
-                setattr(owner, attribute, _replacement(original, faulty))
+                stack.enter_context(patch.object(owner, attribute, _replacement(vars(owner)[attribute], faulty)))
             yield
 
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from chaos.sim.mutants.mutant import MUTANTS, mutant
+from chaos.sim.mutants.mutant import mutant
 from chaos.sim.simulate_rewrites import simulate
 from metaraft.protocol.model import Assembled
 from metaraft.rows.schema import PartRows
@@ -72,7 +72,3 @@ def _(original: Any, counters: Any, stored: Any, sign: int) -> None:
     """a transition does not take a version out of the counts of its former class"""
     if sign > 0:
         original(counters, stored, sign)
-
-
-REWRITE_MUTANTS = [mutant for mutant in MUTANTS if mutant.simulate is simulate]
-"""The mutants of this module."""

@@ -7,15 +7,14 @@ import msgspec
 
 from api.steward.repair import repair, stripe_plan
 from chaos.sim.mutants.chunks import OPERATIONS
-from chaos.sim.mutants.mutant import MUTANTS, mutant
+from chaos.sim.mutants.mutant import mutant
 from chaos.sim.simulate_chunks import simulate
 from metaraft.protocol.redundancy import assign
 from metaraft.protocol.zones import Zones
 from metaraft.query import dispatch
 from metaraft.state import chunks
 
-_simulate = partial(simulate, operations=OPERATIONS, coded=True)
-_stripe_mutant = partial(mutant, simulator=_simulate)
+_stripe_mutant = partial(mutant, simulator=partial(simulate, operations=OPERATIONS, coded=True))
 
 _ZONES = "zones: a stripe survives the loss of any one"
 
@@ -53,7 +52,3 @@ def _(original: Any, row: bytes) -> Any:
     """the search for orphans overlooks the rows of fragments"""
     chunk = original(row)
     return msgspec.structs.replace(chunk, holders=(), count=0) if chunk.stripe else chunk
-
-
-STRIPE_MUTANTS = [mutant for mutant in MUTANTS if mutant.simulate is _simulate]
-"""The mutants of this module."""

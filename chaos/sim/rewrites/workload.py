@@ -8,8 +8,7 @@ from msgspec.structs import replace
 
 from api.operations.lifecycle import stored
 from api.operations.lifecycle.configuration import parse
-from chaos.sim.chunks.metadata import MetadataClient
-from chaos.sim.chunks.world import TIMINGS, World
+from chaos.sim.chunks.world import World
 from chaos.sim.rewrites.content import SimulatedContent
 from cluster.errors import TrilithError
 from cluster.limits import KIB, MIB
@@ -49,7 +48,7 @@ type Act = Callable[[str, str], Awaitable[None]]
 class Workload:
     """The clients of one process."""
 
-    def __init__(self, world: World, meta: MetadataClient, content: SimulatedContent) -> None:
+    def __init__(self, world: World, meta: MetaCalls, content: SimulatedContent) -> None:
         self._world = world
         self._random = world.random
         self._meta = MetaCalls(meta, TIMINGS)

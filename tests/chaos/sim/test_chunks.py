@@ -14,11 +14,10 @@ from chaos.sim.campaign import run_each
 from chaos.sim.chunks.daemon import Daemon
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.mutants import search
-from chaos.sim.mutants.chunks import CHUNK_MUTANTS
 from chaos.sim.mutants.mutant import Mutant
-from chaos.sim.mutants.stripes import STRIPE_MUTANTS
 from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_chunks import simulate
+from tests.chaos.sim.mutant_lists import mutants_of
 from tests.conftest import SIM_SEED
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -53,7 +52,7 @@ def test_no_chunk_is_lost_or_leaked_by_many_fresh_seeds() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("mutant", [*CHUNK_MUTANTS, *STRIPE_MUTANTS], ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", [*mutants_of("chunks"), *mutants_of("stripes")], ids=lambda mutant: mutant.name)
 def test_a_planted_fault_of_a_rule_for_chunks_is_found(mutant: Mutant) -> None:
     assert search.run(mutant, range(search.SEEDS)).invariant
 

@@ -9,8 +9,8 @@ from click.testing import CliRunner
 from chaos.__main__ import main
 from chaos.sim.campaign import run_each
 from chaos.sim.mutants import search
-from chaos.sim.mutants.feeds import FEED_MUTANTS
 from chaos.sim.simulate_feeds import simulate
+from tests.chaos.sim.mutant_lists import mutants_of
 from tests.conftest import SIM_SEED
 
 
@@ -31,6 +31,6 @@ def test_feed_and_state_agree_and_all_changes_arrive_in_many_fresh_seeds():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("mutant", FEED_MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", mutants_of("feeds"), ids=lambda mutant: mutant.name)
 def test_a_planted_fault_of_a_feed_is_found(mutant):
     assert search.run(mutant, range(20)).invariant in ("feed", "order", "delivery")

@@ -9,9 +9,8 @@ from click.testing import CliRunner
 from chaos.__main__ import main
 from chaos.sim.campaign import run_each
 from chaos.sim.mutants import search
-from chaos.sim.mutants.lifecycle import LIFECYCLE_MUTANTS
-from chaos.sim.mutants.locks import LOCK_MUTANTS
 from chaos.sim.simulate_lifecycle import simulate
+from tests.chaos.sim.mutant_lists import mutants_of
 from tests.conftest import SIM_SEED
 
 
@@ -33,12 +32,12 @@ def test_nothing_expires_early_in_many_fresh_seeds():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("mutant", LIFECYCLE_MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", mutants_of("lifecycle"), ids=lambda mutant: mutant.name)
 def test_a_planted_fault_of_a_check_of_expiry_is_found(mutant):
     assert search.run(mutant, range(40)).invariant in ("never early", "lock")
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("mutant", LOCK_MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", mutants_of("locks"), ids=lambda mutant: mutant.name)
 def test_a_planted_fault_of_a_check_of_object_lock_is_found(mutant):
     assert search.run(mutant, range(40)).invariant == "lock"

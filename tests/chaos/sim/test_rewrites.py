@@ -9,8 +9,8 @@ from click.testing import CliRunner
 from chaos.__main__ import main
 from chaos.sim.campaign import run_each
 from chaos.sim.mutants import search
-from chaos.sim.mutants.rewrites import REWRITE_MUTANTS
 from chaos.sim.simulate_rewrites import simulate
+from tests.chaos.sim.mutant_lists import mutants_of
 from tests.conftest import SIM_SEED
 
 
@@ -33,6 +33,6 @@ def test_no_object_changes_and_no_space_leaks_in_many_fresh_seeds():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("mutant", REWRITE_MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", mutants_of("rewrites"), ids=lambda mutant: mutant.name)
 def test_a_planted_fault_of_a_rewrite_is_found(mutant):
     assert search.run(mutant, range(search.SEEDS)).invariant
