@@ -53,12 +53,8 @@ def measure_overload(seconds: float) -> None:
 @click.option("--rounds", default=50, show_default=True, help="Requests for each page.")
 def listings(few: int, many: int, rounds: int) -> None:
     """Compare the latency of listing pages in a large and a small bucket."""
-
-    async def compare(parent: Path) -> list[listings_run.PageCost]:
-        return await listings_run.run(parent / "c", few=few, many=many, rounds=rounds, say=_say)
-
-    for cost in run_benchmark(None, compare):
-        click.echo(f"{cost.page:<22} {cost.few_ms:>8} ms  {cost.many_ms:>8} ms  ratio {cost.ratio}")
+    for line in run_benchmark(None, functools.partial(listings_run.run, few=few, many=many, rounds=rounds, say=_say)):
+        click.echo(line)
 
 
 @main.command("access-checks")

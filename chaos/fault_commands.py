@@ -2,7 +2,6 @@
 append the run to a ledger. After a violation the command exits with 1 and keeps the cluster's folder."""
 
 import functools
-import logging
 import secrets
 import shutil
 import sys
@@ -13,7 +12,6 @@ from typing import Any
 
 import click
 import msgspec
-import structlog
 import trio
 
 from api.cli.output import unwrap_interrupt
@@ -24,6 +22,7 @@ from chaos.faults.schedule import Extent, RunOptions
 from chaos.harness.termination import Terminated, unless_terminated
 from chaos.load import run_log
 from chaos.load.run_log import Run
+from cluster.log import quiet
 
 DEFAULT_FAULTS = 20
 
@@ -94,7 +93,7 @@ def _extent(many: str) -> Callable[[Inject], Inject]:
 def _run(what: str, file: Path | None, inject: Callable[[Path], Awaitable[Run]]) -> None:
     """Inject faults in a new folder, print the result, and exit with 1 on a violation. Raises click.Abort after
     SIGTERM."""
-    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))  # warnings are expected
+    quiet()  # warnings are expected
     folder = Path(tempfile.mkdtemp(prefix=f"trilith-{what}-"))
     keep = True
     try:

@@ -13,7 +13,7 @@ from api.access.rights import POLICY_NAME
 from api.cli.session import connected
 from api.client.endpoint import Access
 from chaos.bench.servers import Servers
-from chaos.bench.throughput import Operation, Target, content, getter, send, timed
+from chaos.bench.throughput import Operation, Target, content, getter, send, send_json, timed
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import KIB
 from metaraft.protocol.iam.commands import SetInlinePolicy
@@ -60,10 +60,8 @@ async def run(folder: Path, *, rounds: int, seconds: float) -> list[Cost]:
 
 
 async def _add_user(cluster: LocalCluster) -> Access:
-    operator = Target(cluster.access(operator=True))
-    user = msgspec.json.encode({"name": "reader", "buckets": ["default"], "rights": ["read"]})
-    key = msgspec.json.decode((await send(operator.connection(), "POST", "/users", user)).body)
-    operator.close()
+    user = {"name": "reader", "buckets": ["default"], "rights": ["read"]}
+    key = msgspec.json.decode((await send_json(cluster.access(operator=True), "POST", "/users", user)).body)
     statements = [
         {"Effect": "Allow", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::default/{number}/*"}
         for number in range(STATEMENTS)

@@ -17,8 +17,7 @@ import trio
 
 from chaos.bench.throughput import Target, content, send
 from chaos.harness.processes import Roles
-from cluster.config import Config, MemberConfig
-from metaraft.journal.journal import Journal
+from cluster.config import Config
 from metaraft.protocol.model import Bucket
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lmdb import DATA_FILE, LmdbRows, open_environment
@@ -27,7 +26,7 @@ from metaraft.state.counters import Counters
 from metaraft.state.versions import Place, newest_version, place_of
 from metaraft.storage.database import Store
 from metaraft.storage.inspect import APPLIED_KEY, Applied, hash_bytes, read_applied
-from metaraft.storage.member_folder import journal_directory, store_directory
+from metaraft.storage.member_folder import open_journal, store_directory
 
 OBJECT_BYTES = 64
 """Size of each object. It is stored in the metadata: with 4 KiB, ten million would take over 40 GB on each member."""
@@ -75,7 +74,7 @@ class BulkLoad:
     def install(self) -> None:
         """Give all members this database, and empty logs that begin after all their entries."""
         with ExitStack() as stack:
-            journals = [stack.enter_context(closing(self._journal(member))) for member in self._config.member]
+            journals = [stack.enter_context(closing(open_journal(self._config, one))) for one in self._config.member]
             index, term = 1 + max(one.last_index for one in journals), 1 + max(one.term for one in journals)
             with self._transaction() as rows:
                 rows.note(APPLIED_KEY, encode_row(Applied(index, hash_bytes(rows.set_hash), term)))
@@ -107,16 +106,6 @@ class BulkLoad:
             yield rows
             applied = msgspec.structs.replace(read_applied(rows), set_hash=hash_bytes(rows.set_hash))
             rows.note(APPLIED_KEY, encode_row(applied))
-
-    def _journal(self, member: MemberConfig) -> Journal:
-        config = self._config
-        return Journal.open(
-            journal_directory(config, member),
-            cluster_id=config.cluster_id,
-            slot=member.slot,
-            incarnation=member.incarnation,
-            limits=config.limits,
-        )
 
 
 def _clone_first(counters: Counters, numbers: tuple[int, ...]) -> None:

@@ -16,7 +16,7 @@ import trio
 
 from chaos.bench.hosts import CLIENT_HOST, HOSTS, three_hosts
 from chaos.bench.servers import Servers
-from chaos.bench.throughput import Figure, MakeClient, Target, getter, putter, send
+from chaos.bench.throughput import Figure, Target, getter, putter, send_json, timed_whole
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.namespaces import connected_hosts, entered
 from chunkd.protocol.failure_detector import DOWN_S
@@ -66,7 +66,7 @@ async def _measure(
     async def turn(method: str, scheme: str) -> Figure:
         target, keys = targets[scheme], stored[scheme]
         make = putter(target, method, size, keys) if method == "PUT" else getter(target, keys, size)
-        figure = await _turn(make, size, seconds, servers)
+        figure = await timed_whole(method, size, seconds, [*map(make, range(CLIENTS))], servers)
         target.close()
         del keys[:-CLIENTS]  # reads come from the page cache, where decoding costs most
         await trio.sleep(min(_SETTLE_S, seconds))
@@ -98,28 +98,9 @@ async def _measure(
             parts[-1].signal(name, signal.SIGCONT)
 
 
-async def _turn(make: MakeClient, size: int, seconds: float, servers: Servers) -> Figure:
-    """Each client begins requests for so long, and the turn ends with the last one. It has so few requests that
-    counting those within a fixed time would give only multiples of the number of clients."""
-    latencies: list[float] = []
-    began, cpu_s = trio.current_time(), servers.cpu_s()
-
-    async def run_client(number: int) -> None:
-        operation = make(number)
-        while (now := trio.current_time()) < began + seconds or not latencies:
-            await operation()
-            latencies.append(trio.current_time() - now)
-
-    async with trio.open_nursery() as nursery:
-        for number in range(CLIENTS):
-            nursery.start_soon(run_client, number)
-    return Figure.of("", CLIENTS, size, latencies, trio.current_time() - began, servers.cpu_s() - cpu_s)
-
-
 async def _bucket(cluster: LocalCluster, number: int, scheme: str) -> Target:
-    rest, name = Target(cluster.access()), f"scheme-{number}"
-    await send(rest.connection(), "PUT", f"/buckets/{name}", msgspec.json.encode(SCHEMES[scheme]))
-    rest.close()
+    name = f"scheme-{number}"
+    await send_json(cluster.access(), "PUT", f"/buckets/{name}", SCHEMES[scheme])
     return Target(cluster.access(), name, s3=True)
 
 

@@ -5,6 +5,7 @@ process keeps the keys of the small objects that it has read, so their first and
 """
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from statistics import median
 
@@ -15,15 +16,15 @@ from chaos.bench.throughput import (
     SMALL_BYTES,
     Figure,
     MakeClient,
-    Operation,
     Target,
     UsedUp,
     fetch,
     getter,
     putter,
-    send,
+    send_json,
     timed,
 )
+from chaos.harness.http_client import Connection
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import CHUNK_BYTES
 
@@ -91,24 +92,18 @@ async def run(folder: Path, *, rounds: int, seconds: float, done: Callable[[Cost
 def _single_getter(target: Target, keys: list[str], size: int) -> MakeClient:
     """GET each of the keys once."""
 
-    def make(_client: int) -> Operation:
-        connection = target.connection()
+    async def get(connection: Connection) -> None:
+        if not keys:
+            raise UsedUp
+        await fetch(connection, "GET", target.path(keys.pop()), size)
 
-        async def get() -> None:
-            if not keys:
-                raise UsedUp
-            await fetch(connection, "GET", target.path(keys.pop()), size)
-
-        return get
-
-    return make
+    return lambda _client: partial(get, target.connection())
 
 
 async def _bucket(cluster: LocalCluster, mode: str | None) -> Target:
-    rest, name = Target(cluster.access()), (mode or "plain").lower()
-    await send(rest.connection(), "PUT", f"/buckets/{name}")
-    await send(rest.connection(), "PUT", f"/buckets/{name}/encryption", msgspec.json.encode({"mode": mode}))
-    rest.close()
+    name = (mode or "plain").lower()
+    await send_json(cluster.access(), "PUT", f"/buckets/{name}")
+    await send_json(cluster.access(), "PUT", f"/buckets/{name}/encryption", {"mode": mode})
     return Target(cluster.access(), name, s3=True)
 
 

@@ -17,15 +17,14 @@ from pathlib import Path
 import msgspec
 import trio
 
-from chaos.bench.throughput import Figure, time_commits
+from chaos.bench.throughput import Figure, connected_to_members, time_commits
 from chaos.harness.processes import Roles
 from cluster.config import Config, MemberConfig, address
 from cluster.errors import Unavailable
-from cluster.identity import NodeIdentity, load_identity
+from cluster.identity import NodeIdentity
 from cluster.limits import KIB
 from cluster.local.create import Shape
 from cluster.rpc.server import Channel
-from metaraft.journal.journal import Journal
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.buckets import CreateBucket
@@ -38,7 +37,7 @@ from metaraft.raft.log import Entry
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.storage.database import Store
-from metaraft.storage.member_folder import journal_directory, store_directory
+from metaraft.storage.member_folder import open_journal, store_directory
 
 INLINE_BYTES = 4 * KIB
 """Size of each object: the largest that is stored in the metadata by default."""
@@ -85,13 +84,11 @@ async def run(folder: Path, *, size: int, tail: int, seconds: float, say: Callab
     database_bytes, rows, entries = await trio.to_thread.run_sync(_write_members, config, size, tail)
     took_s = time.monotonic() - began
     say(f"{database_bytes / 2**20:.0f} MiB, {rows} rows and {entries} log entries created in {took_s:.0f} s")
-    client = MetaClient(config, load_identity(config, config.api[0].name))
     report = Report(
         database_mib=round(database_bytes / 2**20, 1), rows=rows, tail_mib=round(tail / 2**20, 1), tail_entries=entries
     )
     try:
-        async with trio.open_nursery() as nursery:
-            await nursery.start(client.run)
+        async with connected_to_members(config) as client:
             names = [member.name for member in config.member]
             await _start(roles, client, report, "two, with the tail to be applied", names[:2], say)
             await _start(roles, client, report, "two, with the tail applied", names[:2], say)
@@ -101,7 +98,6 @@ async def run(folder: Path, *, size: int, tail: int, seconds: float, say: Callab
             followers = [member.name for member in config.member if member.slot != leader]
             await _start(roles, client, report, "one", followers[:1], say)
             await _time_snapshots(config, client, report, seconds, say)
-            nursery.cancel_scope.cancel()
     finally:
         await trio.to_thread.run_sync(roles.end)
     return report
@@ -155,13 +151,7 @@ def _batch(index: int, time_ms: int, commands: Sequence[AnyCommand]) -> bytes:
 
 def _write_journal(config: Config, member: MemberConfig, applied: int, tail: int) -> int:
     """Write `tail` bytes of small commands after the database, one per millisecond. Returns their number."""
-    journal = Journal.open(
-        journal_directory(config, member),
-        cluster_id=config.cluster_id,
-        slot=member.slot,
-        incarnation=member.incarnation,
-        limits=config.limits,
-    )
+    journal = open_journal(config, member)
     journal.set_term(TERM, None)
     journal.reset(applied, TERM)
     journal.sync()

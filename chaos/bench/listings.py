@@ -9,13 +9,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from urllib.parse import quote
 
-import msgspec
 import trio
 
+from chaos.bench.throughput import connected_to_members, duration_s, send
 from chaos.harness.http_client import Connection
 from chaos.harness.local_cluster import LocalCluster
 from cluster.config import Config
-from cluster.identity import load_identity
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.objects import PutObject
@@ -28,15 +27,6 @@ _FOLDERS = 10
 """Keys are `FOLDER/NUMBER`: a page with a delimiter has this many common prefixes."""
 
 
-class PageCost(msgspec.Struct, kw_only=True):
-    """Median latencies of one kind of page, and their ratio."""
-
-    page: str
-    few_ms: float
-    many_ms: float
-    ratio: float
-
-
 def key_of(number: int, keys: int, folders: int = _FOLDERS) -> str:
     """The key with this number: in order, spread over the folders."""
     return f"{number * folders // keys}/{number:010d}"
@@ -44,15 +34,12 @@ def key_of(number: int, keys: int, folders: int = _FOLDERS) -> str:
 
 async def load(config: Config, bucket: str, keys: int, folders: int = _FOLDERS) -> None:
     """Create a bucket with so many empty objects."""
-    client = MetaClient(config, load_identity(config, config.api[0].name))
-    async with trio.open_nursery() as running:
-        await running.start(client.run)
+    async with connected_to_members(config) as client:
         await client.commit(
             CreateBucket(name=bucket, owner="root", scheme=Replicated(config.copies)), deadline=trio.current_time() + 30
         )
         found = await client.read(GetBucket(name=bucket), deadline=trio.current_time() + 30)
         await write_objects(client, found.bucket, (key_of(number, keys, folders) for number in range(keys)))
-        running.cancel_scope.cancel()
 
 
 async def write_objects(client: MetaClient, bucket: Bucket, keys: Iterator[str]) -> None:
@@ -79,9 +66,9 @@ def pages(keys: int) -> dict[str, str]:
     }
 
 
-async def run(folder: Path, *, few: int, many: int, rounds: int, say: Callable[[str], None]) -> list[PageCost]:
-    """Create both buckets in a new cluster in `folder`, and compare them."""
-    cluster = LocalCluster(folder)
+async def run(folder: Path, *, few: int, many: int, rounds: int, say: Callable[[str], None]) -> list[str]:
+    """Create both buckets in a new cluster in `folder`, and return a line with the medians of each kind of page."""
+    cluster = LocalCluster(folder / "c")
     async with cluster.running():
         for bucket, keys in (("few", few), ("many", many)):
             began = trio.current_time()
@@ -91,14 +78,10 @@ async def run(folder: Path, *, few: int, many: int, rounds: int, say: Callable[[
         return [await _compare(connection, kind, few, many, rounds) for kind in pages(few)]
 
 
-async def _compare(connection: Connection, kind: str, few: int, many: int, rounds: int) -> PageCost:
+async def _compare(connection: Connection, kind: str, few: int, many: int, rounds: int) -> str:
     took: dict[str, list[float]] = {"few": [], "many": []}
     for _ in range(rounds):
         for bucket, keys in (("few", few), ("many", many)):
-            began = trio.current_time()
-            response = await connection.request("GET", f"/{bucket}?{pages(keys)[kind]}")
-            took[bucket].append(trio.current_time() - began)
-            if response.status != 200:
-                raise RuntimeError(f"{kind} of {bucket} returned {response.status}: {response.body!r}")
+            took[bucket].append(await duration_s(send(connection, "GET", f"/{bucket}?{pages(keys)[kind]}")))
     few_ms, many_ms = (1000 * statistics.median(took[bucket]) for bucket in ("few", "many"))
-    return PageCost(page=kind, few_ms=round(few_ms, 2), many_ms=round(many_ms, 2), ratio=round(many_ms / few_ms, 2))
+    return f"{kind:<22} {round(few_ms, 2):>8} ms  {round(many_ms, 2):>8} ms  ratio {round(many_ms / few_ms, 2)}"

@@ -15,6 +15,7 @@ import trio
 from api.cli.session import connected
 from chaos.bench.listings import write_objects
 from chaos.bench.servers import Servers
+from chaos.bench.throughput import duration_s, send
 from chaos.harness.http_client import Connection
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import private_bytes
@@ -95,11 +96,7 @@ async def run(folder: Path, *, backlog: int, rounds: int, say: Callable[[str], N
 
 
 async def _put(client: Connection, path: str, body: bytes = _BODY) -> float:
-    began = trio.current_time()
-    response = await client.request("PUT", path, body=body)
-    if response.status != 200:
-        raise RuntimeError(f"PUT {path} returned {response.status}: {response.body!r}")
-    return trio.current_time() - began
+    return await duration_s(send(client, "PUT", path, body))
 
 
 async def _put_times(client: Connection, rounds: int) -> tuple[float, float]:

@@ -9,7 +9,6 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-import msgspec
 import trio
 
 from api.client.endpoint import Access
@@ -25,31 +24,12 @@ CLIENTS = 64
 FACTOR = 10
 
 
-class Overload(msgspec.Struct, kw_only=True):
-    """One kind of request under both loads: successful requests per second, and what else the clients saw under the
-    higher one. `terms`: how often a leader was elected."""
-
-    name: str
-    usual_per_s: float
-    overloaded_per_s: float
-    p99_ms: float
-    refused: int
-    broken: int
-    terms: int
-
-    @property
-    def ratio(self) -> float:
-        """The share of the throughput that is left."""
-        return self.overloaded_per_s / self.usual_per_s
-
-
 class _Clients:
     """Clients that retry as SDKs do. They count refusals, and connections that ended without a response."""
 
-    def __init__(self, access: Access, stored: list[int]) -> None:
-        """`stored`: numbers of the objects that exist."""
+    def __init__(self, access: Access) -> None:
         self._access = access
-        self._stored = stored
+        self._stored: list[int] = []  # numbers of the objects that exist
         self.refused = self.broken = 0
 
     def make(self, _client: int, method: str) -> Operation:
@@ -86,36 +66,25 @@ class _Clients:
         return None
 
 
-async def run(folder: Path, *, seconds: float, say: Callable[[str], None]) -> list[Overload]:
+async def run(folder: Path, *, seconds: float, say: Callable[[str], None]) -> None:
     """Measure a new cluster in `folder`."""
-    found: list[Overload] = []
-    stored: list[int] = []
     cluster = LocalCluster(folder / "cluster")
     async with cluster.running():
+        clients = _Clients(cluster.access())
         for method in ("PUT", "GET"):
-            result = await _compare(cluster, stored, method, seconds)
-            found.append(result)
-            say(
-                f"{result.name}: {result.usual_per_s:.0f}/s with {CLIENTS} clients, {result.overloaded_per_s:.0f}/s "
-                f"({result.ratio:.0%}) with {FACTOR * CLIENTS}; p99 {result.p99_ms:.0f} ms, {result.refused} refused "
-                f"with SlowDown, {result.broken} connections broken, {result.terms} elections"
-            )
-    return found
+            say(await _compare(cluster, clients, method, seconds))
 
 
-async def _compare(cluster: LocalCluster, stored: list[int], method: str, seconds: float) -> Overload:
+async def _compare(cluster: LocalCluster, clients: _Clients, method: str, seconds: float) -> str:
+    """A line with the successful requests under both loads, and with what else the clients saw under the higher one."""
     term = cluster.status()["term"]
-    clients = _Clients(cluster.access(), stored)
     make = partial(clients.make, method=method)
     usual = await timed(method, CLIENTS, SMALL_BYTES, seconds, make)
     clients.refused = clients.broken = 0
     overloaded = await timed(method, FACTOR * CLIENTS, SMALL_BYTES, 2 * seconds, make)
-    return Overload(
-        name=f"{method} {SMALL_BYTES // 1024} KiB",
-        usual_per_s=usual.per_s,
-        overloaded_per_s=overloaded.per_s,
-        p99_ms=overloaded.p99_ms,
-        refused=clients.refused,
-        broken=clients.broken,
-        terms=cluster.status()["term"] - term,
+    return (
+        f"{method} {SMALL_BYTES // 1024} KiB: {usual.per_s:.0f}/s with {CLIENTS} clients, {overloaded.per_s:.0f}/s "
+        f"({overloaded.per_s / usual.per_s:.0%}) with {FACTOR * CLIENTS}; p99 {overloaded.p99_ms:.0f} ms, "
+        f"{clients.refused} refused with SlowDown, {clients.broken} connections broken, "
+        f"{cluster.status()['term'] - term} elections"
     )

@@ -25,7 +25,6 @@ from chaos.bench.throughput import (
     SMALL_BYTES,
     Figure,
     MakeClient,
-    Operation,
     Streamed,
     Target,
     content,
@@ -33,7 +32,9 @@ from chaos.bench.throughput import (
     getter,
     putter,
     send,
+    send_json,
     timed,
+    timed_whole,
 )
 from chaos.harness.http_client import Connection
 from chaos.harness.processes import Roles
@@ -128,19 +129,15 @@ class Scaling:
         self, roles: Roles, step: int, name: str, clients: int, size: int, make: MakeClient, note: str = ""
     ) -> None:
         servers = Servers.of(roles)
-        await self._row(servers, step, size, note, partial(timed, name, clients, size, self.seconds, make, servers))
+        await self._row(servers, step, size, note, timed(name, clients, size, self.seconds, make, servers))
 
-    async def _row(
-        self, servers: Servers, step: int, size: int, note: str, measure: Callable[[], Awaitable[Figure]]
-    ) -> None:
+    async def _row(self, servers: Servers, step: int, size: int, note: str, measure: Awaitable[Figure]) -> None:
         async with servers.memory_peak() as peak:
-            figure = await measure()
+            figure = await measure
         self.done(Row(step=step, size=size, figure=figure, private_mib=round(peak.private_bytes / MIB, 1), note=note))
 
     async def _write_and_read(self, roles: Roles, target: Target, size: int, copies: int, multipart_above: int) -> None:
-        rest = Target(roles.access())
-        await send(rest.connection(), "PUT", bucket_path("sizes"), msgspec.json.encode({"copies": copies}))
-        rest.close()
+        await send_json(roles.access(), "PUT", bucket_path("sizes"), {"copies": copies})
         target.bucket = "sizes"
         connection, servers = target.connection(), Servers.of(roles)
         await send(connection, "PUT", target.path("warm-up"), Streamed(min(size, MIB)))
@@ -163,20 +160,8 @@ class Scaling:
 
         note = "" if copies == 3 else "one copy: three do not fit on the disk"
         name = "multipart" if size > multipart_above else "PUT"
-        await self._row(servers, size, size, note, partial(self._repeat, name, size, write, servers, has_room))
-        await self._row(servers, size, size, note, partial(self._repeat, "GET", size, read, servers, lambda: True))
-
-    async def _repeat(
-        self, name: str, size: int, operation: Operation, servers: Servers, may_repeat: Callable[[], bool]
-    ) -> Figure:
-        """Unlike `timed` it neither discards nor cancels an operation: one may take minutes, and most of the disk."""
-        latencies: list[float] = []
-        began, cpu_s = trio.current_time(), servers.cpu_s()
-        while not latencies or (trio.current_time() < began + self.seconds and may_repeat()):
-            sent = trio.current_time()
-            await operation()
-            latencies.append(trio.current_time() - sent)
-        return Figure.of(name, 1, size, latencies, trio.current_time() - began, servers.cpu_s() - cpu_s)
+        await self._row(servers, size, size, note, timed_whole(name, size, self.seconds, [write], servers, has_room))
+        await self._row(servers, size, size, note, timed_whole("GET", size, self.seconds, [read], servers))
 
 
 def fits(size: int, total_bytes: int, free_bytes: int) -> bool:

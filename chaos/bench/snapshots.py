@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 import trio
 
-from chaos.bench.throughput import Target, content, for_each
+from chaos.bench.throughput import Target, content, duration_s, for_each
 from chaos.harness.http_client import Connection, Response
 from chaos.harness.local_cluster import NO_STATE, LocalCluster
 
@@ -81,7 +81,7 @@ async def run(folder: Path, *, objects: int, size: int, say: Callable[[str], Non
         restored_is_equal = await bench.sums(bucket.bucket) == sums
         say("removing the objects and the snapshots")
         await bench.delete(bucket, keys)
-        space_back_s = await _timed(partial(bench.free, bucket))
+        space_back_s = await duration_s(bench.free(bucket))
         chunks_left = await bench.chunks()
         checked = await trio.to_thread.run_sync(partial(cluster.command, "check", str(folder), check=False))
         say(f"writes and listings with {SNAPSHOTS} snapshots")
@@ -114,12 +114,6 @@ async def _send(connection: Connection, method: str, path: str, body: bytes = b"
     if response.status >= 300:
         raise RuntimeError(f"{method} {path} returned {response.status}: {response.body[:500]!r}")
     return response
-
-
-async def _timed(act: Callable[[], Awaitable[object]]) -> float:
-    began = trio.current_time()
-    await act()
-    return trio.current_time() - began
 
 
 class _Bench:
@@ -185,7 +179,7 @@ class _Bench:
 
         async def write() -> float:
             await trio.sleep(0.02)
-            return await _timed(lambda: _send(writer, "PUT", "/default/other", b"x"))
+            return await duration_s(_send(writer, "PUT", "/default/other", b"x"))
 
         before, during = [await write() for _ in range(20)], []
         began = trio.current_time()
@@ -242,5 +236,5 @@ class _Bench:
 
 async def _ratio(act: Callable[[Target], Awaitable[object]], plain: Target, kept: Target, turn: int) -> float:
     """The time of `act` in `kept` over that in `plain`. Which of them is first alternates with `turn`."""
-    took = {one.bucket: await _timed(partial(act, one)) for one in ((plain, kept) if turn % 2 else (kept, plain))}
+    took = {one.bucket: await duration_s(act(one)) for one in ((plain, kept) if turn % 2 else (kept, plain))}
     return took[kept.bucket] / took[plain.bucket]

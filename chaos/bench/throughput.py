@@ -7,8 +7,8 @@ import itertools
 import math
 import os
 import random
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 from functools import cache
 from typing import Self
@@ -122,6 +122,35 @@ async def timed(
     return Figure.of(name, clients, size, latencies[warm_up:], took_s, None if servers is None else cpu_s)
 
 
+async def timed_whole(
+    name: str,
+    size: int,
+    seconds: float,
+    operations: Sequence[Operation],
+    servers: Servers,
+    may_repeat: Callable[[], bool] = lambda: True,
+) -> Figure:
+    """Repeat each operation in a client of its own. Unlike `timed`, this neither discards nor cancels an operation: one
+    may take minutes, and counting a few within a fixed time would give only multiples of the number of clients."""
+    latencies: list[float] = []
+    began, cpu_s = trio.current_time(), servers.cpu_s()
+
+    async def client_loop(operation: Operation) -> None:
+        while not latencies or (trio.current_time() < began + seconds and may_repeat()):
+            latencies.append(await duration_s(operation()))
+
+    async with trio.open_nursery() as nursery:
+        for operation in operations:
+            nursery.start_soon(client_loop, operation)
+    return Figure.of(name, len(operations), size, latencies, trio.current_time() - began, servers.cpu_s() - cpu_s)
+
+
+async def duration_s(work: Awaitable[object]) -> float:
+    began = trio.current_time()
+    await work
+    return trio.current_time() - began
+
+
 @dataclass
 class Target:
     """The bucket in which scenarios store their objects, by the REST API or by S3, and all connections to it."""
@@ -184,6 +213,12 @@ async def send(connection: Connection, method: str, path: str, body: bytes | Str
     if response.status >= 300:
         raise RuntimeError(f"{method} {path} returned {response.status}: {response.body[:500]!r}")
     return response
+
+
+async def send_json(access: Access, method: str, path: str, value: object = None) -> Response:
+    """As `send`, to the REST API or the operator API, on a connection of its own."""
+    with closing(Target(access)) as target:
+        return await send(target.connection(), method, path, b"" if value is None else msgspec.json.encode(value))
 
 
 async def fetch(connection: Connection, method: str, path: str, size: int) -> None:
@@ -249,16 +284,22 @@ async def time_commits(name: str, client: MetaClient, seconds: float, servers: S
 
 async def metadata(config: Config, seconds: float, servers: Servers) -> list[Figure]:
     """Commits and linearizable reads, sent directly to the members."""
-    client = MetaClient(config, load_identity(config, config.api[0].name))
 
     async def read() -> None:
         await client.read(GetSpace(), deadline=trio.current_time() + 30)
 
-    async with trio.open_nursery() as nursery:
-        await nursery.start(client.run)
-        figures = [
+    async with connected_to_members(config) as client:
+        return [
             await time_commits("commit 200 B", client, seconds, servers),
             await timed("linear. read", 64, 0, seconds, lambda _: read, servers),
         ]
+
+
+@asynccontextmanager
+async def connected_to_members(config: Config) -> AsyncIterator[MetaClient]:
+    """A client with the identity of the first API process."""
+    client = MetaClient(config, load_identity(config, config.api[0].name))
+    async with trio.open_nursery() as nursery:
+        await nursery.start(client.run)
+        yield client
         nursery.cancel_scope.cancel()
-    return figures

@@ -5,7 +5,6 @@ that write. At the end the member is killed.
 """
 
 import contextlib
-import logging
 import os
 import random
 import subprocess
@@ -13,7 +12,6 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-import structlog
 import trio
 
 from cluster.config import Config, load
@@ -21,6 +19,7 @@ from cluster.errors import Refused
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits
 from cluster.local.supervisor import role_command
+from cluster.log import quiet
 from cluster.process import end_with_parent
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands import AnyCommand
@@ -100,7 +99,7 @@ def main() -> None:
     config_file, operations, marks = sys.argv[1:]
     descriptor = os.open(marks, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     config = load(Path(config_file))
-    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
+    quiet()
     command = role_command("metaraft", Path(config_file), config.member[0].name)
     with subprocess.Popen(command, stderr=subprocess.DEVNULL, preexec_fn=end_with_parent()) as member:  # noqa: PLW1509, S603 - one prctl; our own module
         try:

@@ -28,23 +28,13 @@ from msgspec.structs import replace
 from cluster.config import Config, MemberConfig
 from cluster.errors import Refused
 from metaraft.backup.backup_file import check_bytes, read_manifest
-from metaraft.journal.journal import Journal
 from metaraft.protocol.feed import Gap
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.feeds import feeds_from, put_subscription, subscriptions_of
 from metaraft.rows.node_keys import forget_hosts
-from metaraft.rows.schema import (
-    LEASE_KEY,
-    STATE_KEY,
-    Kind,
-    Rows,
-    Space,
-    State,
-    prefix,
-    successor,
-)
+from metaraft.rows.schema import LEASE_KEY, STATE_KEY, Kind, Rows, Space, State, prefix, successor
 from metaraft.storage.database import ORIGIN_INDEX, Origin
-from metaraft.storage.member_folder import journal_directory, prepare
+from metaraft.storage.member_folder import open_journal, prepare
 
 REVISIONS_AHEAD = 1 << 40
 """How far revisions jump: at 30,000 mutations a second the old cluster would need a year to reach that (chosen)."""
@@ -68,13 +58,7 @@ def prepare_from(file: Path, config: Config, node: MemberConfig) -> None:
             check_bytes(file, manifest, lambda _count: None, opened.write)
 
     prepare(config, node, Origin(manifest.cluster_id, lay, reset))
-    journal = Journal.open(
-        journal_directory(config, node),
-        cluster_id=config.cluster_id,
-        slot=node.slot,
-        incarnation=node.incarnation,
-        limits=config.limits,
-    )
+    journal = open_journal(config, node)
     with contextlib.closing(journal):
         journal.reset(ORIGIN_INDEX, 0)
         journal.sync()

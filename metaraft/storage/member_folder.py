@@ -20,6 +20,14 @@ def store_directory(config: Config, node: MemberConfig) -> Path:
     return config.path(node.directory) / "store"
 
 
+def open_journal(config: Config, node: MemberConfig) -> Journal:
+    """Open the journal of a stopped member that has the incarnation of the configuration."""
+    folder = journal_directory(config, node)
+    return Journal.open(
+        folder, cluster_id=config.cluster_id, slot=node.slot, incarnation=node.incarnation, limits=config.limits
+    )
+
+
 def prepare(
     config: Config, node: MemberConfig, origin: Origin | None = None, *, incarnation: str = "", listen: str = ""
 ) -> None:
