@@ -6,7 +6,7 @@ from api.http.messages import Response
 from api.http.timestamps import iso_time
 from api.native import bucket_snapshots_schema as schema
 from api.native import descriptions
-from api.native.bodies import json_response, read_json
+from api.native.bodies import json_response
 from api.native.cursors import Cursors
 from api.native.headers import page_limit
 from api.native.listings import check_key_part, marker
@@ -14,7 +14,7 @@ from api.native.request import NativeRequest, Table
 from api.openapi.operations import described
 from api.operations.operations import Operations
 from cluster.errors import Refused
-from cluster.limits import LIST_LIMIT_MAX, Limits
+from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.bucket_snapshots import Point, Schedule, Snapshot, alias_of
 from metaraft.protocol.commands.bucket_snapshots import RemoveSnapshot, SetHistory, SetSchedules
 from metaraft.protocol.model import Bucket, Usage
@@ -24,10 +24,9 @@ from metaraft.protocol.queries.bucket_snapshots import DiffBucket, Difference
 class SnapshotHandlers:
     """Requests on the snapshots and history of a bucket."""
 
-    def __init__(self, operations: Operations, limits: Limits) -> None:
+    def __init__(self, operations: Operations) -> None:
         self._snapshots = operations.snapshots
         self._buckets = operations.buckets
-        self._limits = limits
 
     def routes(self) -> Table:
         """Their rows in the table of routes. All that can destroy a preserved version needs the same right."""
@@ -59,7 +58,7 @@ class SnapshotHandlers:
     @described("take_snapshot", body=schema.NewSnapshot, returns=schema.SnapshotEntry, status=201)
     async def take(self, request: NativeRequest) -> Response:
         """Take a snapshot: 201."""
-        new = await self._body(request, schema.NewSnapshot, '{"label": "before-cleanup"}')
+        new = await request.json(schema.NewSnapshot, 'like {"label": "before-cleanup"}')
         bucket = (await self._buckets.find(request.bucket, request.call)).bucket
         snapshot = await self._snapshots.take(request.bucket, new.label, request.call)
         return json_response(201, _entry(bucket, snapshot, Usage()))
@@ -73,7 +72,7 @@ class SnapshotHandlers:
     @described(body=schema.NewHistory)
     async def put_history(self, request: NativeRequest) -> Response:
         """Keep every state of the bucket for a time: 204. A shorter history loses its older part."""
-        new = await self._body(request, schema.NewHistory, '{"window_s": 604800}')
+        new = await request.json(schema.NewHistory, 'like {"window_s": 604800}')
         await self._snapshots.change(SetHistory(request.bucket, 1000 * new.window_s), request.call)
         return Response(204)
 
@@ -86,7 +85,7 @@ class SnapshotHandlers:
     @described(body=schema.NewSchedules)
     async def put_schedules(self, request: NativeRequest) -> Response:
         """Replace all schedules: 204. The snapshots of a removed schedule stay."""
-        new = await self._body(request, schema.NewSchedules, '{"schedules": [{"every_s": 3600, "keep": 24}]}')
+        new = await request.json(schema.NewSchedules, 'like {"schedules": [{"every_s": 3600, "keep": 24}]}')
         schedules = tuple(Schedule(1000 * one.every_s, one.keep) for one in new.schedules)
         await self._snapshots.change(SetSchedules(request.bucket, schedules), request.call)
         return Response(204)
@@ -102,12 +101,6 @@ class SnapshotHandlers:
         """The alias of a snapshot, or of a time in the history."""
         bucket, point, time_ms = await self._snapshots.locate(request.bucket, point_in(request, "at"), request.call)
         return json_response(200, schema.Alias(alias_of(bucket, point), iso_time(time_ms)))
-
-    async def _body[T](self, request: NativeRequest, shape: type[T], example: str) -> T:
-        body = await read_json(request.http, shape, self._limits.json_body_bytes_max, what=f"a value like {example}")
-        if body is None:
-            raise Refused("MalformedJSON", f"the body is empty; it must be like {example}")
-        return body
 
 
 def point_in(request: NativeRequest, name: str) -> str:

@@ -6,7 +6,7 @@ import msgspec
 
 from api.http.messages import Response
 from api.native import descriptions, schema
-from api.native.bodies import json_response, read_json, read_whole
+from api.native.bodies import json_response, read_whole
 from api.native.cursors import Cursors
 from api.native.headers import flag, page_limit
 from api.native.listings import marker
@@ -70,7 +70,7 @@ class BucketHandlers:
 
     async def _scheme(self, request: NativeRequest, what: str) -> Scheme | None:
         """The scheme in the body, if any. Raises Refused (InvalidArgument) if the disks cannot carry it."""
-        body = await read_json(request.http, NewScheme, self._limits.json_body_bytes_max, what=what) or NewScheme()
+        body = await request.maybe_json(NewScheme, what) or NewScheme()
         return await self._checked(body, request)
 
     async def _checked(self, body: NewScheme, request: NativeRequest) -> Scheme | None:
@@ -161,14 +161,9 @@ class BucketHandlers:
     @described(body=NewVersioning, returns=schema.BucketVersioning)
     async def put_versioning(self, request: NativeRequest) -> Response:
         """Enable or suspend versioning."""
-        body = await read_json(
-            request.http,
-            NewVersioning,
-            self._limits.json_body_bytes_max,
-            what="versioning, which is enabled or suspended",
+        body = await request.json(
+            NewVersioning, '{"versioning": "enabled"} or "suspended"', "versioning, which is enabled or suspended"
         )
-        if body is None:
-            raise Refused("MalformedJSON", 'the body is empty; it must be {"versioning": "enabled"} or "suspended"')
         await self._buckets.set_versioning(request.bucket, body.versioning, request.call)
         return json_response(200, schema.BucketVersioning(body.versioning))
 
@@ -182,7 +177,7 @@ class BucketHandlers:
     async def put_caching(self, request: NativeRequest) -> Response:
         """Change what caches may keep. Edges drop the responses of the bucket, even if nothing changes."""
         what = "the caching of a bucket, with the fields cache_control and edge_responses"
-        body = await read_json(request.http, NewCaching, self._limits.json_body_bytes_max, what=what) or NewCaching()
+        body = await request.maybe_json(NewCaching, what) or NewCaching()
         await self._buckets.set_caching(
             SetCaching(request.bucket, body.cache_control, body.edge_responses), request.call
         )
@@ -219,7 +214,5 @@ class BucketHandlers:
     async def put_access(self, request: NativeRequest) -> Response:
         """Change the access mode."""
         what = "an access mode, which is private, public-read or authenticated-read"
-        body = await read_json(request.http, NewAccess, self._limits.json_body_bytes_max, what=what)
-        if body is None:
-            raise Refused("MalformedJSON", 'the body is empty; it must be like {"access": "public-read"}')
+        body = await request.json(NewAccess, 'like {"access": "public-read"}', what)
         return json_response(200, await self._access.set_mode(request.bucket, body.access, request.call))

@@ -34,16 +34,7 @@ from api.operations.values import PartStored, Written, shown_version, upload_id
 from metaraft.protocol.classes import STANDARD, class_name
 from metaraft.protocol.encryption import MODE_NAMES, Encryption
 from metaraft.protocol.locks import BucketLock, Lock
-from metaraft.protocol.model import (
-    Bucket,
-    Checksum,
-    ChecksumAlgorithm,
-    Coded,
-    PartHead,
-    Replicated,
-    Scheme,
-    Upload,
-)
+from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Coded, PartHead, Replicated, Scheme, Upload
 from metaraft.protocol.queries.buckets import BucketFound
 from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ObjectFound
 from metaraft.protocol.queries.uploads import PartsListed
@@ -238,11 +229,7 @@ def _coded(scheme: Scheme) -> str | msgspec.UnsetType:
 
 
 def _copies(scheme: Scheme) -> int | None:
-    match scheme:
-        case Replicated(n):
-            return n
-        case Coded():
-            return None
+    return scheme.n if isinstance(scheme, Replicated) else None
 
 
 def upload_entry(bucket: str, upload: Upload) -> UploadEntry:

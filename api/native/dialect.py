@@ -54,6 +54,7 @@ from api.operations.transactions.transactions import Transactions
 from api.operations.values import Source, maybe_upload_id
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
+from cluster.limits import Limits
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Which
 
@@ -90,8 +91,9 @@ class NativeDialect:
     """Handles requests of the native dialect. TrilithErrors become responses."""
 
     def __init__(
-        self, authenticator: Authenticator, authorizer: Authorizer, table: Table, signed: Signed | None
+        self, authenticator: Authenticator, authorizer: Authorizer, table: Table, signed: Signed | None, limits: Limits
     ) -> None:
+        self._json_bytes_max = limits.json_body_bytes_max
         self._signed = signed
         self._authenticator = authenticator
         self._authorizer = authorizer
@@ -140,7 +142,7 @@ class NativeDialect:
         context = Context(request.client, partial(_facts, request, route.target, action, query))
         upload, part = (unquote_to_bytes(raw).decode("latin-1") for raw in (route.upload, route.part))
         label = unquote_to_bytes(route.label).decode(errors="replace") if route.label else ""
-        native = NativeRequest(request, bucket, key, upload, part, query, call, context, label)
+        native = NativeRequest(request, bucket, key, upload, part, query, call, context, self._json_bytes_max, label)
         if request.method == "PUT" and route.target in _OF_ADMINISTRATORS and principal.kind != "anonymous":
             await self._note_administrator(route.target, call, context)
         source = await self._authorize(native, route.target, action, version)
@@ -176,7 +178,8 @@ class NativeDialect:
         call = Call(
             principal, request.deadline, request.request_id, idempotency_key(request.headers), notes=request.notes
         )
-        return await methods[request.method][1](NativeRequest(request, "", "", "", "", {}, call, context))
+        native = NativeRequest(request, "", "", "", "", {}, call, context, self._json_bytes_max)
+        return await methods[request.method][1](native)
 
     def _without_route(self, request: Request, principal: Principal, methods: Iterable[str]) -> Response:
         """The OpenAPI document. Raises Refused for every other request."""
@@ -299,14 +302,14 @@ def compose_native(
     listings = ListingHandlers(operations.listing, cursors)
     objects = ObjectHandlers(operations.objects, access.authorizer, limits)
     uploads = UploadHandlers(operations, cursors, limits)
-    quotas = QuotaHandlers(operations, limits)
+    quotas = QuotaHandlers(operations)
     lifecycle = LifecycleHandlers(operations.lifecycles, access.authorizer, cursors)
     replication = ReplicationHandlers(operations.replications)
-    locks = LockHandlers(operations, access.authorizer, limits)
-    feeds = FeedHandlers(operations.feeds, access.authorizer, config.cluster_id, limits)
-    encryption = EncryptionHandlers(operations.buckets, operations.rewrites, limits)
+    locks = LockHandlers(operations, access.authorizer)
+    feeds = FeedHandlers(operations.feeds, access.authorizer, config.cluster_id)
+    encryption = EncryptionHandlers(operations.buckets, operations.rewrites)
     websites = WebsiteHandlers(operations.buckets, config)
-    snapshots = SnapshotHandlers(operations, limits)
+    snapshots = SnapshotHandlers(operations)
     diff = DiffHandler(operations, access.authorizer, cursors)
     transactions = TransactionHandler(Transactions(operations), access.authorizer, limits)
     page = ("limit", "prefix", "delimiter", "cursor")
@@ -409,4 +412,5 @@ def compose_native(
             "transactions": {"POST": ("", transactions.post, ())},
         },
         signed,
+        limits,
     )

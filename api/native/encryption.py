@@ -3,14 +3,13 @@
 from dataclasses import dataclass
 
 from api.http.messages import Response
-from api.native.bodies import json_response, read_json
+from api.native.bodies import json_response
 from api.native.request import NativeRequest
 from api.native.schema import DefaultEncryption
 from api.openapi.operations import described
 from api.operations.buckets import Buckets
 from api.operations.rewrites import Rewrites
 from cluster.errors import Refused
-from cluster.limits import Limits
 from metaraft.protocol.encryption import BucketEncryption
 
 
@@ -20,7 +19,6 @@ class EncryptionHandlers:
 
     buckets: Buckets
     rewrites: Rewrites
-    limits: Limits
 
     @described("get_encryption", returns=DefaultEncryption)
     async def get(self, request: NativeRequest) -> Response:
@@ -32,9 +30,7 @@ class EncryptionHandlers:
     async def put(self, request: NativeRequest) -> Response:
         """Replace the default encryption."""
         what = "mode, which is SSE-S3, SSE-KMS or null"
-        body = await read_json(request.http, DefaultEncryption, self.limits.json_body_bytes_max, what=what)
-        if body is None:
-            raise Refused("MalformedJSON", 'the body is empty; it must be like {"mode": "SSE-S3"}')
+        body = await request.json(DefaultEncryption, 'like {"mode": "SSE-S3"}', what)
         if body.key and body.mode != "SSE-KMS":
             raise Refused("InvalidArgument", "only the mode SSE-KMS has a key")
         await self.buckets.require_key(body.key or "", request.call)

@@ -13,13 +13,13 @@ from api.access.authorizer import Authorizer
 from api.http.messages import Response
 from api.http.timestamps import iso_time, parse_iso_ms
 from api.http.version_ids import version_id
-from api.native.bodies import json_response, read_json
+from api.native.bodies import json_response
 from api.native.request import NativeRequest
 from api.native.schema import BucketFeed, ChangeEntry, ChangePage
 from api.openapi.operations import described
 from api.operations.feeds import ORIGIN_ACTION, Feeds
 from cluster.errors import Refused
-from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX, Limits
+from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.feed import Change
 from metaraft.protocol.model import Bucket
@@ -40,11 +40,10 @@ class NewFeed(msgspec.Struct, forbid_unknown_fields=True):
 class FeedHandlers:
     """Requests on the feeds of the cluster `cluster_id`."""
 
-    def __init__(self, feeds: Feeds, authorizer: Authorizer, cluster_id: str, limits: Limits) -> None:
+    def __init__(self, feeds: Feeds, authorizer: Authorizer, cluster_id: str) -> None:
         self._feeds = feeds
         self._authorizer = authorizer
         self._cluster = blake3(cluster_id.encode()).hexdigest(4)
-        self._limits = limits
 
     @described("get_feed", returns=BucketFeed)
     async def get(self, request: NativeRequest) -> Response:
@@ -59,10 +58,7 @@ class FeedHandlers:
     @described("put_feed", body=NewFeed, returns=BucketFeed)
     async def put(self, request: NativeRequest) -> Response:
         """Switch the feed on or off."""
-        bytes_max = self._limits.json_body_bytes_max
-        body = await read_json(request.http, NewFeed, bytes_max, what="a feed, whose only field is feed")
-        if body is None:
-            raise Refused("MalformedJSON", 'the body is empty; it must be {"feed": true} or false')
+        body = await request.json(NewFeed, '{"feed": true} or false', "a feed, whose only field is feed")
         await self._feeds.switch(request.bucket, request.call, on=body.feed)
         return await self.get(request)
 

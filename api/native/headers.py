@@ -184,11 +184,6 @@ def known_parameters(query: Mapping[str, str], *names: str) -> None:
             raise Refused("InvalidArgument", f"query parameter {name[:80]!r} is not known here; allowed: {allowed}")
 
 
-def asks_bypass(query: Mapping[str, str]) -> bool:
-    """Whether a request asks to bypass a retention of the mode GOVERNANCE. Raises Refused (InvalidArgument)."""
-    return flag(query, "bypass")
-
-
 def flag(query: Mapping[str, str], name: str) -> bool:
     """A query parameter that is true or false, and false by default. Raises Refused (InvalidArgument)."""
     text = query.get(name, "false")

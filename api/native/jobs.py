@@ -1,7 +1,7 @@
 """Handlers for jobs."""
 
 from api.http.messages import Response
-from api.native.bodies import json_response, read_json
+from api.native.bodies import json_response
 from api.native.cursors import Cursors
 from api.native.jobs_schema import (
     CloneOrder,
@@ -20,18 +20,16 @@ from api.operations.bucket_snapshots import Snapshots
 from api.operations.jobs.actors import Acting
 from api.operations.jobs.jobs import Jobs
 from cluster.errors import Refused
-from cluster.limits import Limits
 from metaraft.protocol.jobs import Counts, Scope
 
 
 class JobHandlers:
     """Requests on the jobs of a bucket."""
 
-    def __init__(self, jobs: Jobs, snapshots: Snapshots, cursors: Cursors, limits: Limits) -> None:
+    def __init__(self, jobs: Jobs, snapshots: Snapshots, cursors: Cursors) -> None:
         self._jobs = jobs
         self._snapshots = snapshots
         self._cursors = cursors
-        self._limits = limits
 
     def routes(self) -> Table:
         """Their rows in the table of routes. The handlers authorize each request, when they know its prefix."""
@@ -74,9 +72,7 @@ class JobHandlers:
         """The scope that the body orders, if the caller may read it."""
         what, bucket = "a job, whose kind is restore, clone or rename", request.bucket
         order: JobOrder | None
-        order = await read_json(request.http, JobOrder, self._limits.json_body_bytes_max, what=what)  # type: ignore[arg-type]
-        if order is None:
-            raise Refused("MalformedJSON", 'the body is empty; it must be like {"kind": "restore", "to": "monday"}')
+        order = await request.json(JobOrder, 'like {"kind": "restore", "to": "monday"}', what)  # type: ignore[arg-type]
         reads_snapshots = not isinstance(order, RenameOrder)
         await self._jobs.require_source(bucket, order.prefix, _acting(request), reads_snapshots=reads_snapshots)
         match order:

@@ -10,13 +10,12 @@ from api.access.principal import Context
 from api.http.messages import Response
 from api.http.timestamps import parse_iso_ms
 from api.native import descriptions, schema
-from api.native.bodies import json_response, read_json, version_headers
-from api.native.headers import asks_bypass, named_version
+from api.native.bodies import json_response, version_headers
+from api.native.headers import flag, named_version
 from api.native.request import NativeRequest
 from api.openapi.operations import described
 from api.operations.operations import Operations
 from cluster.errors import Refused
-from cluster.limits import Limits
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.locks import BucketLock, DefaultRetention, Lock, Mode, Retention
 
@@ -45,11 +44,10 @@ class NewRetention(msgspec.Struct, forbid_unknown_fields=True):
 class LockHandlers:
     """Requests on object lock. Those on a version are authorized here, because policies may depend on the body."""
 
-    def __init__(self, operations: Operations, authorizer: Authorizer, limits: Limits) -> None:
+    def __init__(self, operations: Operations, authorizer: Authorizer) -> None:
         self._buckets = operations.buckets
         self._objects = operations.objects
         self._authorizer = authorizer
-        self._limits = limits
 
     @described("get_lock", returns=schema.ObjectLock)
     async def get(self, request: NativeRequest) -> Response:
@@ -60,7 +58,7 @@ class LockHandlers:
     @described("put_lock", body=NewLock, returns=schema.ObjectLock)
     async def put(self, request: NativeRequest) -> Response:
         """Enable object lock, and replace the default retention."""
-        new = (await self._body(request, NewLock, '{"default": {"mode": "GOVERNANCE", "days": 30}}')).default
+        new = (await request.json(NewLock, 'like {"default": {"mode": "GOVERNANCE", "days": 30}}')).default
         default = None if new is None else DefaultRetention(new.mode, new.days, new.years)
         if default is not None and (reason := default.invalid()) is not None:
             raise Refused("InvalidRetentionPeriod", reason)
@@ -70,7 +68,7 @@ class LockHandlers:
     @described(body=NewRetention)
     async def put_retention(self, request: NativeRequest) -> Response:
         """Set the retention of a version: 204."""
-        new = await self._body(request, NewRetention, '{"mode": "GOVERNANCE", "until": "2040-01-31T00:00:00Z"}')
+        new = await request.json(NewRetention, 'like {"mode": "GOVERNANCE", "until": "2040-01-31T00:00:00Z"}')
         until_ms = parse_iso_ms(new.until)
         if until_ms is None or until_ms <= time.time() * 1000:
             raise Refused("InvalidArgument", f"until is {new.until[:40]!r}; it must be a future time in ISO 8601")
@@ -83,7 +81,7 @@ class LockHandlers:
 
     async def _set_retention(self, request: NativeRequest, retention: Retention | None) -> Response:
         name, context = await self._authorize(request, "s3:PutObjectRetention", Lock(retention))
-        bypass = asks_bypass(request.query) and await may_bypass(self._authorizer, name, request.call, context)
+        bypass = flag(request.query, "bypass") and await may_bypass(self._authorizer, name, request.call, context)
         version_id = await self._objects.set_retention(name, retention, request.call, bypass=bypass)
         return Response(204, tuple(version_headers(version_id)))
 
@@ -106,9 +104,3 @@ class LockHandlers:
         context = request.context.with_facts(lock_facts(lock, time.time()))
         await self._authorizer.require(action, name.bucket, name.key, request.call, context, name.which)
         return name, context
-
-    async def _body[T](self, request: NativeRequest, shape: type[T], example: str) -> T:
-        body = await read_json(request.http, shape, self._limits.json_body_bytes_max, what=f"a value like {example}")
-        if body is None:
-            raise Refused("MalformedJSON", f"the body is empty; it must be like {example}")
-        return body

@@ -5,12 +5,7 @@ from functools import partial
 from api.access.authorizer import Authorizer
 from api.access.locks import may_bypass, sees_whole_lock, visible_lock
 from api.access.sharing import WITH_304, with_cache_headers
-from api.encryption.headers import (
-    SOURCE_CUSTOMER,
-    encryption_headers,
-    parse_choice,
-    parse_customer_key,
-)
+from api.encryption.headers import SOURCE_CUSTOMER, encryption_headers, parse_choice, parse_customer_key
 from api.http.conditions import (
     CONDITION_HEADERS,
     decide_read,
@@ -28,11 +23,11 @@ from api.native.bodies import json_response, refuse_body, version_headers, writt
 from api.native.headers import (
     COPY_SOURCE,
     METADATA_PREFIX,
-    asks_bypass,
     body_size,
     copied,
     description,
     expected_digests,
+    flag,
     named_version,
     replaces_metadata,
 )
@@ -184,7 +179,7 @@ class ObjectHandlers:
         """Delete the object, or create a delete marker if the bucket has versions; delete `?version=ID` permanently.
         204, also if there was none."""
         name, call = ObjectName(request.bucket, request.key, named_version(request.query)), request.call
-        asks = asks_bypass(request.query) and name.which is not None
+        asks = flag(request.query, "bypass") and name.which is not None
         bypass = asks and await may_bypass(self._authorizer, name, call, request.context)
         deleted = await self._objects.delete(
             name.bucket, name.key, parse_conditions(request.headers), call, version=name.which, bypass=bypass

@@ -4,12 +4,10 @@ from msgspec import UNSET, UnsetType
 
 from api.http.messages import Response
 from api.native import descriptions, schema
-from api.native.bodies import json_response, read_json
+from api.native.bodies import json_response
 from api.native.request import NativeRequest
 from api.openapi.operations import described
 from api.operations.operations import Operations
-from cluster.errors import Refused
-from cluster.limits import Limits
 from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.quotas import UNLIMITED, QuotaKind
 
@@ -17,10 +15,9 @@ from metaraft.protocol.quotas import UNLIMITED, QuotaKind
 class QuotaHandlers:
     """Requests on the quota of a bucket."""
 
-    def __init__(self, operations: Operations, limits: Limits) -> None:
+    def __init__(self, operations: Operations) -> None:
         self._buckets = operations.buckets
         self._quotas = operations.quotas
-        self._limits = limits
 
     @described("get_quota", returns=schema.QuotaList)
     async def get(self, request: NativeRequest) -> Response:
@@ -33,9 +30,7 @@ class QuotaHandlers:
     async def put(self, request: NativeRequest) -> Response:
         """Change the limits that the body names."""
         what = "a quota, whose bytes_max and objects_max are numbers above 0, or null"
-        body = await read_json(request.http, schema.QuotaChange, self._limits.json_body_bytes_max, what=what)
-        if body is None:
-            raise Refused("MalformedJSON", 'the body is empty; it must be like {"bytes_max": 1073741824}')
+        body = await request.json(schema.QuotaChange, 'like {"bytes_max": 1073741824}', what)
         await self._quotas.set(quota_command("bucket", request.bucket, body), request.call)
         return await self.get(request)
 

@@ -6,7 +6,9 @@ from dataclasses import dataclass
 from api.access.call import Call
 from api.access.principal import Context
 from api.http.messages import Request, Response
+from api.native.bodies import read_json
 from api.native.routes import Target
+from cluster.errors import Refused
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,12 +24,24 @@ class NativeRequest:
     query: Mapping[str, str]
     call: Call
     context: Context
+    json_bytes_max: int
     label: str = ""
 
     @property
     def headers(self) -> Mapping[str, str]:
         """The headers by lower-case name."""
         return self.http.headers
+
+    async def maybe_json[T](self, shape: type[T], what: str) -> T | None:
+        """The body, as `read_json` returns it."""
+        return await read_json(self.http, shape, self.json_bytes_max, what=what)
+
+    async def json[T](self, shape: type[T], must_be: str, what: str = "") -> T:
+        """The same for a body that is required. The refusal of an empty one says what it `must_be`."""
+        body = await self.maybe_json(shape, what or f"a value {must_be}")
+        if body is None:
+            raise Refused("MalformedJSON", f"the body is empty; it must be {must_be}")
+        return body
 
 
 type Handler = Callable[[NativeRequest], Awaitable[Response]]

@@ -3,13 +3,12 @@
 import msgspec
 
 from api.http.messages import Response
-from api.native.bodies import json_response, read_json
+from api.native.bodies import json_response
 from api.native.request import NativeRequest
 from api.openapi.operations import described
 from api.operations.buckets import Buckets
 from api.operations.settings.website import WEBSITE, Website, checked, hosts_of
 from cluster.config import Config
-from cluster.errors import Refused
 
 
 class WebsiteReport(msgspec.Struct, frozen=True):
@@ -34,9 +33,7 @@ class WebsiteHandlers:
     @described("put_website", body=Website, returns=WebsiteReport)
     async def put(self, request: NativeRequest) -> Response:
         """Replace the website."""
-        body = await read_json(request.http, Website, self._config.limits.json_body_bytes_max, what="a website")
-        if body is None:
-            raise Refused("MalformedJSON", 'the body is empty; it must be like {"index": "index.html"}')
+        body = await request.json(Website, 'like {"index": "index.html"}', "a website")
         await WEBSITE.put(self._buckets, request.bucket, checked(body), request.call)
         return self._report(request, body)
 
