@@ -3,26 +3,21 @@
 from collections import Counter
 from collections.abc import Iterator
 
-import msgspec
-
 from metaraft.protocol.bucket_snapshots import Snapshot
 from metaraft.protocol.model import Bucket, DeleteMarker, Usage, Version
 from metaraft.rows.bucket_snapshots.snapshots import is_shown, labeled, snapshots_of, span_of
 from metaraft.rows.bucket_snapshots.timeline import Timeline, timeline_of
 from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES, decode_usage, listing_key, preserved_usage_key
-from metaraft.rows.lookups import decode_bucket
+from metaraft.rows.lookups import decode_bucket, decode_version, rows_below
 from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, Reader, bucket_key, prefix, space_key, successor
 
 _KINDS = (Kind.PAST, Kind.FORMER, Kind.ENDED, Kind.SNAPSHOT, Kind.LABEL, Kind.KEPT, Kind.TICK, Kind.TIMELINE)
 
-_decode_version = msgspec.msgpack.Decoder(Version).decode
-
 
 def wrong_snapshot_rows(rows: Reader, space: int) -> Iterator[str]:
     """A line for each fault in the snapshots and history of a bucket."""
-    with_rows = {bucket_id for kind in _KINDS for bucket_id in _bucket_ids(rows, space, kind)}
-    start = space_key(space, Kind.BUCKET)
-    for _, value in rows.scan(start, successor(start)):
+    with_rows = {bucket_id for kind in _KINDS for bucket_id in buckets_with(rows, space, kind)}
+    for _, value in rows_below(rows, space_key(space, Kind.BUCKET)):
         bucket = decode_bucket(value)
         if bucket.snapshot or bucket.history_ms or bucket.bucket_id in with_rows:
             with_rows.discard(bucket.bucket_id)
@@ -30,7 +25,8 @@ def wrong_snapshot_rows(rows: Reader, space: int) -> Iterator[str]:
     yield from (f"rows of snapshots of the deleted bucket {bucket_id} are left over" for bucket_id in sorted(with_rows))
 
 
-def _bucket_ids(rows: Reader, space: int, kind: Kind) -> Iterator[int]:
+def buckets_with(rows: Reader, space: int, kind: Kind) -> Iterator[int]:
+    """The ids of the buckets that have rows of this kind. Costs one seek for each."""
     position = start = space_key(space, kind)
     while (row := rows.first(position, successor(start))) is not None:
         yield int.from_bytes(row[0][len(start) : VERSION_HEAD_BYTES])
@@ -86,12 +82,11 @@ def _is_pending(timeline: Timeline, ended: int) -> bool:
 def _ended_rows(rows: Reader, bucket: Bucket) -> Iterator[tuple[bytes, int, Version | None]]:
     """The key and the end of each PAST row and FORMER row, and the version of a PAST row."""
     for row_key, value in _scan(rows, bucket, Kind.PAST):
-        version = _decode_version(value)
+        version = decode_version(value)
         yield row_key, version.ended, version
     for row_key, _ in _scan(rows, bucket, Kind.FORMER):
         yield row_key, int.from_bytes(row_key[-REVISION_BYTES:]), None
 
 
 def _scan(rows: Reader, bucket: Bucket, kind: Kind) -> Iterator[tuple[bytes, bytes]]:
-    start = bucket_key(bucket.space, bucket.bucket_id, kind)
-    return rows.scan(start, successor(start))
+    return rows_below(rows, bucket_key(bucket.space, bucket.bucket_id, kind))

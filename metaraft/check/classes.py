@@ -4,14 +4,10 @@ from collections import Counter
 from collections.abc import Iterator
 from itertools import chain
 
-import msgspec
-
-from metaraft.protocol.model import StorageClass, Upload, Version
+from metaraft.protocol.model import StorageClass
 from metaraft.rows.classes import all_classes
-from metaraft.rows.schema import Kind, Reader, space_key, successor
-
-_decode_version = msgspec.msgpack.Decoder(Version).decode
-_decode_upload = msgspec.msgpack.Decoder(Upload).decode
+from metaraft.rows.lookups import decode_upload, decode_version, rows_below
+from metaraft.rows.schema import Kind, Reader, space_key
 
 
 def wrong_classes(rows: Reader, space: int) -> Iterator[str]:
@@ -20,15 +16,11 @@ def wrong_classes(rows: Reader, space: int) -> Iterator[str]:
     if not defined:  # spares clusters without classes a pass over all versions
         return
     size, objects, uploads = (Counter[StorageClass | None]() for _ in range(3))
-    for value in chain(_values(rows, space_key(space, Kind.VERSION)), _values(rows, space_key(space, Kind.PAST))):
-        version = _decode_version(value)
+    for _, value in chain(*(rows_below(rows, space_key(space, kind)) for kind in (Kind.VERSION, Kind.PAST))):
+        version = decode_version(value)
         size[version.storage_class] += version.size
         objects[version.storage_class] += 1
-    uploads.update(_decode_upload(value).storage_class for value in _values(rows, space_key(space, Kind.UPLOAD)))
+    uploads.update(decode_upload(value).storage_class for _, value in rows_below(rows, space_key(space, Kind.UPLOAD)))
     for one in filter(None, dict.fromkeys((*defined, *objects, *uploads))):
         if (found := (size[one], objects[one], uploads[one])) != defined.get(one):
             yield f"the class {one.name} has (bytes, versions, uploads) {found}, but counts {defined.get(one)}"
-
-
-def _values(rows: Reader, start: bytes) -> Iterator[bytes]:
-    return (value for _, value in rows.scan(start, successor(start)))

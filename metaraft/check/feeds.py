@@ -2,36 +2,29 @@
 
 from collections.abc import Iterator
 
+from metaraft.check.bucket_snapshots import buckets_with
 from metaraft.protocol.feed import Feed
 from metaraft.rows.feeds import changes_after, decode_change, feeds_from, subscriptions_of
-from metaraft.rows.lookups import decode_bucket
-from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, Reader, bucket_key, space_key, successor
+from metaraft.rows.lookups import decode_bucket, rows_below
+from metaraft.rows.schema import Kind, Reader, space_key
 
 
 def wrong_feed_rows(rows: Reader, space: int) -> Iterator[str]:
     """What is wrong with the rows of feeds, by the rules in `metaraft.state.feed`."""
     feeds = {feed.bucket_id: feed for feed in feeds_from(rows, space)}
     start = space_key(space, Kind.BUCKET)
-    buckets = {(row := decode_bucket(value)).bucket_id: row.feed for _, value in rows.scan(start, successor(start))}
+    buckets = {(row := decode_bucket(value)).bucket_id: row.feed for _, value in rows_below(rows, start)}
     for bucket_id in sorted(feeds.keys() | {bucket_id for bucket_id, on in buckets.items() if on}):
         expected = "deleted" if bucket_id not in buckets else "on" if buckets[bucket_id] else "off"
         state = feeds[bucket_id].state if bucket_id in feeds else "missing"
         if state != expected and (state, expected) != ("off", "deleted"):
             yield f"the feed of bucket {bucket_id} is {state}, not {expected}"
     for kind in (Kind.CHANGE, Kind.SUBSCRIPTION):
-        for bucket_id in _buckets_with(rows, space, kind):
+        for bucket_id in buckets_with(rows, space, kind):
             if bucket_id not in feeds:
                 yield f"the {kind.name} rows of bucket {bucket_id} are left over"
     for feed in feeds.values():
         yield from (f"the feed of bucket {feed.bucket_id} {fault}" for fault in _faults(rows, space, feed))
-
-
-def _buckets_with(rows: Reader, space: int, kind: Kind) -> Iterator[int]:
-    start = position = space_key(space, kind)
-    while (row := rows.first(position, successor(start))) is not None:
-        bucket_id = int.from_bytes(row[0][len(start) : VERSION_HEAD_BYTES])
-        yield bucket_id
-        position = successor(bucket_key(space, bucket_id, kind))
 
 
 def _faults(rows: Reader, space: int, feed: Feed) -> Iterator[str]:

@@ -29,7 +29,8 @@ from metaraft.rows.access import (
     use_key,
 )
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.schema import Kind, Reader, prefix, successor, user_email_key, user_id_key, user_keys_key
+from metaraft.rows.lookups import rows_below
+from metaraft.rows.schema import Kind, Reader, prefix, user_email_key, user_id_key, user_keys_key
 
 _ENTITIES: dict[Kind, Callable[[bytes], AnyEntity]] = {
     Kind.USER: decode_user,
@@ -49,17 +50,12 @@ def wrong_access_rows(rows: Reader) -> Iterator[str]:
     """Describes each row that is missing, wrong, or belongs to nothing."""
     expected = _Expected()
     for kind, decode in _ENTITIES.items():
-        for _, value in _scan(rows, kind):
+        for _, value in rows_below(rows, prefix(kind)):
             expected.add(decode(value))
-    for _, value in _scan(rows, Kind.ACCESS_KEY):
+    for _, value in rows_below(rows, prefix(Kind.ACCESS_KEY)):
         key = decode_access_key(value)
         expected.rows[user_keys_key(key.user) + key.access_key.encode()] = b""
     yield from expected.differences(rows)
-
-
-def _scan(rows: Reader, kind: Kind) -> Iterator[tuple[bytes, bytes]]:
-    start = prefix(kind)
-    return rows.scan(start, successor(start))
 
 
 class _Expected:
@@ -110,16 +106,16 @@ class _Expected:
     def differences(self, rows: Reader) -> Iterator[str]:
         """Describe each difference between the stored rows and the expected rows."""
         self.rows |= {account_key(account): encode_row(counts) for account, counts in self._accounts.items()}
-        stored = {key: value for kind in _NAMES for key, value in _scan(rows, kind)}
+        stored = {key: value for kind in _NAMES for key, value in rows_below(rows, prefix(kind))}
         for key in sorted(stored.keys() | self.rows.keys()):
             found, right = stored.get(key), self.rows.get(key)
             if found != right and not (right is None and key[0] == Kind.USER_ID and found == _REMOVED):
                 what = "is missing" if found is None else "is wrong" if right is not None else "belongs to nothing"
                 yield _describe(key, what)
-        documents = {key for key, _ in _scan(rows, Kind.POLICY_DOCUMENT)}
+        documents = {key for key, _ in rows_below(rows, prefix(Kind.POLICY_DOCUMENT))}
         for key in sorted(documents ^ self._documents):
             yield _describe(key, "belongs to nothing" if key in documents else "is missing")
-        for key, _ in _scan(rows, Kind.INLINE_POLICY):
+        for key, _ in rows_below(rows, prefix(Kind.INLINE_POLICY)):
             if key[: key.index(b"\x00", 1) + 1] not in self._inline:
                 yield _describe(key, "belongs to nothing")
         for policy in self._policies:

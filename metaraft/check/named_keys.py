@@ -6,21 +6,16 @@ Pure reads of a snapshot.
 from collections import Counter
 from collections.abc import Iterator
 
-import msgspec
-
 from metaraft.protocol.check import KeyFindings, Keyless
 from metaraft.protocol.model import Upload, Version
-from metaraft.rows.lookups import decode_bucket
+from metaraft.rows.lookups import decode_bucket, decode_upload, decode_version, rows_below
 from metaraft.rows.named_keys import ENCRYPTABLE, listed_keys
-from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, Reader, space_key, successor
+from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, Reader, space_key
 
 KEYLESS_NAMED_MAX = 100_000
 """The most versions and uploads that the result lists (chosen)."""
 
 _COUNTS = ("versions", "uploads", "held", "retained")
-
-_decode_version = msgspec.msgpack.Decoder(Version).decode
-_decode_upload = msgspec.msgpack.Decoder(Upload).decode
 
 
 def compare_key_uses(rows: Reader, space: int) -> KeyFindings:
@@ -52,9 +47,8 @@ def compare_key_uses(rows: Reader, space: int) -> KeyFindings:
 
 def _encryptable(rows: Reader, space: int) -> Iterator[tuple[bytes, Version | Upload]]:
     for kind in ENCRYPTABLE:
-        start = space_key(space, kind)
-        for row_key, value in rows.scan(start, successor(start)):
-            yield row_key, _decode_upload(value) if kind == Kind.UPLOAD else _decode_version(value)
+        for row_key, value in rows_below(rows, space_key(space, kind)):
+            yield row_key, decode_upload(value) if kind == Kind.UPLOAD else decode_version(value)
 
 
 def _counted_as(row: Version | Upload, until_ms: int) -> Iterator[str]:

@@ -14,8 +14,6 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import batched, chain
 
-import msgspec
-
 from metaraft.check.bucket_snapshots import wrong_snapshot_rows
 from metaraft.check.classes import wrong_classes
 from metaraft.check.feeds import wrong_feed_rows
@@ -25,19 +23,27 @@ from metaraft.check.replication import wrong_backlogs
 from metaraft.check.rewrites import wrong_rewrites
 from metaraft.protocol.check import ChunkCount, UsageCount, WrongCounters
 from metaraft.protocol.model import DEFAULT_SPACE, DeleteMarker, Part, Parts, Usage, Version
-from metaraft.rows.lookups import decode_bucket, decode_chunk, decode_part_chunks, decode_part_head, decode_stripe
+from metaraft.rows.lookups import (
+    decode_bucket,
+    decode_chunk,
+    decode_part_chunks,
+    decode_part_head,
+    decode_stripe,
+    decode_trash,
+    decode_usage,
+    decode_version,
+    rows_below,
+)
 from metaraft.rows.quotas import wrong_quotas
 from metaraft.rows.schema import (
     SCHEME_BYTES,
     VERSION_HEAD_BYTES,
     Kind,
     Reader,
-    Trash,
     owner_key,
     parse_scheme,
     scheme_bytes,
     space_key,
-    successor,
 )
 
 NAMED_MAX = 100_000
@@ -49,10 +55,6 @@ _AT_ONCE_MAX = 1_000_000
 _GROUP_BYTES = SCHEME_BYTES + 2
 _WEIGHT_BYTES = 8
 _SPACE_BYTES = len(space_key(0))
-
-_decode_version = msgspec.msgpack.Decoder(Version).decode
-_decode_trash = msgspec.msgpack.Decoder(Trash).decode
-_decode_usage = msgspec.msgpack.Decoder(Usage).decode
 
 
 def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
@@ -84,12 +86,10 @@ def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
 
 
 def _wrong_lifecycle_rows(rows: Reader, space: int) -> Iterator[str]:
-    start = space_key(space, Kind.BUCKET)
-    buckets = (decode_bucket(value) for _, value in rows.scan(start, successor(start)))
+    buckets = (decode_bucket(value) for _, value in rows_below(rows, space_key(space, Kind.BUCKET)))
     expected = {bucket.bucket_id for bucket in buckets if bucket.lifecycle}
     for kind in (Kind.LIFECYCLE_RULES, Kind.LIFECYCLE_SCAN):
-        start = space_key(space, kind)
-        found = {int.from_bytes(key[_SPACE_BYTES:]) for key, _ in rows.scan(start, successor(start))}
+        found = {int.from_bytes(key[_SPACE_BYTES:]) for key, _ in rows_below(rows, space_key(space, kind))}
         for bucket_id in sorted(expected ^ found):
             yield f"the {kind.name} row of bucket {bucket_id} is {'left over' if bucket_id in found else 'missing'}"
 
@@ -112,8 +112,7 @@ def _count_each(rows: Reader, space: int, groups: frozenset[bytes]) -> Iterator[
 
 
 def _scan(rows: Reader, space: int, kind: Kind) -> Iterator[tuple[bytes, bytes]]:
-    start = space_key(space, kind)
-    return rows.scan(start, successor(start))
+    return rows_below(rows, space_key(space, kind))
 
 
 def _counts(rows: Reader, space: int) -> Iterator[tuple[bytes, int]]:
@@ -127,7 +126,7 @@ def _counts(rows: Reader, space: int) -> Iterator[tuple[bytes, int]]:
 def _references(rows: Reader, space: int, usage: "_UsageSums | None" = None) -> Iterator[bytes]:
     """Scheme and id of the chunk of each reference. The versions are added to `usage`."""
     for key, value in chain(_scan(rows, space, Kind.VERSION), _scan(rows, space, Kind.PAST)):
-        version = _decode_version(value)
+        version = decode_version(value)
         if usage is not None and key[0] == Kind.VERSION:
             usage.add(key, version)
         if isinstance(version.body, Parts):
@@ -137,7 +136,7 @@ def _references(rows: Reader, space: int, usage: "_UsageSums | None" = None) -> 
         for fragment_id in stripe.fragments if stripe.count else ():
             yield key[_SPACE_BYTES:][:SCHEME_BYTES] + fragment_id
     for _, value in _scan(rows, space, Kind.TRASH):
-        yield from _chunks(_decode_trash(value).parts)
+        yield from _chunks(decode_trash(value).parts)
     for key, value in _scan(rows, space, Kind.PART_CHUNKS):
         head = rows.get(bytes([Kind.PART]) + key[1:])
         assert head is not None, "a part's references have a head"
@@ -175,7 +174,7 @@ class _UsageSums:
                 sizes[row_key] += size
                 objects[row_key] += count
         kinds = (Kind.BUCKET_USAGE, Kind.OWNER_USAGE)
-        stored = {key: _decode_usage(value) for kind in kinds for key, value in _scan(rows, space, kind)}
+        stored = {key: decode_usage(value) for kind in kinds for key, value in _scan(rows, space, kind)}
         for key in sorted(stored.keys() | objects.keys()):
             found, kept = Usage(sizes[key], objects[key]), stored.get(key, Usage())
             if found == kept:

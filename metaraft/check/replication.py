@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 
 from metaraft.rows import replication as stored
-from metaraft.rows.schema import Reader, successor, version_key, versions_key
+from metaraft.rows.lookups import rows_below
+from metaraft.rows.schema import Reader, version_key, versions_key
 
 
 def wrong_backlogs(rows: Reader, space: int) -> Iterator[str]:
@@ -13,7 +14,7 @@ def wrong_backlogs(rows: Reader, space: int) -> Iterator[str]:
             continue
         start = stored.backlog_key(space, link.link_id, b"k")
         waiting = size = failed = stray = 0
-        for _, value in rows.scan(start, successor(start)):
+        for _, value in rows_below(rows, start):
             one = stored.decode_waiting(value)
             waiting, size, failed = waiting + 1, size + one.size, failed + one.failed
             version = version_key(versions_key(space, link.bucket_id, one.key.encode()), one.revision)

@@ -186,7 +186,7 @@ def _span(view: View, prefix: bytes, delimiter: bytes, marker: bytes, revision: 
 
 def diff_bucket(rows: Reader, bucket: Bucket, query: DiffBucket, rows_max: int) -> DiffFound | Failed:
     """The page that `query` requests. Each key costs up to four rows: one of each kind in each view."""
-    old, new = (_view(rows, bucket, point) for point in (query.old, query.new))
+    old, new = (view_at(rows, bucket, point) for point in (query.old, query.new))
     if isinstance(old, Failed):
         return old
     if isinstance(new, Failed):
@@ -208,7 +208,7 @@ def diff_bucket(rows: Reader, bucket: Bucket, query: DiffBucket, rows_max: int) 
     return DiffFound(bucket, tuple(found), None if next(keys, None) is None else after.decode())
 
 
-def _view(rows: Reader, bucket: Bucket, point: Point | None) -> View | Failed:
+def view_at(rows: Reader, bucket: Bucket, point: Point | None) -> View | Failed:
     revision = None if point is None else revision_at(rows, bucket, point)
     return revision if isinstance(revision, Failed) else View(rows, bucket, revision)
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from metaraft.protocol.model import Assembled, Chunk, ChunkRef, Coded, Parts, Scheme, Stripe, Version
+from metaraft.protocol.model import Assembled, Chunk, ChunkRef, Coded, Parts, Scheme, Stripe
 from metaraft.protocol.queries.chunks import (
     ChunksFound,
     FindChunks,
@@ -27,10 +27,11 @@ from metaraft.rows.lookups import (
     chunk_schemes,
     decode_bucket,
     decode_chunk,
-    decode_part_chunks,
-    decode_part_head,
     decode_stripe,
+    decode_version,
+    find_part,
     listed_stripe,
+    rows_below,
 )
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
@@ -44,7 +45,6 @@ from metaraft.rows.schema import (
     chunk_key,
     invalid_key,
     parse_scheme,
-    part_key,
     part_number,
     parts_key,
     space_key,
@@ -68,7 +68,6 @@ _CURSOR_BYTES_MAX = 2048
 
 _WITH_PARTS = (Kind.VERSION, Kind.UPLOAD, Kind.PAST)
 
-_decode_version = msgspec.msgpack.Decoder(Version).decode
 
 type _Part = tuple[Scheme, tuple[ChunkRef, ...]]
 
@@ -220,10 +219,9 @@ def _parts(rows: Reader, space: int, key: bytes, value: bytes, skip: int) -> tup
     if key[0] == Kind.UPLOAD:
         name, upload_id = key[VERSION_HEAD_BYTES:-_UPLOAD_TAIL_BYTES], key[-UPLOAD_ID_BYTES:]
         head = Reference(bucket.name, name.decode(), 0, False, upload_id, bucket.scheme, ())
-        start = parts_key(space, upload_id)
-        numbers = [part_number(part) for part, _ in rows.scan(start, successor(start))]
+        numbers = [part_number(part) for part, _ in rows_below(rows, parts_key(space, upload_id))]
         return head, _read_parts(rows, space, upload_id, numbers[skip:])
-    version = _decode_version(value)
+    version = decode_version(value)
     name = key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]
     head = Reference(
         bucket.name, name.decode(), version.revision, version.null, b"", bucket.scheme, (), bool(version.ended)
@@ -239,11 +237,9 @@ def _parts(rows: Reader, space: int, key: bytes, value: bytes, skip: int) -> tup
 
 def _read_parts(rows: Reader, space: int, upload_id: bytes, numbers: list[int]) -> Iterator[_Part]:
     for number in numbers:
-        head = rows.get(part_key(space, upload_id, number))
-        chunks = rows.get(part_key(space, upload_id, number, Kind.PART_CHUNKS))
-        assert head is not None, "the parts of a version or upload have rows"
-        assert chunks is not None, "a part has a row of references, though it may be empty"
-        yield decode_part_head(head).scheme, decode_part_chunks(chunks)
+        part = find_part(rows, space, upload_id, number)
+        assert part is not None, "the parts of a version or upload have rows"
+        yield part.scheme, part.chunks
 
 
 def _ids(chunks: tuple[ChunkRef, ...]) -> tuple[bytes, ...]:

@@ -62,18 +62,19 @@ from metaraft.rows.lookups import (
     decode_bucket,
     decode_chunk,
     decode_name,
+    decode_space,
+    decode_usage,
     disks_of,
     find_bucket,
     is_converting,
+    rows_below,
+    state_of,
 )
 from metaraft.rows.rewrites import find_progress
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
-    STATE_KEY,
     Kind,
     Reader,
-    Space,
-    State,
     bucket_key,
     chunk_key,
     name_key,
@@ -88,11 +89,8 @@ _SPACES = range(1 << 32)
 
 encode = msgspec.msgpack.Encoder().encode
 _decode_request = msgspec.msgpack.Decoder(queries.QueryRequest).decode
-_decode_space = msgspec.msgpack.Decoder(Space).decode
 _decode_repair = msgspec.msgpack.Decoder(RepairProgress).decode
 _decode_under_replicated = msgspec.msgpack.Decoder(UnderReplicated).decode
-_decode_usage = msgspec.msgpack.Decoder(Usage).decode
-_decode_state = msgspec.msgpack.Decoder(State).decode
 
 type _Found = QueryResult | StoredObjectFound
 
@@ -127,7 +125,7 @@ def run_query(rows: Reader, encoded: bytes, rows_max: int) -> Answer:
 
 def _usage(rows: Reader, bucket: Bucket) -> Usage:
     row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE))
-    return Usage() if row is None else _decode_usage(row)
+    return Usage() if row is None else decode_usage(row)
 
 
 def _get_bucket(rows: Reader, space: int, query: queries.buckets.GetBucket, _rows_max: int) -> QueryResult:
@@ -149,13 +147,12 @@ def _get_usage(rows: Reader, space: int, query: queries.buckets.GetUsage, rows_m
         return bucket if isinstance(bucket, Failed) else queries.buckets.UsageFound(_usage(rows, bucket))
     size, objects = 0, 0
     owners = space_key(space, Kind.OWNER_USAGE)
-    for rows_read, (_, value) in enumerate(rows.scan(owners, successor(owners))):
+    for rows_read, (_, value) in enumerate(rows_below(rows, owners)):
         if rows_read == rows_max:
             return refused("TooManyOwners", f"more than {rows_max} accounts own objects")
-        usage = _decode_usage(value)
+        usage = decode_usage(value)
         size, objects = size + usage.bytes, objects + usage.objects
-    state = rows.get(STATE_KEY)
-    return queries.buckets.UsageFound(Usage(size, objects), 0 if state is None else _decode_state(state).buckets)
+    return queries.buckets.UsageFound(Usage(size, objects), state_of(rows).buckets)
 
 
 def _get_bucket_setting(
@@ -199,10 +196,10 @@ def _get_space(rows: Reader, space: int, query: queries.chunks.GetSpace, _rows_m
     row = rows.get(space_key(space))
     if row is None:
         return _no_such_space(space)
-    found = _decode_space(row)
+    found = decode_space(row)
     count = rows.get(space_key(space, Kind.UNDER_REPLICATED))
     repair = rows.get(space_key(space, Kind.REPAIR))
-    state = State() if (stored := rows.get(STATE_KEY)) is None else _decode_state(stored)
+    state = state_of(rows)
     version = state.host_changes + 1 if state.level >= 3 and query.known_disks is not None else 0
     conversions = space_key(space, Kind.CONVERSION)
     return queries.chunks.SpaceFound(
@@ -246,7 +243,7 @@ def _find_orphans(rows: Reader, space: int, query: queries.chunks.FindOrphans, r
             holders = {disk_id for chunk in referenced.values() for disk_id in chunk.holders}
             copies = max(1 if chunk.stripe else parse_scheme(scheme).disks for scheme, chunk in referenced.items())
             needed[chunk_id] = copies, tuple(sorted(holders))
-    return queries.chunks.OrphansFound(tuple(orphans), _decode_space(row).horizon, needed, tuple(known))
+    return queries.chunks.OrphansFound(tuple(orphans), decode_space(row).horizon, needed, tuple(known))
 
 
 def _in_bucket(

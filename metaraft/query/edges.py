@@ -5,10 +5,10 @@ from itertools import islice
 
 from metaraft.protocol.feed import Feed
 from metaraft.protocol.queries.edges import EdgesFound, EvictionsFound, ListEdges, ReadEvictions, Tag, cache_tag
-from metaraft.query.feeds import date_ms, newest_revision
+from metaraft.query.feeds import newest_revision
 from metaraft.rows.edges import all_edges, find_edge
 from metaraft.rows.feeds import changed_feeds_of, changes_after, decode_change, feed_of, feeds_from
-from metaraft.rows.lookups import access_revision
+from metaraft.rows.lookups import access_revision, state_of
 from metaraft.rows.schema import Reader
 
 KEYS_MAX = 2000
@@ -17,7 +17,7 @@ KEYS_MAX = 2000
 
 def list_edges(rows: Reader, _space: int, query: ListEdges, _rows_max: int) -> EdgesFound:
     edges = all_edges(rows) if query.name is None else tuple(filter(None, [find_edge(rows, query.name)]))
-    return EdgesFound(edges, access_revision(rows), date_ms(rows))
+    return EdgesFound(edges, access_revision(rows), state_of(rows).date_ms)
 
 
 def read_evictions(rows: Reader, space: int, query: ReadEvictions, _rows_max: int) -> EvictionsFound:

@@ -2,7 +2,6 @@
 
 from bisect import bisect_left
 
-import msgspec
 from msgspec.structs import replace
 
 from cluster.limits import LIST_LIMIT_MAX, MIB
@@ -33,20 +32,18 @@ from metaraft.rows.feeds import (
     first_change,
     subscriptions_of,
 )
-from metaraft.rows.schema import REVISION_MAX, STATE_KEY, Reader, Space, State, space_key
+from metaraft.rows.lookups import decode_space, state_of
+from metaraft.rows.schema import REVISION_MAX, Reader, space_key
 
 _PAGE_ENTRIES = 250
 _PAGE_CONFIG_BYTES = MIB // 4
 """A page of feeds ends once it has this many feeds and subscriptions, or bytes of configuration (chosen)."""
 
-_decode_space = msgspec.msgpack.Decoder(Space).decode
-_decode_state = msgspec.msgpack.Decoder(State).decode
-
 
 def get_feed(rows: Reader, bucket: Bucket, _query: GetFeed, _rows_max: int) -> FeedFound:
     """The feed of a bucket."""
     feed = feed_of(rows, bucket.space, bucket.bucket_id) if bucket.feed else None
-    return FeedFound(bucket, None if feed is None else _state(rows, bucket.space, feed, date_ms(rows), configs=True))
+    return FeedFound(bucket, feed and _state(rows, bucket.space, feed, state_of(rows).date_ms, configs=True))
 
 
 def list_feeds(rows: Reader, space: int, query: ListFeeds, _rows_max: int) -> FeedsFound | Failed:
@@ -54,7 +51,7 @@ def list_feeds(rows: Reader, space: int, query: ListFeeds, _rows_max: int) -> Fe
     if not 0 <= query.cursor <= REVISION_MAX:
         return refused("BadQuery", "the cursor is the id of a bucket")
     page: list[FeedState] = []
-    now_ms, entries, config_bytes = date_ms(rows), 0, 0
+    now_ms, entries, config_bytes = state_of(rows).date_ms, 0, 0
     for feed in feeds_from(rows, space, query.cursor):
         if entries >= _PAGE_ENTRIES or config_bytes >= _PAGE_CONFIG_BYTES:
             return FeedsFound(tuple(page), newest_revision(rows, space), feed.bucket_id)
@@ -134,9 +131,4 @@ def _state(rows: Reader, space: int, feed: Feed, now_ms: int, *, configs: bool) 
 
 def newest_revision(rows: Reader, space: int) -> int:
     row = rows.get(space_key(space))
-    return 0 if row is None else _decode_space(row).revision
-
-
-def date_ms(rows: Reader) -> int:
-    row = rows.get(STATE_KEY)
-    return 0 if row is None else _decode_state(row).date_ms
+    return 0 if row is None else decode_space(row).revision

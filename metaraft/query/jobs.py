@@ -4,7 +4,7 @@ from metaraft.protocol.bucket_snapshots import Point, alias_of
 from metaraft.protocol.jobs import invalid_scope
 from metaraft.protocol.queries.jobs import JobsFound, ListJobs, ListPairs, PairsFound
 from metaraft.protocol.results import Failed, refused
-from metaraft.rows.bucket_snapshots.timeline import revision_at
+from metaraft.query.bucket_snapshots import view_at
 from metaraft.rows.bucket_snapshots.view import View
 from metaraft.rows.jobs import find_job, jobs_of, page_of
 from metaraft.rows.lookups import find_bucket
@@ -44,7 +44,4 @@ def list_pairs(rows: Reader, _space: int, query: ListPairs, _rows_max: int) -> P
 
 def _view(rows: Reader, name: str, point: Point | None) -> View | Failed:
     bucket = find_bucket(rows, name)
-    if isinstance(bucket, Failed):
-        return bucket
-    revision = None if point is None else revision_at(rows, bucket, point)
-    return revision if isinstance(revision, Failed) else View(rows, bucket, revision)
+    return bucket if isinstance(bucket, Failed) else view_at(rows, bucket, point)

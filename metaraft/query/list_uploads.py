@@ -2,8 +2,6 @@
 Pure reads.
 """
 
-import msgspec
-
 from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket, ChunkRef, PartHead, Upload
 from metaraft.protocol.queries.uploads import (
@@ -18,7 +16,7 @@ from metaraft.protocol.queries.uploads import (
 )
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, scan_after, scan_groups, span_after
-from metaraft.rows.lookups import decode_bucket, decode_part_chunks, decode_part_head, no_upload
+from metaraft.rows.lookups import decode_bucket, decode_part_chunks, decode_part_head, decode_upload, no_upload
 from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
     Kind,
@@ -41,8 +39,6 @@ _NUMBER_MAX = (1 << 16) - 1
 _REFERENCES_MAX = 4096
 """A page of parts ends once it has so many chunk references (chosen: about 200 KiB)."""
 
-_decode_upload = msgspec.msgpack.Decoder(Upload).decode
-
 
 def get_upload(rows: Reader, bucket: Bucket, query: GetUpload, _rows_max: int) -> UploadFound | Failed:
     """The upload with that key and id."""
@@ -55,7 +51,7 @@ def _upload(rows: Reader, bucket: Bucket, key: str, upload_id: bytes) -> Upload 
     if len(upload_id) != UPLOAD_ID_BYTES or invalid_key(key, encoded) is not None:
         return None
     row = rows.get(upload_key(bucket.space, bucket.bucket_id, encoded, upload_id))
-    return None if row is None else _decode_upload(row)
+    return None if row is None else decode_upload(row)
 
 
 def list_parts(rows: Reader, bucket: Bucket, query: ListParts, rows_max: int) -> PartsListed | Failed:
@@ -103,7 +99,7 @@ def list_uploads(rows: Reader, bucket: Bucket, query: ListUploads, rows_max: int
             prefixes.append(group.decode())
             after = (prefixes[-1], b"")
             continue
-        upload = _decode_upload(value)
+        upload = decode_upload(value)
         uploads.append(upload)
         after = (upload.key, upload.upload_id)
         bytes_left -= len(value)
@@ -121,7 +117,7 @@ def list_stale_uploads(rows: Reader, space: int, query: ListStaleUploads, rows_m
         if rows_read == rows_max or len(found) == limit:
             return StaleUploadsFound(tuple(found), last[_SPACE_BYTES:])
         last = row_key
-        upload = _decode_upload(value)
+        upload = decode_upload(value)
         if upload.created_ms < query.made_before_ms:
             found.append((_bucket_name(rows, row_key, space), upload.key, upload.upload_id))
     return StaleUploadsFound(tuple(found), None)

@@ -5,14 +5,13 @@ Each row that is read is an entry or stands for a common prefix, so a page reads
 position in the listing order: the version that it names need not exist.
 """
 
-import msgspec
-
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.model import Bucket, Version
+from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.objects import ListedVersion, ListVersions, VersionsFound
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, scan_groups, span_after
 from metaraft.query.list_objects import decode_head
 from metaraft.query.objects import newest_version, null_version
+from metaraft.rows.lookups import decode_version
 from metaraft.rows.schema import (
     REVISION_MAX,
     VERSION_TAIL_BYTES,
@@ -23,8 +22,6 @@ from metaraft.rows.schema import (
     versions_key,
     versions_stop,
 )
-
-_decode_version = msgspec.msgpack.Decoder(Version).decode
 
 
 def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: int) -> VersionsFound:
@@ -75,7 +72,7 @@ def _after_version(rows: Reader, bucket: Bucket, key: bytes, query: ListVersions
 
 def listed_version(rows: Reader, key: str, value: bytes, *, latest: bool, details: bool) -> ListedVersion:
     """The entry for a stored version. `details`: with its tags and its lock."""
-    head, whole = decode_head(value), _decode_version(value) if details else None
+    head, whole = decode_head(value), decode_version(value) if details else None
     return ListedVersion(
         key=key,
         revision=head.revision,

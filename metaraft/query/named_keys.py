@@ -5,7 +5,6 @@ import msgspec
 from cluster.config import KEY_NAME
 from metaraft.protocol.commands.named_keys import REWRAPS_MAX
 from metaraft.protocol.encryption import Encryption
-from metaraft.protocol.model import Upload, Version
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.queries.named_keys import (
     FindOutdatedKeys,
@@ -18,17 +17,9 @@ from metaraft.protocol.queries.named_keys import (
 )
 from metaraft.protocol.results import refused
 from metaraft.query.key_ranges import PAGE_BYTES_MAX
-from metaraft.rows.lookups import access_revision
-from metaraft.rows.named_keys import (
-    ENCRYPTABLE,
-    find_named_key,
-    is_encryptable_row,
-    listed_keys,
-)
+from metaraft.rows.lookups import access_revision, decode_upload, decode_version
+from metaraft.rows.named_keys import ENCRYPTABLE, find_named_key, is_encryptable_row, listed_keys
 from metaraft.rows.schema import Kind, Reader, space_key, successor
-
-_decode_version = msgspec.msgpack.Decoder(Version).decode
-_decode_upload = msgspec.msgpack.Decoder(Upload).decode
 
 
 def get_named_key(rows: Reader, _space: int, query: GetNamedKey, _rows_max: int) -> QueryResult:
@@ -63,7 +54,7 @@ def find_outdated_keys(rows: Reader, space: int, query: FindOutdatedKeys, rows_m
             if rows_read == rows_max or len(found) == REWRAPS_MAX or page_bytes >= PAGE_BYTES_MAX:
                 return OutdatedKeysFound(found, cursor)
             cursor, rows_read, page_bytes = row_key, rows_read + 1, page_bytes + len(value)
-            encryption = (_decode_upload(value) if kind == Kind.UPLOAD else _decode_version(value)).encryption
+            encryption = (decode_upload(value) if kind == Kind.UPLOAD else decode_version(value)).encryption
             wrapped = None if encryption is None else encryption.by_named_key
             if encryption is not None and wrapped is not None and wrapped.version < query.newest.get(wrapped.key_id, 0):
                 found[row_key] = encryption

@@ -1,17 +1,14 @@
 """The read of the registry and the shared files. Pure reads."""
 
-import msgspec
-
 from metaraft.protocol.node_keys import SharedFiles
 from metaraft.protocol.queries.node_keys import GetNodeKeys, NodeKeysFound
+from metaraft.rows.lookups import state_of
 from metaraft.rows.node_keys import host_states, read_registry, read_shared
-from metaraft.rows.schema import STATE_KEY, Reader, State
-
-_decode_state = msgspec.msgpack.Decoder(State).decode
+from metaraft.rows.schema import Reader
 
 
 def get_node_keys(rows: Reader, _space: int, query: GetNodeKeys, _rows_max: int) -> NodeKeysFound:
-    state = State() if (row := rows.get(STATE_KEY)) is None else _decode_state(row)
+    state = state_of(rows)
     version = state.host_changes + 1
     if query.version == version:
         return NodeKeysFound(state.level, None, SharedFiles(), (), version)

@@ -5,7 +5,7 @@ from itertools import islice
 
 import msgspec
 
-from metaraft.protocol.model import Bucket, Version, is_storable
+from metaraft.protocol.model import Bucket, is_storable
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.queries.rewrites import (
     GetQueued,
@@ -21,7 +21,7 @@ from metaraft.protocol.results import Failed, refused
 from metaraft.protocol.rewrites import RewriteProgress, file_bytes, goal_of
 from metaraft.query.key_ranges import scan_after
 from metaraft.rows.bucket_snapshots.versions import stored_version
-from metaraft.rows.lookups import decode_bucket
+from metaraft.rows.lookups import decode_bucket, decode_version
 from metaraft.rows.rewrites import decode_queued, find_progress, find_version, heads_of
 from metaraft.rows.schema import (
     VERSION_HEAD_BYTES,
@@ -39,8 +39,6 @@ QUEUED_MAX = 100
 
 SURVEYED_MAX = 2000
 """Versions and parts that one query reads, apart from the parts of its last version (chosen: about 10 ms)."""
-
-_decode_version = msgspec.msgpack.Decoder(Version).decode
 
 
 def list_rewrites(rows: Reader, space: int, _query: ListRewrites, _rows_max: int) -> RewritesFound:
@@ -67,7 +65,7 @@ def list_queued(rows: Reader, bucket: Bucket, query: ListQueued, rows_max: int) 
     for key, value in page:
         row = stored_version(rows, key)
         assert row is not None, "a version leaves the queue when it is removed for good"
-        version, queued = _decode_version(row[1]), decode_queued(value)
+        version, queued = decode_version(row[1]), decode_queued(value)
         if queued.goal == goal_of(bucket, version):
             found.append(ListedQueued(object_key_of(key), version.revision, queued))
     return QueuedFound(tuple(found), page[-1][0][VERSION_HEAD_BYTES:] if len(page) == limit else None)
@@ -78,7 +76,7 @@ def get_queued(rows: Reader, bucket: Bucket, query: GetQueued, _rows_max: int) -
     row = find_version(rows, bucket, query.key, query.revision)
     if row is None:
         return refused("NotQueued", f"the version of revision {query.revision} has been removed")
-    return ObjectFound(bucket, _decode_version(row[1]))
+    return ObjectFound(bucket, decode_version(row[1]))
 
 
 def survey_bucket(rows: Reader, bucket: Bucket, query: SurveyBucket, rows_max: int) -> Survey | Failed:
@@ -90,7 +88,7 @@ def survey_bucket(rows: Reader, bucket: Bucket, query: SurveyBucket, rows_max: i
     )
     survey, left = Survey(), min(rows_max, SURVEYED_MAX)
     for key, value in _versions_after(rows, bucket, query.cursor):
-        version = _decode_version(value)
+        version = decode_version(value)
         goal, parts = goal_of(planned, version), list(heads_of(rows, bucket.space, version.body))
         survey.content_bytes += version.size
         if goal.encrypt or any(map(goal.needs_rewrite, parts)):

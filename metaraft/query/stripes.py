@@ -5,17 +5,8 @@ from collections.abc import Iterable
 from metaraft.protocol.model import Coded, Part, UploadedPart, invalid_coding
 from metaraft.protocol.queries.stripes import CodingsFound, GetStripes, ListCodings, ListedStripe, StripesFound
 from metaraft.protocol.results import Failed, refused
-from metaraft.rows.lookups import RegisteredDisks, chunk_schemes, decode_stripe, listed_stripe
-from metaraft.rows.schema import (
-    CHUNK_ID_BYTES,
-    SCHEME_BYTES,
-    Kind,
-    Reader,
-    parse_scheme,
-    scheme_bytes,
-    stripe_key,
-    successor,
-)
+from metaraft.rows.lookups import RegisteredDisks, chunk_schemes, decode_stripe, listed_stripe, rows_below
+from metaraft.rows.schema import CHUNK_ID_BYTES, SCHEME_BYTES, Kind, Reader, parse_scheme, scheme_bytes, stripe_key
 
 STRIPES_MAX = 200
 """Stripes in one response: about as many rows as a page of chunks."""
@@ -44,7 +35,7 @@ def list_codings(rows: Reader, space: int, _query: ListCodings, rows_max: int) -
     for in_key in chunk_schemes(rows, space, Kind.STRIPE):
         scheme, start = parse_scheme(in_key), stripe_key(space, in_key, b"")
         assert isinstance(scheme, Coded), "only coded schemes have stripes"
-        stripes = enumerate(rows.scan(start, successor(start)))
+        stripes = enumerate(rows_below(rows, start))
         if any(number == rows_max or decode_stripe(row).count for number, (_, row) in stripes):
             found.append(scheme)
     return CodingsFound(tuple(found))

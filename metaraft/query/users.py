@@ -9,12 +9,12 @@ from metaraft.protocol.queries.users import AccessKeyFound, GetAccessKey, GetUse
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.key_ranges import scan_after
 from metaraft.rows.access import decode_access_key, decode_name, decode_user
+from metaraft.rows.lookups import rows_below
 from metaraft.rows.schema import (
     Kind,
     Reader,
     access_key_key,
     prefix,
-    successor,
     user_email_key,
     user_id_key,
     user_key,
@@ -73,4 +73,4 @@ def list_users(rows: Reader, _space: int, query: ListUsers, rows_max: int) -> Qu
 def keys_of(rows: Reader, name: str) -> tuple[str, ...]:
     """The access keys of a user."""
     begin = user_keys_key(name)
-    return tuple(key[len(begin) :].decode() for key, _ in rows.scan(begin, successor(begin)))
+    return tuple(key[len(begin) :].decode() for key, _ in rows_below(rows, begin))

@@ -9,7 +9,20 @@ from collections.abc import Container, Iterable, Iterator
 import msgspec
 
 from metaraft.protocol.iam.changes import AccessChanges, Subjects
-from metaraft.protocol.model import Bucket, Chunk, ChunkRef, Coded, Disk, Part, PartHead, Scheme, Stripe
+from metaraft.protocol.model import (
+    Bucket,
+    Chunk,
+    ChunkRef,
+    Coded,
+    Disk,
+    Part,
+    PartHead,
+    Scheme,
+    Stripe,
+    Upload,
+    Usage,
+    Version,
+)
 from metaraft.protocol.queries.lifecycle import LifecycleScan, LifecycleTotals
 from metaraft.protocol.queries.stripes import ListedFragment, ListedStripe
 from metaraft.protocol.results import Failed, refused
@@ -20,7 +33,9 @@ from metaraft.rows.schema import (
     Kind,
     Name,
     Reader,
+    Space,
     State,
+    Trash,
     bucket_key,
     chunk_key,
     disk_key,
@@ -39,7 +54,12 @@ decode_name = functools.lru_cache(1024)(msgspec.msgpack.Decoder(Name).decode)
 decode_bucket = functools.lru_cache(1024)(msgspec.msgpack.Decoder(Bucket).decode)
 decode_chunk = msgspec.msgpack.Decoder(Chunk).decode
 decode_stripe = msgspec.msgpack.Decoder(Stripe).decode
-_decode_state = msgspec.msgpack.Decoder(State).decode
+decode_version = msgspec.msgpack.Decoder(Version).decode
+decode_upload = msgspec.msgpack.Decoder(Upload).decode
+decode_usage = msgspec.msgpack.Decoder(Usage).decode
+decode_space = msgspec.msgpack.Decoder(Space).decode
+decode_trash = msgspec.msgpack.Decoder(Trash).decode
+decode_state = msgspec.msgpack.Decoder(State).decode
 _decode_subjects = functools.lru_cache(1)(msgspec.msgpack.Decoder(tuple[int, ...]).decode)
 _decode_disk = msgspec.msgpack.Decoder(Disk).decode
 decode_scan = msgspec.msgpack.Decoder(LifecycleScan).decode
@@ -48,22 +68,29 @@ decode_part_head = msgspec.msgpack.Decoder(PartHead).decode
 decode_part_chunks = msgspec.msgpack.Decoder(tuple[ChunkRef, ...]).decode
 
 
+def rows_below(rows: Reader, start: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """The rows whose keys begin with `start`."""
+    return rows.scan(start, successor(start))
+
+
+def state_of(rows: Reader) -> State:
+    row = rows.get(STATE_KEY)
+    return State() if row is None else decode_state(row)
+
+
 def access_revision(rows: Reader) -> int:
     """The access revision, which counts the changes of access rules. 0 means unknown."""
-    row = rows.get(STATE_KEY)
-    return 0 if row is None else _decode_state(row).access_revision
+    return state_of(rows).access_revision
 
 
 def feature_level(rows: Reader) -> int:
     """The feature level, for queries. Commands must use their counters: this row changes only with the transaction."""
-    row = rows.get(STATE_KEY)
-    return 1 if row is None else _decode_state(row).level
+    return state_of(rows).level
 
 
 def passed_ms(rows: Reader) -> int:
     """The latest time that has certainly come."""
-    row = rows.get(STATE_KEY)
-    return 0 if row is None else _decode_state(row).passed_ms
+    return state_of(rows).passed_ms
 
 
 def access_changes(rows: Reader) -> AccessChanges:
@@ -153,8 +180,7 @@ def lifecycle_totals(rows: Reader, space: int) -> LifecycleTotals:
 
 def disks_of(rows: Reader) -> Iterator[Disk]:
     """All disks, including replaced ones."""
-    start = prefix(Kind.DISK)
-    return (_decode_disk(value) for _, value in rows.scan(start, successor(start)))
+    return (_decode_disk(value) for _, value in rows_below(rows, prefix(Kind.DISK)))
 
 
 class RegisteredDisks:

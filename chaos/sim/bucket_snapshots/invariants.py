@@ -12,8 +12,6 @@ from random import Random
 from typing import NamedTuple
 from unittest.mock import patch
 
-import msgspec
-
 from chaos.sim.bucket_snapshots.model import (
     Copy,
     Object,
@@ -48,7 +46,7 @@ from metaraft.protocol.queries.objects import (
     VersionsFound,
 )
 from metaraft.protocol.results import Failed, Result
-from metaraft.rows.lookups import decode_bucket
+from metaraft.rows.lookups import decode_bucket, decode_version
 from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, object_key_of, prefix
 from metaraft.state.bucket_snapshots import trimming
 
@@ -69,8 +67,6 @@ _BATCHES = (1, 3, 250)
 
 _NEAR_MS = 30_000
 """Times up to so long before the history are read too. They may be refused, but never be wrong."""
-
-_decode_version = msgspec.msgpack.Decoder(Version).decode
 
 
 class _Job(NamedTuple):
@@ -166,7 +162,7 @@ class SnapshotState(CheckedState):
         self._buckets = {bucket.name: bucket for bucket in buckets.values()}
         copies: dict[str, list[Shown]] = {name: [] for name in self._buckets}
         for key, row in self._rows(Kind.VERSION):
-            name, version = buckets[prefix(Kind.BUCKET) + key[1:VERSION_HEAD_BYTES]].name, _decode_version(row)
+            name, version = buckets[prefix(Kind.BUCKET) + key[1:VERSION_HEAD_BYTES]].name, decode_version(row)
             copies[name].append(_shown(object_key_of(key), version))
             if version.etag not in self._contents:
                 self._contents[version.etag] = self._content(version) if version.etag else None

@@ -13,17 +13,23 @@ replicas alone, and the disks have nothing else.
 from collections import Counter
 from collections.abc import Iterable
 
-import msgspec
-
 from chaos.sim.chunks.daemon import Disk
 from chaos.sim.chunks.world import World
 from cluster.placement import place
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.objects import CopyObject, PutObject
 from metaraft.protocol.commands.uploads import CopyPart, PutPart
-from metaraft.protocol.model import Chunk, ChunkRef, DeleteMarker, Part, Parts, Usage, Version
+from metaraft.protocol.model import Chunk, ChunkRef, DeleteMarker, Part, Parts
 from metaraft.protocol.model import Disk as DiskRow
-from metaraft.rows.lookups import decode_chunk, decode_part_chunks, decode_part_head, disks_of
+from metaraft.rows.lookups import (
+    decode_chunk,
+    decode_part_chunks,
+    decode_part_head,
+    decode_trash,
+    decode_usage,
+    decode_version,
+    disks_of,
+)
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.quotas import wrong_quotas
 from metaraft.rows.schema import (
@@ -31,16 +37,11 @@ from metaraft.rows.schema import (
     SCHEME_BYTES,
     VERSION_HEAD_BYTES,
     Kind,
-    Trash,
     parse_scheme,
     scheme_bytes,
     space_key,
     successor,
 )
-
-_decode_version = msgspec.msgpack.Decoder(Version).decode
-_decode_trash = msgspec.msgpack.Decoder(Trash).decode
-_decode_usage = msgspec.msgpack.Decoder(Usage).decode
 
 type _Counts = Counter[tuple[bytes, bytes]]
 
@@ -161,7 +162,7 @@ class InvariantChecker:
         for key, value in rows.items():
             match key[0]:
                 case Kind.VERSION:
-                    version = _decode_version(value)
+                    version = decode_version(value)
                     if isinstance(version.body, Parts):
                         _count(counts, version.body.parts)
                     if not isinstance(version.body, DeleteMarker):
@@ -169,7 +170,7 @@ class InvariantChecker:
                         usage[bucket] += version.size
                         objects[bucket] += 1
                 case Kind.TRASH:
-                    _count(counts, _decode_trash(value).parts)
+                    _count(counts, decode_trash(value).parts)
                 case Kind.PART_CHUNKS:
                     head = rows.get(bytes([Kind.PART]) + key[1:])
                     assert head is not None, "a part has two rows"
@@ -180,7 +181,7 @@ class InvariantChecker:
             self._world.fail("reference counts", f"the counts of {len(wrong)} chunks are wrong: {wrong[:5]}")
         for key, value in rows.items():
             if key[0] == Kind.BUCKET_USAGE:
-                counted = _decode_usage(value)
+                counted = decode_usage(value)
                 if (counted.bytes, counted.objects) != (usage[key[1:]], objects[key[1:]]):
                     self._world.fail("usage", f"{counted}, but there are {objects[key[1:]]} objects")
         for fault in wrong_quotas(rows, 1):

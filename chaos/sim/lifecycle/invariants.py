@@ -16,13 +16,10 @@ from chaos.sim.lifecycle.metadata import ClockedWorld
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.lifecycle import Expire
 from metaraft.protocol.model import Bucket, DeleteMarker, Upload, Version
-from metaraft.rows.lookups import find_bucket
-from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key, successor
+from metaraft.rows.lookups import decode_upload, decode_version, find_bucket, rows_below
+from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key
 
 DAY_MS = 2000
-
-_decode_version = msgspec.msgpack.Decoder(Version).decode
-_decode_upload = msgspec.msgpack.Decoder(Upload).decode
 
 
 class Contents:
@@ -39,11 +36,11 @@ class Contents:
         stored = rows.get(rules)
         all_rules = () if stored is None else msgspec.msgpack.decode(stored, type=Configuration).rules
         self.rules = [rule for rule in all_rules if rule.status == "Enabled"]
-        self.uploads = [_decode_upload(value) for _, value in rows.scan(uploads, successor(uploads))]
+        self.uploads = [decode_upload(value) for _, value in rows_below(rows, uploads)]
         self.versions: dict[str, list[Version]] = {}
-        for row_key, value in rows.scan(versions, successor(versions)):
+        for row_key, value in rows_below(rows, versions):
             key = row_key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES].decode()
-            self.versions.setdefault(key, []).append(_decode_version(value))
+            self.versions.setdefault(key, []).append(decode_version(value))
 
 
 class Judge:

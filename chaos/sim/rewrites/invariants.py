@@ -9,7 +9,6 @@
 
 from collections.abc import Iterator, Sequence
 
-import msgspec
 from msgspec.structs import replace
 
 from api.encryption.cipher import ObjectKey
@@ -27,7 +26,15 @@ from metaraft.protocol.model import Assembled, Inline, Part, Parts, Version
 from metaraft.protocol.results import Failed, Result
 from metaraft.protocol.rewrites import goal_of, part_sizes
 from metaraft.protocol.zones import Zones
-from metaraft.rows.lookups import chunk_schemes, decode_bucket, decode_chunk, disks_of, find_part
+from metaraft.rows.lookups import (
+    chunk_schemes,
+    decode_bucket,
+    decode_chunk,
+    decode_version,
+    disks_of,
+    find_part,
+    rows_below,
+)
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
     SCHEME_BYTES,
@@ -37,15 +44,12 @@ from metaraft.rows.schema import (
     parse_scheme,
     prefix,
     space_key,
-    successor,
     version_key,
 )
 
 _VERSIONS = (Kind.VERSION, Kind.PAST)
 _UNTOUCHED = (Kind.BUCKET_USAGE, Kind.OWNER_USAGE, Kind.QUOTA, Kind.FEED)
 _UNFINISHED = (Kind.REWRITE, Kind.CONVERSION, Kind.TRASH, Kind.ZERO, Kind.UPLOAD)
-
-_decode_version = msgspec.msgpack.Decoder(Version).decode
 
 
 class CheckedState(State):
@@ -62,14 +66,14 @@ class CheckedState(State):
             return super().apply(command, envelope)
         others, before = [*self._rows(*_UNTOUCHED)], dict(self._rows(*_VERSIONS))
         ending = version_key(b"", command.revision)
-        meant = {key: self._meaning(_decode_version(row)) for key, row in before.items() if key.endswith(ending)}
+        meant = {key: self._meaning(decode_version(row)) for key, row in before.items() if key.endswith(ending)}
         result = super().apply(command, envelope)
         outcome = f"refused with {result.code}" if isinstance(result, Failed) else "applied"
         self._world.counts[f"{type(command).__name__} {outcome}"] += 1
         if others != [*self._rows(*_UNTOUCHED)]:
             self._world.fail("unchanged", f"{command} has changed a usage, a quota or a feed")
         for key, row in self._rows(*_VERSIONS):
-            if row != before[key] and (meaning := self._meaning(_decode_version(row))) != meant.get(key):
+            if row != before[key] and (meaning := self._meaning(decode_version(row))) != meant.get(key):
                 self._world.fail("unchanged", f"{meant.get(key)} has become {meaning}")
         return result
 
@@ -87,7 +91,7 @@ class CheckedState(State):
             return f"there are rows of the kind {Kind(key[0]).name}"
         needed = set()
         for key, row in self._rows(*_VERSIONS):
-            version, bucket = _decode_version(row), self.rows.get(prefix(Kind.BUCKET) + key[1:VERSION_HEAD_BYTES])
+            version, bucket = decode_version(row), self.rows.get(prefix(Kind.BUCKET) + key[1:VERSION_HEAD_BYTES])
             assert bucket is not None, "no bucket is deleted"
             goal, parts = goal_of(decode_bucket(bucket), version), self._parts(version)
             if goal.encrypt or any(map(goal.needs_rewrite, parts)):
@@ -110,7 +114,7 @@ class CheckedState(State):
         if (wrong := compare(self.rows)) != WrongCounters():
             self._world.fail("reference counts", str(wrong))
         for _, row in self._rows(*_VERSIONS):
-            self._meaning(_decode_version(row))
+            self._meaning(decode_version(row))
 
     def _meaning(self, version: Version) -> tuple[Version, object]:
         """A version without its body and its encryption, and its plain content."""
@@ -147,4 +151,4 @@ class CheckedState(State):
 
     def _rows(self, *kinds: Kind) -> Iterator[tuple[bytes, bytes]]:
         for kind in kinds:
-            yield from self.rows.scan(space_key(1, kind), successor(space_key(1, kind)))
+            yield from rows_below(self.rows, space_key(1, kind))
