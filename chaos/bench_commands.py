@@ -1,9 +1,11 @@
-"""Commands that measure a new cluster under S3 load: against limits or another store, at scale, and for stalls."""
+"""Commands that run the benchmarks, each on a cluster of its own."""
 
 import functools
 import shutil
 import sys
-from collections.abc import Callable, Sequence
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 import click
@@ -11,8 +13,9 @@ import msgspec
 import trio
 
 from api.cli.options import Size
-from api.cli.output import reporting_errors
+from api.cli.output import print_json, reporting_errors, say, unwrap_interrupt
 from chaos.bench import (
+    access_checks,
     against_limits,
     coding,
     comparison,
@@ -20,14 +23,16 @@ from chaos.bench import (
     edge_eviction,
     encryption,
     hosts,
+    large_database,
+    listings,
     notifications,
+    overload,
     snapshots,
     stalls,
 )
 from chaos.bench.machine_limits import python_text
 from chaos.bench.scaling import Row, Scaling
 from chaos.sim import many_disks
-from chaos.storage_commands import benchmark_folder, disks_option, results_option, run_benchmark
 from cluster.limits import MIB, Limits
 from cluster.log import quiet
 from cluster.text import human_bytes
@@ -55,6 +60,39 @@ def _steps_option[F: Callable[..., None]](name: str, item: click.ParamType[int],
     return click.option(f"--{name}", type=_Steps(item), default=default, show_default=True, help=f"Steps of `{name}`.")
 
 
+_folder_option = click.option(
+    "--folder",
+    type=click.Path(path_type=Path, file_okay=False, exists=True),
+    help="Where to create the temporary cluster (default: in the current folder).",
+)
+
+_results_option = click.option(
+    "--json", "json_file", type=click.Path(path_type=Path), help="Write the results to this file."
+)
+
+
+@contextmanager
+def _temporary_folder(parent: Path | None) -> Iterator[Path]:
+    """A temporary folder in `parent`, or in the current folder."""
+    with tempfile.TemporaryDirectory(dir=parent or Path.cwd(), prefix=".bench-") as name, unwrap_interrupt():
+        yield Path(name)
+
+
+def _benchmark(measure: Callable[..., None]) -> Callable[..., None]:
+    """A decorator that adds the options `--folder` and `--json`. The function gets a temporary `folder`."""
+
+    @_folder_option
+    @_results_option
+    @reporting_errors()
+    @functools.wraps(measure)
+    def run(folder: Path | None, **options: object) -> None:
+        quiet()
+        with _temporary_folder(folder) as temporary:
+            measure(folder=temporary, **options)
+
+    return run
+
+
 @click.command()
 @click.option("--seconds", default=8.0, show_default=True, help="Length of each scenario.")
 @click.option(
@@ -63,24 +101,19 @@ def _steps_option[F: Callable[..., None]](name: str, item: click.ParamType[int],
     help="Compare with another S3 store, whose keys are in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.",
 )
 @click.option("--hosts", "on_hosts", is_flag=True, help="Compare three hosts in network namespaces with one machine.")
-@disks_option
-@results_option
-@reporting_errors()
-def bench(seconds: float, against: str | None, on_hosts: bool, folder: Path | None, json_file: Path | None) -> None:
+@_benchmark
+def bench(seconds: float, against: str | None, on_hosts: bool, folder: Path, json_file: Path | None) -> None:
     """Measure throughput and latency, compared with the machine's limits or with another S3 store."""
-    quiet()
     report: object
     if on_hosts and against is not None:
         raise click.UsageError("Give either --hosts or --against.")
     click.echo(python_text())
     if on_hosts:
-        with benchmark_folder(folder) as made:
-            report = hosts.run(made, seconds=seconds, say=click.echo)
+        report = hosts.run(folder, seconds=seconds, say=click.echo)
     elif against is None:
-        report = run_benchmark(folder, functools.partial(against_limits.run, seconds=seconds, say=click.echo))
+        report = trio.run(functools.partial(against_limits.run, folder, seconds=seconds, say=click.echo))
     else:
-        compare = functools.partial(comparison.run, url=against, seconds=seconds, say=click.echo)
-        report = run_benchmark(folder, compare)
+        report = trio.run(functools.partial(comparison.run, folder, url=against, seconds=seconds, say=click.echo))
     _save(report, json_file)
 
 
@@ -99,9 +132,7 @@ def bench(seconds: float, against: str | None, on_hosts: bool, folder: Path | No
     show_default=True,
     help="Larger objects of `sizes` are written in parts.",
 )
-@disks_option
-@results_option
-@reporting_errors()
+@_benchmark
 def scaling(
     dimensions: tuple[str, ...],
     seconds: float,
@@ -111,7 +142,7 @@ def scaling(
     sizes: tuple[int, ...],
     object_mib: int,
     multipart_above_mib: int,
-    folder: Path | None,
+    folder: Path,
     json_file: Path | None,
 ) -> None:
     """Measure how throughput, CPU time and memory change with the scale.
@@ -126,22 +157,18 @@ def scaling(
         _print_row(human_bytes(row.step) if dimension == "sizes" else f"{row.step:,}", *_scaling_cells(row))
         _save(report, json_file)
 
-    async def measure(dimension: str, parent: Path) -> None:
-        run = Scaling(parent, seconds, functools.partial(done, dimension))
-        match dimension:
-            case "keys":
-                await run.keys(keys)
-            case "daemons":
-                await run.daemons(daemons, object_mib * MIB)
-            case "apis":
-                await run.apis(apis)
-            case _:
-                await run.sizes(sizes, multipart_above_mib * MIB)
-
-    quiet()
     for dimension in dimensions or DIMENSIONS:
         _print_head(DIMENSIONS[dimension], *_SCALING_COLUMNS)
-        run_benchmark(folder, functools.partial(measure, dimension))
+        run = Scaling(folder, seconds, functools.partial(done, dimension))
+        match dimension:
+            case "keys":
+                trio.run(run.keys, keys)
+            case "daemons":
+                trio.run(run.daemons, daemons, object_mib * MIB)
+            case "apis":
+                trio.run(run.apis, apis)
+            case _:
+                trio.run(run.sizes, sizes, multipart_above_mib * MIB)
         click.echo()
 
 
@@ -163,7 +190,7 @@ def _scaling_cells(row: Row) -> Sequence[object]:
 @click.command("disks")
 @click.option("--disks", type=_Steps(click.IntRange(min=3)), default="3,30,300", show_default=True, help="Steps.")
 @click.option("--objects", type=_COUNT, default=3000, show_default=True, help="Objects, of one chunk each.")
-@results_option
+@_results_option
 @reporting_errors()
 def measure_disks(disks: tuple[int, ...], objects: int, json_file: Path | None) -> None:
     """Measure what requests and the steward cost with many disks, which are simulated."""
@@ -182,16 +209,14 @@ def measure_disks(disks: tuple[int, ...], objects: int, json_file: Path | None) 
 @click.option("--objects", type=_COUNT, default=5000, show_default=True, help="Deleted objects of `garbage`.")
 @click.option("--database-mib", type=_COUNT, default=300, show_default=True, help="Database of `snapshot`.")
 @click.option("--repair-mib", type=_COUNT, default=1024, show_default=True, help="What `repair` copies.")
-@disks_option
-@results_option
-@reporting_errors()
+@_benchmark
 def measure_stalls(
     scenarios: tuple[str, ...],
     seconds: float,
     objects: int,
     database_mib: int,
     repair_mib: int,
-    folder: Path | None,
+    folder: Path,
     json_file: Path | None,
 ) -> None:
     """Measure the latency of small requests during background work.
@@ -210,20 +235,17 @@ def measure_stalls(
         _print_row(figure.name, f"{figure.per_s:,.0f}", *cells, f"{stall.amount:,} {stall.unit}" if stall.unit else "-")
         _save(report, json_file)
 
-    quiet()
     latencies = ("p50 ms", "p99 ms", "p99/p50", "PUT p99 ms", "GET p99 ms", "slowest ms", "longest gap ms")
     _print_head("scenario", "requests/s", *latencies, "disk's stall ms", "seconds", "work")
     sizes = stalls.Sizes(seconds, objects, database_mib * MIB, repair_mib * MIB)
-    run_benchmark(folder, lambda parent: stalls.run(parent, scenarios or list(stalls.SCENARIOS), sizes, done))
+    trio.run(stalls.run, folder, scenarios or list(stalls.SCENARIOS), sizes, done)
 
 
 @click.command("encryption")
 @click.option("--rounds", type=_COUNT, default=5, show_default=True, help="Turns of each bucket in each workload.")
 @click.option("--seconds", type=_SECONDS, default=1.0, show_default=True, help="Length of a turn.")
-@disks_option
-@results_option
-@reporting_errors()
-def measure_encryption(rounds: int, seconds: float, folder: Path | None, json_file: Path | None) -> None:
+@_benchmark
+def measure_encryption(rounds: int, seconds: float, folder: Path, json_file: Path | None) -> None:
     """Measure encrypted PUT and GET against plain ones."""
     report: list[encryption.Cost] = []
 
@@ -232,9 +254,8 @@ def measure_encryption(rounds: int, seconds: float, folder: Path | None, json_fi
         _print_row(cost.workload, cost.mode, f"{cost.per_s:,.0f}", f"{cost.ratio:.0%}", f"{cost.cpu_ms:.2f}")
         _save(report, json_file)
 
-    quiet()
     _print_head("workload", "encryption", "requests/s", "of plain", "server CPU ms")
-    run_benchmark(folder, functools.partial(encryption.run, rounds=rounds, seconds=seconds, done=done))
+    trio.run(functools.partial(encryption.run, folder, rounds=rounds, seconds=seconds, done=done))
 
 
 @click.command("coding")
@@ -242,11 +263,9 @@ def measure_encryption(rounds: int, seconds: float, folder: Path | None, json_fi
 @click.option("--rounds", type=_COUNT, default=3, show_default=True, help="Turns of each bucket in each workload.")
 @click.option("--seconds", type=_SECONDS, default=2.0, show_default=True, help="Length of a turn.")
 @click.option("--hosts", "on_hosts", is_flag=True, help="On three hosts in network namespaces, with two disks each.")
-@disks_option
-@results_option
-@reporting_errors()
+@_benchmark
 def measure_coding(
-    object_mib: int, rounds: int, seconds: float, on_hosts: bool, folder: Path | None, json_file: Path | None
+    object_mib: int, rounds: int, seconds: float, on_hosts: bool, folder: Path, json_file: Path | None
 ) -> None:
     """Measure PUT, GET and degraded GET with the coding 4+2 against three replicas."""
     report: list[coding.Cost] = []
@@ -256,10 +275,8 @@ def measure_coding(
         _print_row(cost.workload, cost.scheme, f"{cost.mb_s:,.0f}", f"{cost.ratio:.0%}", f"{cost.cpu_ms:.0f}")
         _save(report, json_file)
 
-    quiet()
     _print_head("workload", "scheme", "MB/s", "of 3 copies", "server CPU ms")
-    with benchmark_folder(folder) as made:
-        coding.run(made, on_hosts=on_hosts, size=object_mib * MIB, rounds=rounds, seconds=seconds, done=done)
+    coding.run(folder, on_hosts=on_hosts, size=object_mib * MIB, rounds=rounds, seconds=seconds, done=done)
 
 
 @click.command("edge")
@@ -267,38 +284,31 @@ def measure_coding(
 @click.option("--link-mbit", type=_COUNT, default=100, show_default=True, help="Speed of the link to the origin.")
 @click.option("--clients", type=_COUNT, default=100, show_default=True, help="Clients that miss at once.")
 @click.option("--rounds", type=_COUNT, default=41, show_default=True, help="Downloads from each cache.")
-@disks_option
-@results_option
-@reporting_errors()
+@_benchmark
 def measure_edge(
-    object_mib: int, link_mbit: int, clients: int, rounds: int, folder: Path | None, json_file: Path | None
+    object_mib: int, link_mbit: int, clients: int, rounds: int, folder: Path, json_file: Path | None
 ) -> None:
     """Measure an edge behind a slow link against its origin and nginx's cache, and its eviction against LRU.
 
     Needs root, iproute2 and nginx.
     """
-
-    async def measure(temporary: Path) -> dict[str, object]:
-        speed = await trio.to_thread.run_sync(edge.run, temporary, object_mib * MIB, link_mbit, clients, rounds)
-        _print_head("download", "MB/s", "times the origin", "of nginx")
-        for source, rate in speed.mb_s.items():
-            ratios = f"{rate / speed.mb_s[edge.ORIGIN]:.1f}", f"{rate / speed.mb_s[edge.NGINX]:.0%}"
-            _print_row(source, f"{rate:,.1f}", *ratios)
-        click.echo(f"\n{clients} clients that miss at once: {speed.crowd_s:.1f} s, ", nl=False)
-        click.echo(f"and the link carries {speed.crowd_transfers:.2f} times the object\n")
-        rates = edge_eviction.hit_rates()
-        _print_head("eviction", "hits", "right after a scan", "during a scan")
-        for one in rates:
-            _print_row(one.policy, f"{one.steady:.1%}", f"{one.after_scan:.1%}", f"{one.during_scan:.1%}")
-        memory = {size: edge_eviction.index_bytes_per_gib(temporary / "none", size) for size in (8 * MIB, MIB, 8192)}
-        click.echo()
-        _print_head("chunks of", "index per GiB")
-        for size, used in memory.items():
-            _print_row(human_bytes(size), human_bytes(used))
-        return {"speed": speed, "hit_rates": rates, "index_bytes_per_gib": memory}
-
-    quiet()
-    _save(run_benchmark(folder, measure), json_file)
+    speed = edge.run(folder, object_mib * MIB, link_mbit, clients, rounds)
+    _print_head("download", "MB/s", "times the origin", "of nginx")
+    for source, rate in speed.mb_s.items():
+        ratios = f"{rate / speed.mb_s[edge.ORIGIN]:.1f}", f"{rate / speed.mb_s[edge.NGINX]:.0%}"
+        _print_row(source, f"{rate:,.1f}", *ratios)
+    click.echo(f"\n{clients} clients that miss at once: {speed.crowd_s:.1f} s, ", nl=False)
+    click.echo(f"and the link carries {speed.crowd_transfers:.2f} times the object\n")
+    rates = edge_eviction.hit_rates()
+    _print_head("eviction", "hits", "right after a scan", "during a scan")
+    for one in rates:
+        _print_row(one.policy, f"{one.steady:.1%}", f"{one.after_scan:.1%}", f"{one.during_scan:.1%}")
+    memory = {size: edge_eviction.index_bytes_per_gib(folder / "none", size) for size in (8 * MIB, MIB, 8192)}
+    click.echo()
+    _print_head("chunks of", "index per GiB")
+    for size, used in memory.items():
+        _print_row(human_bytes(size), human_bytes(used))
+    _save({"speed": speed, "hit_rates": rates, "index_bytes_per_gib": memory}, json_file)
 
 
 def _print_head(*columns: str) -> None:
@@ -313,37 +323,74 @@ def _print_row(*cells: object) -> None:
 @click.command("notifications")
 @click.option("--backlog", type=click.IntRange(min=100), default=40_000, show_default=True, help="Events that wait.")
 @click.option("--rounds", type=_COUNT, default=100, show_default=True, help="Single events; ten times as many PUTs.")
-@disks_option
-@results_option
-@reporting_errors()
-def measure_notifications(backlog: int, rounds: int, folder: Path | None, json_file: Path | None) -> None:
+@_benchmark
+def measure_notifications(backlog: int, rounds: int, folder: Path, json_file: Path | None) -> None:
     """Measure the delay, the rate and the cost of events to a webhook."""
-    quiet()
-    say = functools.partial(click.echo, err=True)
-    report = run_benchmark(folder, functools.partial(notifications.run, backlog=backlog, rounds=rounds, say=say))
-    click.echo(msgspec.json.format(msgspec.json.encode(report)))
+    report = trio.run(functools.partial(notifications.run, folder, backlog=backlog, rounds=rounds, say=say))
+    print_json(report)
     _save(report, json_file)
 
 
 @click.command("snapshots")
 @click.option("--objects", type=_COUNT, default=100_000, show_default=True, help="Objects in the bucket.")
 @click.option("--object-kib", type=click.IntRange(1, 1024), default=5, show_default=True, help="Size of each.")
-@disks_option
-@results_option
-@reporting_errors()
-def measure_snapshots(objects: int, object_kib: int, folder: Path | None, json_file: Path | None) -> None:
+@_benchmark
+def measure_snapshots(objects: int, object_kib: int, folder: Path, json_file: Path | None) -> None:
     """Measure a snapshot, its restore and its removal, and what snapshots cost writes and listings.
 
     Needs rclone. Exits with 1 if an object differs, if space is not freed, or if `trilith check` finds a fault.
     """
     if shutil.which("rclone") is None:
         raise click.ClickException("rclone is not installed")
-    quiet()
-    say = functools.partial(click.echo, err=True)
-    report = run_benchmark(folder, functools.partial(snapshots.run, objects=objects, size=1024 * object_kib, say=say))
-    click.echo(msgspec.json.format(msgspec.json.encode(report)))
+    report = trio.run(functools.partial(snapshots.run, folder, objects=objects, size=1024 * object_kib, say=say))
+    print_json(report)
     _save(report, json_file)
     sys.exit(0 if report.is_correct else 1)
+
+
+@click.command("overload")
+@click.option("--seconds", default=8.0, show_default=True, help="Length of each scenario.")
+def measure_overload(seconds: float) -> None:
+    """Compare the usual number of clients with ten times as many."""
+    with _temporary_folder(None) as folder:
+        trio.run(functools.partial(overload.run, folder, seconds=seconds, say=click.echo))
+
+
+@click.command("listings")
+@click.option("--few", default=10_000, show_default=True, help="Keys in the small bucket.")
+@click.option("--many", default=1_000_000, show_default=True, help="Keys in the large bucket.")
+@click.option("--rounds", default=50, show_default=True, help="Requests for each page.")
+def measure_listings(few: int, many: int, rounds: int) -> None:
+    """Compare the latency of listing pages in a large and a small bucket."""
+    with _temporary_folder(None) as folder:
+        for line in trio.run(functools.partial(listings.run, folder, few=few, many=many, rounds=rounds, say=say)):
+            click.echo(line)
+
+
+@click.command("access-checks")
+@click.option("--rounds", type=click.IntRange(min=1), default=14, show_default=True, help="Rounds of each caller.")
+@click.option("--seconds", default=1.0, show_default=True, help="Length of a round.")
+def measure_access_checks(rounds: int, seconds: float) -> None:
+    """Compare small GETs by root and by a user with a policy of 20 statements."""
+    quiet()
+    with _temporary_folder(None) as folder:
+        for cost in trio.run(functools.partial(access_checks.run, folder, rounds=rounds, seconds=seconds)):
+            click.echo(str(cost))
+
+
+@click.command()
+@click.option("--mib", default=2048, show_default=True, help="Size of the database.")
+@click.option("--tail-mib", default=64, show_default=True, help="Size of the log that is not applied yet.")
+@click.option("--seconds", default=15.0, show_default=True, help="Length of each measurement of commits.")
+@_folder_option
+@_results_option
+def copy(mib: int, tail_mib: int, seconds: float, folder: Path | None, json_file: Path | None) -> None:
+    """Measure starts with a large database, and commits during a snapshot."""
+    measure = functools.partial(large_database.run, size=mib << 20, tail=tail_mib << 20, seconds=seconds, say=say)
+    with _temporary_folder(folder) as temporary:
+        report = trio.run(measure, temporary / "c")
+    print_json(report)
+    _save(report, json_file)
 
 
 def _save(report: object, file: Path | None) -> None:
@@ -361,4 +408,8 @@ COMMANDS: tuple[click.Command, ...] = (
     measure_encryption,
     measure_notifications,
     measure_snapshots,
+    measure_overload,
+    measure_listings,
+    measure_access_checks,
+    copy,
 )

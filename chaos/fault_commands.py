@@ -1,5 +1,6 @@
 """Commands that inject faults into a real cluster. Each creates a cluster, checks what its clients observed, and can
-append the run to a ledger. After a violation the command exits with 1 and keeps the cluster's folder."""
+append the run to a ledger. After a violation the command exits with 1 and keeps the cluster's folder.
+`crash-states` differs: it replays the file states of one member."""
 
 import functools
 import secrets
@@ -14,8 +15,9 @@ import click
 import msgspec
 import trio
 
-from api.cli.output import unwrap_interrupt
+from api.cli.output import print_json, say, unwrap_interrupt
 from chaos.combined import run as combined
+from chaos.crash.search import Recording, search
 from chaos.faults import clocks, disk_errors, full_disks, kills, partitions, pauses
 from chaos.faults.disk_errors import Fault
 from chaos.faults.schedule import Extent, RunOptions
@@ -28,8 +30,6 @@ DEFAULT_FAULTS = 20
 
 type Inject = Callable[..., Awaitable[Run]]
 """Injects faults: called with the cluster's folder, the target, and keywords `seed`, `clients`, `say` and options."""
-
-_say = functools.partial(click.echo, err=True)
 
 
 def _common_options[F: Callable[..., object]](command: F) -> F:
@@ -48,10 +48,10 @@ def _common_options[F: Callable[..., object]](command: F) -> F:
     return command
 
 
-def _drawn(seed: int | None) -> int:
+def drawn_seed(seed: int | None) -> int:
     """The seed, or a random one."""
     drawn = secrets.randbits(32) if seed is None else seed
-    _say(f"seed {drawn}")
+    say(f"seed {drawn}")
     return drawn
 
 
@@ -64,8 +64,8 @@ def _faults(name: str, targets: Sequence[str]) -> Callable[[Inject], click.Comma
         @_common_options
         @functools.wraps(inject)
         def run(target: str, seed: int | None, file: Path | None, **options: Any) -> None:
-            drawn = _drawn(seed)
-            _run(name, file, lambda folder: inject(folder, target, seed=drawn, say=_say, **options))
+            drawn = drawn_seed(seed)
+            _run(name, file, lambda folder: inject(folder, target, seed=drawn, say=say, **options))
 
         return run
 
@@ -108,13 +108,13 @@ def _run(what: str, file: Path | None, inject: Callable[[Path], Awaitable[Run]])
         raise
     finally:
         if keep:
-            _say(f"the cluster's folder is kept: {folder}")
+            say(f"the cluster's folder is kept: {folder}")
         else:
             shutil.rmtree(folder)
     if file is not None:
         run_log.append(file, run)
-    click.echo(msgspec.json.format(msgspec.json.encode(run)).decode())
-    _say(run_log.text(run_log.sums([run])[0]))
+    print_json(run)
+    say(run_log.text(run_log.sums([run])[0]))
     sys.exit(1 if keep else 0)
 
 
@@ -226,7 +226,7 @@ def _kinds(_context: click.Context, _option: click.Parameter, text: str | None) 
     if text is None:
         refused = {kind: reason for kind in combined.KINDS if (reason := combined.unavailable(kind))}
         for kind, reason in refused.items():
-            _say(f"without {kind}: {reason}")
+            say(f"without {kind}: {reason}")
         return [kind for kind in combined.KINDS if kind not in refused]
     kinds = list(dict.fromkeys(text.split(",")))
     for kind in kinds:
@@ -267,7 +267,7 @@ def run_all(
     wipe       the disk of a chunk daemon is emptied, and replaced
     node       a chunk daemon is added, then one is drained and removed
     """
-    options = RunOptions(seed=_drawn(seed), clients=clients, say=_say)
+    options = RunOptions(seed=drawn_seed(seed), clients=clients, say=say)
     _run("run", file, lambda folder: combined.run(folder, kinds, minutes, pauses, interval, **options))
 
 
@@ -281,8 +281,28 @@ def transfers(seed: int | None, file: Path | None, minutes: float, pauses: float
     Checks that every snapshot has the same sum, and that the history is strictly serializable. Exits with 1 on a
     violation.
     """
-    options = RunOptions(seed=_drawn(seed), clients=clients, say=_say)
+    options = RunOptions(seed=drawn_seed(seed), clients=clients, say=say)
     _run("transfers", file, lambda folder: combined.run_transfers(folder, minutes, pauses, **options))
+
+
+@click.command("crash-states")
+@click.option("--operations", default=200, show_default=True, help="Operations of the recorded run.")
+@click.option("--subsets", default=4, show_default=True, help="Random subsets of the unsynced data after each call.")
+@click.option("--seed", type=int, help="Seed of the subsets (default: random, and printed).")
+@click.option("--states", type=int, help="Check only about this many crashes, spread over the run (default: all).")
+def crash_states(operations: int, subsets: int, seed: int | None, states: int | None) -> None:
+    """Start a member on file states that a crash could leave.
+
+    After each system call of a recorded run: with all unsynced data, with none, with each piece missing, and with
+    random subsets. Needs strace. Exits with 1 on a violation.
+    """
+    drawn = drawn_seed(seed)
+    with tempfile.TemporaryDirectory(prefix="trilith-crash-") as name:
+        recording = Recording(Path(name), operations)
+        recording.make()
+        report = search(recording, subsets=subsets, seed=drawn, states_max=states, say=say)
+    print_json(report)
+    sys.exit(1 if report.violations else 0)
 
 
 @click.command("ledger")
@@ -299,4 +319,4 @@ def show_ledger(file: Path, as_json: bool) -> None:
     sys.exit(1 if any(total.violations or total.lost for total in totals) else 0)
 
 
-COMMANDS: tuple[click.Command, ...] = (kill, pause, net, clock, fsync, disk_full, run_all, transfers, show_ledger)
+COMMANDS = (kill, pause, net, clock, fsync, disk_full, run_all, transfers, crash_states, show_ledger)

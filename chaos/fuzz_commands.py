@@ -1,7 +1,6 @@
 """Commands that send damaged input to servers of their own, and watch their responses, logs and memory."""
 
 import functools
-import secrets
 import sys
 import tempfile
 from collections.abc import Callable
@@ -12,7 +11,8 @@ import click
 import msgspec
 import trio
 
-from api.cli.output import unwrap_interrupt
+from api.cli.output import say, unwrap_interrupt
+from chaos.fault_commands import drawn_seed
 from chaos.fuzz.frames import FrameFuzzer
 from chaos.fuzz.requests import RequestFuzzer
 from chaos.fuzz.run import DEADLINE_S, Fuzzer, run
@@ -25,8 +25,6 @@ CONNECTIONS = 8
 
 DELAY_S = 0.001
 """Of a failed authentication: with the usual delay the connections would mostly wait."""
-
-_say = functools.partial(click.echo, err=True)
 
 
 @click.group("fuzz")
@@ -76,8 +74,7 @@ def _requests(roles: Roles, seed: int, *, documents: bool = False) -> RequestFuz
 
 
 def _fuzz(make: Callable[[Roles, int], Fuzzer[Any]], cases: int, seed: int | None, *, with_api: bool) -> None:
-    drawn = secrets.randbits(32) if seed is None else seed
-    _say(f"seed {drawn}")
+    drawn = drawn_seed(seed)
     with tempfile.TemporaryDirectory(prefix="trilith-fuzz-") as name, unwrap_interrupt():
         roles = Roles(Path(name, "c"), Shape(members=1, chunkds=2))
         timings = msgspec.structs.replace(roles.config.timings, metadata_deadline_s=DEADLINE_S, failed_login_s=DELAY_S)
@@ -88,12 +85,9 @@ def _fuzz(make: Callable[[Roles, int], Fuzzer[Any]], cases: int, seed: int | Non
             if with_api:
                 roles.wait_cluster_ready()
             fuzzer = make(roles, drawn)
-            start = functools.partial(run, fuzzer, servers, cases=cases, seed=drawn, connections=CONNECTIONS, say=_say)
+            start = functools.partial(run, fuzzer, servers, cases=cases, seed=drawn, connections=CONNECTIONS, say=say)
             report = trio.run(start)
         finally:
             roles.end()
     click.echo(report.text())
     sys.exit(1 if report.fault else 0)
-
-
-COMMANDS: tuple[click.Command, ...] = (fuzz,)

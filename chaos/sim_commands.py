@@ -1,18 +1,22 @@
-"""Commands that simulate chunk daemons and lifecycle, and that test the simulators themselves."""
+"""Commands that simulate the cluster or a part of it, and that test the simulators themselves."""
 
 import copy
-import functools
+import math
 import os
+import secrets
 import sys
+import time
 from collections.abc import Callable
 from pathlib import Path
 
 import click
 import msgspec
 
+from api.cli.output import say
 from chaos.sim import (
     campaign,
     report,
+    simulate,
     simulate_chunks,
     simulate_feeds,
     simulate_lifecycle,
@@ -24,6 +28,12 @@ from chaos.sim.mutants import search
 from chaos.sim.simulate import Outcome
 from chaos.sim.unguarded import campaign as unguarded_campaign
 
+SEEDS = 200
+"""Number of seeds of `sim` by default."""
+
+
+_json = click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a report.")
+_jobs = click.option("--jobs", type=click.IntRange(min=1), default=1, show_default=True, help="Number of processes.")
 _write = click.option(
     "--write",
     "file",
@@ -51,16 +61,12 @@ def mutants(names: tuple[str, ...], seeds: int, jobs: int, as_json: bool, file: 
         planted = search.named(names)
     except KeyError as error:
         raise click.UsageError(f"there is no mutant {error}") from error
-    if jobs > 1:
-        findings = search.side_by_side(names, seeds, jobs)
-        for finding in findings if as_json else ():
-            click.echo(search.encoded(finding))
-    else:
-        findings = []
-        for mutant in planted:
-            findings.append(search.run(mutant, range(seeds)))
-            if as_json:
-                click.echo(search.encoded(findings[-1]))
+    in_turn = (search.run(mutant, range(seeds)) for mutant in planted)
+    findings = []
+    for finding in search.side_by_side(names, seeds, jobs) if jobs > 1 else in_turn:
+        findings.append(finding)
+        if as_json:
+            click.echo(msgspec.json.encode(finding))
     if not as_json:
         click.echo(search.table(findings))
     if file is not None:
@@ -68,7 +74,88 @@ def mutants(names: tuple[str, ...], seeds: int, jobs: int, as_json: bool, file: 
     sys.exit(0 if all(finding.invariant for finding in findings) else 1)
 
 
-def first_and_last(seeds: str) -> tuple[int, int]:
+@click.command()
+@click.option("--seeds", "seeds", metavar="A-B", help="Range of seeds (default: random, and printed).")
+@click.option("--seed", type=int, help="A single seed.")
+@click.option("--minutes", type=float, help="Fresh seeds until so much time has passed.")
+@click.option("--seconds", default=simulate.FAULTS_S, show_default=True, help="Virtual seconds with faults, per seed.")
+@click.option("--trace", is_flag=True, help="Print every event of --seed.")
+@_jobs
+@click.option(
+    "--tally", "file", type=click.Path(path_type=Path), help="Append the result to this file, as a line of JSON."
+)
+@click.option("--sum", "summed", is_flag=True, help="Only print the sum of the results in the --tally file.")
+@_json
+def sim(
+    seeds: str | None,
+    seed: int | None,
+    minutes: float | None,
+    seconds: float,
+    trace: bool,
+    jobs: int,
+    file: Path | None,
+    summed: bool,
+    as_json: bool,
+) -> None:
+    """Simulate members, clients and faults in virtual time.
+
+    A seed always produces the same history. Exits with 1 on a violation.
+    """
+    if seed is not None:
+        _reject_with("--seed", {"--seeds": seeds is not None, "--minutes": minutes is not None})
+    if summed:
+        if file is None:
+            raise click.UsageError("--sum requires --tally")
+        drawn = {"--seed": seed is not None, "--seeds": seeds is not None, "--minutes": minutes is not None}
+        _reject_with("--sum", drawn | {"--trace": trace, "--jobs": jobs > 1})
+        _print(campaign.summed(file), as_json=as_json)
+        return
+    if trace:
+        if seed is None:
+            raise click.UsageError("--trace requires --seed")
+        _reject_with("--trace", {"--jobs": jobs > 1, "--tally": file is not None, "--json": as_json})
+        outcome = simulate.simulate(seed, seconds=seconds, transcript=Transcript(echo=click.echo))
+        sys.exit(1 if outcome.broken else 0)
+    first, last = _seeds(seeds, seed, minutes)
+    until = time.monotonic() + 60 * minutes if minutes is not None else math.inf
+    if jobs > 1:
+        timed = [] if minutes is None else ["--minutes", str(minutes)]
+        tally = campaign.side_by_side(first, last, jobs, ["--seconds", str(seconds), *timed], say)
+    else:
+        tally = campaign.run(range(first, last + 1), until=until, seconds=seconds, echo=say)
+    if file is not None:
+        with file.open("ab") as tallies:
+            tallies.write(campaign.encoded(tally))
+    _finish(tally, as_json=as_json)
+
+
+def _finish(tally: campaign.Tally, *, as_json: bool) -> None:
+    _print(tally, as_json=as_json)
+    sys.exit(1 if tally.broken else 0)
+
+
+def _print(tally: campaign.Tally, *, as_json: bool) -> None:
+    click.echo(campaign.encoded(tally).decode() if as_json else campaign.report(tally), nl=not as_json)
+
+
+def _reject_with(option: str, others: dict[str, bool]) -> None:
+    """Raise click.UsageError if options are given that have no effect together with this one."""
+    given = [name for name, is_given in others.items() if is_given]
+    if given:
+        raise click.UsageError(f"{option} cannot be combined with {' and '.join(given)}")
+
+
+def _seeds(seeds: str | None, seed: int | None, minutes: float | None) -> tuple[int, int]:
+    if seed is not None:
+        return seed, seed
+    if seeds is None:
+        first = secrets.randbits(40)
+        say(f"seeds from {first}")
+        return first, first + (1 << 32 if minutes is not None else SEEDS) - 1
+    return _first_and_last(seeds)
+
+
+def _first_and_last(seeds: str) -> tuple[int, int]:
     """The value of an option `--seeds A-B`."""
     first, _, last = seeds.partition("-")
     if not first.isdecimal() or not last.isdecimal() or int(first) > int(last):
@@ -81,93 +168,74 @@ def first_and_last(seeds: str) -> tuple[int, int]:
 @click.option(
     "--operations", default=simulate_chunks.OPERATIONS, show_default=True, help="Operations of clients, per seed."
 )
-@click.option("--jobs", type=click.IntRange(min=1), default=1, show_default=True, help="Number of processes.")
+@_jobs
 @click.option("--trace", is_flag=True, help="Print every event of the first seed.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a report.")
+@_json
 def chunks(seeds: str, operations: int, jobs: int, trace: bool, as_json: bool) -> None:
     """Simulate uploads, garbage collection and repair in virtual time, with faults of disks and processes.
 
     Odd seeds have coded buckets. A seed always produces the same history. Exits with 1 on a violation.
     """
-    first, last = first_and_last(seeds)
+    first, last = _first_and_last(seeds)
     if os.environ.get("PYTHONHASHSEED") != "0":  # a seed needs it: see `side_by_side`
         options = ["--operations", str(operations), *(["--trace"] if trace else [])]
-        tally = campaign.side_by_side(first, last, jobs, options, functools.partial(click.echo, err=True), "chunks")
+        tally = campaign.side_by_side(first, last, jobs, options, say, "chunks")
     else:
-        echo = functools.partial(click.echo, err=True)
 
         def simulate_one(seed: int, transcript: Transcript) -> Outcome:
             if trace and seed == first:
-                transcript = Transcript(echo=echo)
+                transcript = Transcript(echo=say)
             return simulate_chunks.simulate(seed, operations=operations, transcript=transcript, coded=seed % 2 == 1)
 
-        tally = campaign.run_each(range(first, last + 1), simulate_one, echo=echo)
-    click.echo(campaign.encoded(tally).decode() if as_json else campaign.report(tally), nl=not as_json)
-    sys.exit(1 if tally.broken else 0)
+        tally = campaign.run(range(first, last + 1), simulate_one, echo=say)
+    _finish(tally, as_json=as_json)
 
 
-@click.command()
-@click.option("--seeds", default="0-49", show_default=True, metavar="A-B", help="The seeds.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a report.")
-def lifecycle(seeds: str, as_json: bool) -> None:
-    """Simulate lifecycle rules against writers, locks and wrong clocks.
+def _simulation(name: str, simulator: Callable[..., Outcome], default_seeds: str, text: str) -> click.Command:
+    """The command of a simulator that has no options of its own."""
 
-    A seed always produces the same history. Exits with 1 on a violation.
-    """
-    _run_seeds(seeds, lambda seed, lines: simulate_lifecycle.simulate(seed, transcript=lines), as_json=as_json)
+    @click.command(name, help=f"{text}Exits with 1 on a violation.")
+    @click.option("--seeds", default=default_seeds, show_default=True, metavar="A-B", help="The seeds.")
+    @_json
+    def run(seeds: str, as_json: bool) -> None:
+        first, last = _first_and_last(seeds)
+        _finish(campaign.run(range(first, last + 1), simulator, echo=say), as_json=as_json)
 
-
-@click.command()
-@click.option("--seeds", default="0-49", show_default=True, metavar="A-B", help="The seeds.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a report.")
-def feeds(seeds: str, as_json: bool) -> None:
-    """Simulate change feeds, their delivery and their cap, while stewards and targets fail.
-
-    A seed always produces the same history. Exits with 1 on a violation.
-    """
-    _run_seeds(seeds, lambda seed, lines: simulate_feeds.simulate(seed, transcript=lines), as_json=as_json)
+    return run
 
 
-@click.command()
-@click.option("--seeds", default="0-19", show_default=True, metavar="A-B", help="The seeds.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a report.")
-def rewrites(seeds: str, as_json: bool) -> None:
-    """Simulate the encryption and recoding of existing objects against writers and garbage collection.
+_REPEATABLE = "A seed always produces the same history. "
 
-    Exits with 1 on a violation.
-    """
-    _run_seeds(seeds, lambda seed, lines: simulate_rewrites.simulate(seed, transcript=lines), as_json=as_json)
-
-
-@click.command()
-@click.option("--seeds", default="0-19", show_default=True, metavar="A-B", help="The seeds.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a report.")
-def past(seeds: str, as_json: bool) -> None:
-    """Simulate snapshots, transactions and restores against writers, rewrites and garbage collection.
-
-    Exits with 1 on a violation.
-    """
-    _run_seeds(
-        seeds, lambda seed, lines: simulate_rewrites.simulate_bucket_snapshots(seed, transcript=lines), as_json=as_json
-    )
-
-
-@click.command()
-@click.option("--seeds", default="0-49", show_default=True, metavar="A-B", help="The seeds.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a report.")
-def voters(seeds: str, as_json: bool) -> None:
-    """Simulate the metadata under faults while members are added and removed.
-
-    A seed always produces the same history. Exits with 1 on a violation.
-    """
-    _run_seeds(seeds, lambda seed, lines: simulate_voters.simulate(seed, transcript=lines), as_json=as_json)
-
-
-def _run_seeds(seeds: str, simulate_one: Callable[[int, Transcript], Outcome], *, as_json: bool) -> None:
-    first, last = first_and_last(seeds)
-    tally = campaign.run_each(range(first, last + 1), simulate_one, echo=functools.partial(click.echo, err=True))
-    click.echo(campaign.encoded(tally).decode() if as_json else campaign.report(tally), nl=not as_json)
-    sys.exit(1 if tally.broken else 0)
+lifecycle = _simulation(
+    "lifecycle",
+    simulate_lifecycle.simulate,
+    "0-49",
+    f"Simulate lifecycle rules against writers, locks and wrong clocks.\n\n{_REPEATABLE}",
+)
+feeds = _simulation(
+    "feeds",
+    simulate_feeds.simulate,
+    "0-49",
+    f"Simulate change feeds, their delivery and their cap, while stewards and targets fail.\n\n{_REPEATABLE}",
+)
+rewrites = _simulation(
+    "rewrites",
+    simulate_rewrites.simulate,
+    "0-19",
+    "Simulate the encryption and recoding of existing objects against writers and garbage collection.\n\n",
+)
+past = _simulation(
+    "past",
+    simulate_rewrites.simulate_bucket_snapshots,
+    "0-19",
+    "Simulate snapshots, transactions and restores against writers, rewrites and garbage collection.\n\n",
+)
+voters = _simulation(
+    "voters",
+    simulate_voters.simulate,
+    "0-49",
+    f"Simulate the metadata under faults while members are added and removed.\n\n{_REPEATABLE}",
+)
 
 
 @click.command()
@@ -176,7 +244,7 @@ def _run_seeds(seeds: str, simulate_one: Callable[[int, Transcript], Outcome], *
 @_write
 def unguarded(seeds: str, as_json: bool, file: Path | None) -> None:
     """Simulate PySyncObj as shipped, without Trilith's guard, under the same faults: which invariants it violates."""
-    first, last = first_and_last(seeds)
+    first, last = _first_and_last(seeds)
     modes = unguarded_campaign.MODES
     tallies = [
         unguarded_campaign.run(range(first, last + 1), power=power, compacts=compacts) for power, compacts in modes
@@ -194,4 +262,4 @@ bare = copy.copy(unguarded)
 """The name of the command in earlier releases."""
 bare.name, bare.hidden = "bare", True
 
-COMMANDS = (chunks, feeds, lifecycle, mutants, past, rewrites, unguarded, voters, bare)
+COMMANDS = (chunks, feeds, lifecycle, mutants, past, rewrites, sim, unguarded, voters, bare)

@@ -36,23 +36,16 @@ _encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder(Tally).decode
 
 
-def run(seeds: Iterable[int], *, until: float, seconds: float, echo: Callable[[str], None]) -> Tally:
-    """Run the seeds, or as many as begin before `until` (of `time.monotonic`), but at least one."""
-
-    def simulate_one(seed: int, transcript: Transcript) -> Outcome:
-        return simulate(seed, seconds=seconds, transcript=transcript)
-
-    return run_each(seeds, simulate_one, until=until, echo=echo)
-
-
-def run_each(
+def run(
     seeds: Iterable[int],
-    simulate_one: Callable[[int, Transcript], Outcome],
+    simulator: Callable[..., Outcome] = simulate,
     *,
     until: float = math.inf,
     echo: Callable[[str], None],
+    **options: float,
 ) -> Tally:
-    """As `run`, with any simulator."""
+    """Run the seeds, or as many as begin before `until` (of `time.monotonic`), but at least one. The simulator gets a
+    seed, a `transcript` and the `options`."""
     counts: Counter[str] = Counter()
     broken: dict[str, str] = {}
     done: list[int] = []
@@ -61,7 +54,7 @@ def run_each(
         if done and time.monotonic() >= until:
             break
         transcript = Transcript()
-        outcome = simulate_one(seed, transcript)
+        outcome = simulator(seed, transcript=transcript, **options)
         done.append(seed)
         counts.update(outcome.counts)
         virtual_s += outcome.virtual_s

@@ -39,7 +39,6 @@ class Finding(msgspec.Struct, frozen=True):
     how: str = ""
 
 
-_encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder(Finding).decode
 
 
@@ -78,10 +77,6 @@ def side_by_side(names: Sequence[str], seeds: int, jobs: int) -> list[Finding]:
     if missing:
         raise RuntimeError(f"a process exited without a result for {missing}")
     return [findings[name] for name in names]
-
-
-def encoded(finding: Finding) -> bytes:
-    return _encode(finding)
 
 
 def table(findings: Iterable[Finding]) -> str:

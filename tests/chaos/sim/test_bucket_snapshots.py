@@ -7,16 +7,14 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.sim.campaign import run_each
+from chaos.sim import campaign
 from chaos.sim.simulate_rewrites import simulate_bucket_snapshots
 from tests.conftest import SIM_SEED
 
 
 def test_the_past_stays_exact_and_is_freed_in_a_fresh_seed():
     first = int(os.environ[SIM_SEED])
-    tally = run_each(
-        [first], lambda seed, lines: simulate_bucket_snapshots(seed, operations=100, transcript=lines), echo=click.echo
-    )
+    tally = campaign.run([first], simulate_bucket_snapshots, operations=100, echo=click.echo)
     assert tally.broken == {}
     assert tally.counts["operations"] == 100
 

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.sim.campaign import run_each
+from chaos.sim import campaign
 from chaos.sim.chunks.daemon import Daemon
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.mutants import search
@@ -30,7 +30,7 @@ def simulate_shortly(seed: int, transcript: Transcript) -> Outcome:
 
 def test_no_chunk_is_lost_or_leaked_by_a_fresh_seed() -> None:
     first = int(os.environ[SIM_SEED])
-    tally = run_each(range(first, first + 1), simulate_shortly, echo=click.echo)
+    tally = campaign.run(range(first, first + 1), simulate_shortly, echo=click.echo)
     assert tally.broken == {}
     assert tally.counts["operations"] == 600
     assert tally.counts["deleted replicas"] > 100

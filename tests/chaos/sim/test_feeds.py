@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.sim.campaign import run_each
+from chaos.sim import campaign
 from chaos.sim.mutants import search
 from chaos.sim.simulate_feeds import simulate
 from tests.chaos.sim.mutant_lists import mutants_of
@@ -17,7 +17,7 @@ from tests.conftest import SIM_SEED
 def test_feed_and_state_agree_and_all_changes_arrive_in_fresh_seeds():
     first = int(os.environ[SIM_SEED])
     seeds = range(first, first + 2)
-    tally = run_each(seeds, lambda seed, lines: simulate(seed, operations=500, transcript=lines), echo=click.echo)
+    tally = campaign.run(seeds, simulate, operations=500, echo=click.echo)
     assert tally.broken == {}
     assert tally.counts["first deliveries"] > 100
 

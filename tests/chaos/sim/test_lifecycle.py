@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.sim.campaign import run_each
+from chaos.sim import campaign
 from chaos.sim.mutants import search
 from chaos.sim.simulate_lifecycle import simulate
 from tests.chaos.sim.mutant_lists import mutants_of
@@ -18,7 +18,7 @@ from tests.conftest import SIM_SEED
 @pytest.mark.parametrize("seeds", [1, 2])
 def test_nothing_expires_early_in_fresh_seeds(seeds):
     first = int(os.environ[SIM_SEED])
-    tally = run_each(range(first, first + seeds), lambda seed, lines: simulate(seed, transcript=lines), echo=click.echo)
+    tally = campaign.run(range(first, first + seeds), simulate, echo=click.echo)
     assert tally.broken == {}
     assert tally.counts["expired objects"] + tally.counts["expired old versions"] > 10 * seeds
 

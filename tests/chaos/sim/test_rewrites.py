@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.sim.campaign import run_each
+from chaos.sim import campaign
 from chaos.sim.mutants import search
 from chaos.sim.simulate_rewrites import simulate
 from tests.chaos.sim.mutant_lists import mutants_of
@@ -16,7 +16,7 @@ from tests.conftest import SIM_SEED
 
 def test_no_object_changes_and_no_space_leaks_in_a_fresh_seed():
     first = int(os.environ[SIM_SEED])
-    tally = run_each([first], lambda seed, lines: simulate(seed, operations=150, transcript=lines), echo=click.echo)
+    tally = campaign.run([first], simulate, operations=150, echo=click.echo)
     assert tally.broken == {}
     assert tally.counts["operations"] == 150
 
