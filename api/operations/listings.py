@@ -6,7 +6,6 @@ A page that ends early may be empty, as in Amazon S3.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import chain
 from typing import Any
 
@@ -16,10 +15,10 @@ from api.access.call import Call
 from api.operations.commits import read
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Query
-from metaraft.protocol.model import Bucket, Which
+from metaraft.protocol.model import Which
 from metaraft.protocol.queries.bucket_snapshots import DiffBucket, DiffFound
 from metaraft.protocol.queries.chunks import GetSpace
-from metaraft.protocol.queries.objects import ListedObject, ListObjects, ListVersions, ObjectsFound, VersionsFound
+from metaraft.protocol.queries.objects import ListObjects, ListVersions, ObjectsFound, VersionsFound
 from metaraft.protocol.queries.uploads import ListUploads, UploadsFound
 
 type _Found = ObjectsFound | VersionsFound | UploadsFound | DiffFound
@@ -37,17 +36,6 @@ def listing_until(now: float, call: Call) -> float:
     return now + min(LISTING_S, LISTING_SHARE * (call.deadline - now))
 
 
-@dataclass(frozen=True, slots=True)
-class Page:
-    """Objects and common prefixes; `next_after` is where the next page begins, None at the end. `bucket` is None if
-    the metadata does not return it."""
-
-    objects: tuple[ListedObject, ...]
-    prefixes: tuple[str, ...]
-    next_after: str | None
-    bucket: Bucket | None = None
-
-
 class Listing:
     """Operations that list objects, versions and multipart uploads."""
 
@@ -55,7 +43,7 @@ class Listing:
         self._meta = meta
         self._clock = clock
 
-    async def page(self, bucket: str, prefix: str, delimiter: str, after: str, limit: int, call: Call) -> Page:
+    async def page(self, bucket: str, prefix: str, delimiter: str, after: str, limit: int, call: Call) -> ObjectsFound:
         """At most `limit` entries after `after`. Raises Refused (NoSuchBucket)."""
         objects, prefixes, last = await self._fill(
             ListObjects(bucket=bucket, prefix=prefix, delimiter=delimiter, after=after),
@@ -64,7 +52,7 @@ class Listing:
             lambda after: {"after": after},
             call,
         )
-        return Page(objects, prefixes, last.next_after, last.bucket)
+        return ObjectsFound(objects, prefixes, last.next_after, last.bucket)
 
     async def versions(
         self, bucket: str, prefix: str, delimiter: str, after_key: str, after: Which | None, limit: int, call: Call

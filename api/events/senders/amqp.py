@@ -25,15 +25,11 @@ _NAME_BYTES_MAX = 255
 _PERSISTENT = 2
 
 
-def check(destination: Destination) -> None:
-    _parse(destination)
-
-
 def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
     return in_thread(lambda: _Connection(destination))
 
 
-def _parse(destination: Destination) -> BrokerUrl:
+def check(destination: Destination) -> BrokerUrl:
     port = 5671 if destination.url.startswith("amqps:") else 5672
     url = parse_url(destination.url, form=_FORM, port=port, options=["queue", "exchange", "routing_key"])
     named = {option for option, value in url.options.items() if value}
@@ -59,7 +55,7 @@ def _parameters(to: Destination, host: str, port: int, virtual_host: str) -> pik
 class _Connection:
     def __init__(self, destination: Destination) -> None:
         self._destination = destination
-        self._url = _parse(destination)
+        self._url = check(destination)
         self._exchange = self._url.options.get("exchange", "")
         self._routing_key = self._url.options.get("queue") or self._url.options.get("routing_key", "")
         self._connection: AsyncioConnection | None = None

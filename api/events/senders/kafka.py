@@ -20,15 +20,11 @@ _MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
 _SILENT = logging.Logger("kafka", logging.CRITICAL + 1)  # the errors reach the operator as reasons
 
 
-def check(destination: Destination) -> None:
-    _parse(destination)
-
-
 def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
     return in_thread(lambda: _Connection(destination))
 
 
-def _parse(destination: Destination) -> BrokerUrl:
+def check(destination: Destination) -> BrokerUrl:
     url = parse_url(destination.url, form=_FORM, port=9092, options=["sasl"])
     if not _TOPIC.fullmatch(url.path):
         raise invalid_url("it needs a topic of letters, digits, dots, underscores and hyphens", _FORM)
@@ -65,7 +61,7 @@ class _Connection:
     """A producer, which connects and reconnects by itself. A thread of its own runs its callbacks."""
 
     def __init__(self, destination: Destination) -> None:
-        url = _parse(destination)
+        url = check(destination)
         self._topic = url.path
         self._loop = asyncio.get_running_loop()
         self._trouble = ""

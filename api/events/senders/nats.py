@@ -16,15 +16,11 @@ _FORM = "nats://HOST[:PORT][,HOST...]/SUBJECT, or natss://... for TLS"
 _SUBJECT = re.compile(r"[^\s.*>]+(\.[^\s.*>]+)*")
 
 
-def check(destination: Destination) -> None:
-    _parse(destination)
-
-
 def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
     return in_thread(lambda: _Connection(destination))
 
 
-def _parse(destination: Destination) -> BrokerUrl:
+def check(destination: Destination) -> BrokerUrl:
     url = parse_url(destination.url, form=_FORM, port=4222)
     if not _SUBJECT.fullmatch(url.path):
         raise invalid_url("it needs a subject without spaces and wildcards", _FORM)
@@ -34,7 +30,7 @@ def _parse(destination: Destination) -> BrokerUrl:
 class _Connection:
     def __init__(self, destination: Destination) -> None:
         self._destination = destination
-        self._url = _parse(destination)
+        self._url = check(destination)
         self._client = Client()
         self._error: Exception | None = None
 

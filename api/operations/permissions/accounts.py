@@ -15,11 +15,10 @@ from api.operations.commits import read
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.iam.model import Entity, EntityKind, Role, User
 from metaraft.protocol.iam.queries import GetEntity
 from metaraft.protocol.queries.users import GetUser, ListUsers
-
-_ABSENT = ("NoSuchUser", "NoSuchEntity")
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,22 +32,13 @@ class Accounts:
         """Whether an account has this canonical id."""
         if canonical_id == self.root:
             return True
-        try:
-            found = await read(self.meta, GetUser(canonical_id), call)
-        except Refused as error:
-            if error.code not in _ABSENT:
-                raise
-            return False
-        return not found.user.account
+        found = await self._find(GetUser(canonical_id), call)
+        return found is not None and not found.user.account
 
     async def by_email(self, email: str, call: Call) -> str | None:
         """Canonical id of the account of the user with this email address; None if there is none."""
-        try:
-            return (await read(self.meta, GetUser(email=email), call)).user.owner
-        except Refused as error:
-            if error.code not in _ABSENT:
-                raise
-            return None
+        found = await self._find(GetUser(email=email), call)
+        return None if found is None else found.user.owner
 
     async def bind(self, policy: Policy, call: Call) -> Policy:
         """Bind a policy to the users and roles that have the names of its principals now.
@@ -87,13 +77,16 @@ class Accounts:
         return found if found is not None and found.path[1:] + found.name == path else None
 
     async def _entity(self, kind: EntityKind, account: str, name: str, call: Call) -> User | Role | None:
+        found = await self._find(GetEntity(Entity(kind, account, name)), call)
+        return None if found is None else found.user or found.role
+
+    async def _find[A](self, query: Query[A], call: Call) -> A | None:
         try:
-            found = await read(self.meta, GetEntity(Entity(kind, account, name)), call)
+            return await read(self.meta, query, call)
         except Refused as error:
-            if error.code not in _ABSENT:
+            if error.code not in ("NoSuchUser", "NoSuchEntity"):
                 raise
             return None
-        return found.user or found.role
 
     async def _roots(self, call: Call) -> AsyncIterator[User]:
         """All users that are accounts of their own."""

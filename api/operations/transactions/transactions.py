@@ -53,7 +53,7 @@ class Transactions:
         caller = call.principal.caller
         key = call.commit_key("Transact", "", "", (caller.parent_arn or caller.arn, None if is_token else request))
         try:
-            done = await _Run(self, steps, rights, notes, key, request).result(call)
+            done = await _Run(self.operations, steps, rights, notes, key, request).result(call)
         except Refused as error:
             _require_same(request, (error.detail or {}).get("request", request))
             if error.code == "PreconditionFailed":
@@ -67,7 +67,7 @@ class Transactions:
 class _Run:
     """The attempts of one request. `key` is their idempotency key, and `request` a digest of the steps."""
 
-    transactions: Transactions
+    operations: Operations
     steps: Sequence[Step]
     rights: Rights
     notes: Sequence[Notes]
@@ -102,7 +102,7 @@ class _Run:
             call.notes = own
 
     async def _plan_and_commit(self, call: Call) -> Transacted:
-        operations, commits, unshared = self.transactions.operations, self.transactions.operations.commits, set[int]()
+        operations, commits, unshared = self.operations, self.operations.commits, set[int]()
         while True:
             admitted = dict(call.admitted)
             try:
@@ -129,7 +129,7 @@ class _Run:
         await plan.store()
 
     async def _commit(self, plan: Plan, call: Call) -> Transacted:
-        meta, commits = self.transactions.operations.meta, self.transactions.operations.commits
+        meta, commits = self.operations.meta, self.operations.commits
         call = commits.renewed(call)
         while True:
             try:
@@ -151,9 +151,9 @@ class _Run:
         """
         if self.key is None:
             return None
-        deadline = self.transactions.operations.commits.renewed(call).deadline
+        deadline = self.operations.commits.renewed(call).deadline
         try:
-            return await self.transactions.operations.meta.commit(
+            return await self.operations.meta.commit(
                 Transact(()), deadline=deadline, key=self.key, trace_id=call.trace_id
             )
         except Unavailable as error:

@@ -12,7 +12,7 @@ from api.access.call import Call
 from api.http.messages import Response
 from api.http.version_ids import parse_version
 from api.operations.buckets import Buckets
-from api.operations.listings import Listing, Page
+from api.operations.listings import Listing
 from api.operations.values import parse_upload_id
 from api.s3.formats import listing_xml
 from api.s3.formats.continuation_tokens import decode_token, encode_token
@@ -23,7 +23,7 @@ from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.responses import xml_response
 from cluster.errors import Refused
 from metaraft.protocol.model import Which
-from metaraft.protocol.queries.objects import VersionsFound
+from metaraft.protocol.queries.objects import ObjectsFound, VersionsFound
 from metaraft.protocol.queries.uploads import UploadsFound
 
 
@@ -62,9 +62,9 @@ class ListingHandlers:
         document = listing_xml.objects_v2(request, parameters, page, next_token)
         return xml_response(document, self.regions.header(page.bucket))
 
-    async def _page(self, bucket: str, parameters: ListParameters, after: str, call: Call) -> Page:
+    async def _page(self, bucket: str, parameters: ListParameters, after: str, call: Call) -> ObjectsFound:
         if parameters.limit == 0:
-            return Page((), (), None, (await self.buckets.find(bucket, call)).bucket)
+            return ObjectsFound((), (), None, (await self.buckets.find(bucket, call)).bucket)
         listed = partial(self.listing.page, bucket, parameters.prefix, parameters.delimiter, call=call)
         page = await listed(after, parameters.limit)
         if page.next_after is None or not _is_full(parameters, page) or page.next_after == _last(page):
@@ -110,20 +110,20 @@ class ListingHandlers:
         return xml_response(listing_xml.uploads(request, parameters, key_marker, id_marker, found))
 
 
-def _size(page: Page) -> int:
+def _size(page: ObjectsFound) -> int:
     return len(page.objects) + len(page.prefixes)
 
 
-def _is_full(parameters: ListParameters, page: Page) -> bool:
+def _is_full(parameters: ListParameters, page: ObjectsFound) -> bool:
     return _size(page) >= parameters.limit
 
 
-def _last(page: Page) -> str:
+def _last(page: ObjectsFound) -> str:
     """The last entry of a page. Strings have the same order as their UTF-8."""
     return max(page.objects[-1].key if page.objects else "", page.prefixes[-1] if page.prefixes else "")
 
 
-def _next_marker(parameters: ListParameters, page: Page) -> str | None:
+def _next_marker(parameters: ListParameters, page: ObjectsFound) -> str | None:
     """S3 sends a marker only with a delimiter. Without one, clients use the last key."""
     if page.next_after is None:
         return None

@@ -11,7 +11,6 @@ from functools import cache, partial
 from api.access.principal import Principal
 from api.http.timestamps import iso_second, iso_time
 from api.http.version_ids import version_id
-from api.operations.listings import Page
 from api.operations.values import upload_id
 from api.s3.formats.continuation_tokens import encode_token
 from api.s3.formats.listing_parameters import ListParameters
@@ -22,14 +21,14 @@ from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.request import S3Request
 from metaraft.protocol.classes import CLASS_NAMES, class_name
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload
-from metaraft.protocol.queries.objects import ListedObject, ListedVersion, VersionsFound
+from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ObjectsFound, VersionsFound
 from metaraft.protocol.queries.uploads import UploadsFound
 
 _CLASSES = {name: f"<StorageClass>{name}</StorageClass>" for name in CLASS_NAMES}
 
 
 def objects_v1(
-    request: S3Request, parameters: ListParameters, marker: str, page: Page, next_marker: str | None
+    request: S3Request, parameters: ListParameters, marker: str, page: ObjectsFound, next_marker: str | None
 ) -> bytes:
     """`ListBucketResult` of ListObjects."""
     owner = _owner_cache(request.call.principal)
@@ -45,7 +44,7 @@ def objects_v1(
     return xml.document("ListBucketResult", inner)
 
 
-def objects_v2(request: S3Request, parameters: ListParameters, page: Page, next_token: str | None) -> bytes:
+def objects_v2(request: S3Request, parameters: ListParameters, page: ObjectsFound, next_token: str | None) -> bytes:
     """`ListBucketResult` of ListObjectsV2."""
     query = request.query
     owner = _owner_cache(request.call.principal) if query.get("fetch-owner") == "true" else lambda _: ""
