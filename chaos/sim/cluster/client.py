@@ -16,10 +16,8 @@ from cluster.rpc.handshake import connection_lost
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.messages import Method, decode_commit_response, decode_read_response
 from metaraft.protocol.queries import QueryResult
-from metaraft.protocol.results import Result
 from metaraft.protocol.retry import Backoff, Commit, Members, Read, Send
 
-_decode_result: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(Result)
 _decode_answer: msgspec.msgpack.Decoder[QueryResult] = msgspec.msgpack.Decoder(QueryResult)
 
 

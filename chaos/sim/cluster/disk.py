@@ -6,7 +6,7 @@ pending writes for good while the cache still shows them, as Linux does. Sources
 Failures?' (ATC 2020); 'All File Systems Are Not Created Equal' (OSDI 2014).
 """
 
-from collections.abc import Buffer, Callable, Collection, Iterator, Sequence
+from collections.abc import Buffer, Callable, Collection, Sequence
 from functools import lru_cache
 from pathlib import Path
 
@@ -240,39 +240,3 @@ class MemoryDisk(Disk):
         other.names_pending = list(self.names_pending)
         other._randoms = self._randoms
         return other
-
-    def pending_writes(self) -> list[int]:
-        """Lengths of the pending writes, in the order in which `power_cut` calls `keep` (1: a change of size)."""
-        lengths: list[int] = []
-
-        def note(length: int) -> int:
-            lengths.append(length)
-            return 0
-
-        self.power_cut(note)
-        return lengths
-
-
-def cuts(disk: MemoryDisk) -> Iterator[MemoryDisk]:
-    """The disks after possible power cuts: the pending bytes torn at each byte, each write alone lost, each alone
-    kept."""
-    lengths, names = disk.pending_writes(), len(disk.names_pending)
-
-    def keeping(kept: list[int]) -> Keep:
-        left = iter(kept)
-        return lambda length: next(left)
-
-    alone = [{at} for at in range(names) if names > 1]
-    for names_kept in (*alone, *(range(kept) for kept in range(names + 1))):
-        yield disk.power_cut(keeping([0] * len(lengths)), names_kept)
-        yield disk.power_cut(keeping(lengths), names_kept)
-        if len(names_kept) < names:
-            continue
-        for torn, length in enumerate(lengths):
-            for byte in range(1, length + 1):
-                yield disk.power_cut(keeping([*lengths[:torn], byte, *[0] * (len(lengths) - torn - 1)]), names_kept)
-        for one in range(len(lengths)):
-            lost = [0 if at == one else length for at, length in enumerate(lengths)]
-            kept = [length if at == one else 0 for at, length in enumerate(lengths)]
-            yield disk.power_cut(keeping(lost), names_kept)
-            yield disk.power_cut(keeping(kept), names_kept)

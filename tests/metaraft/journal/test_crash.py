@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from chaos.sim.cluster.disk import MemoryDisk, cuts
+from chaos.sim.cluster.disk import MemoryDisk
 from cluster.errors import Corrupt, Refused
 from metaraft.journal.journal import JournalFailed
 from metaraft.journal.records import HEADER_BYTES
@@ -21,6 +21,7 @@ from tests.metaraft.journal.model import (
     same,
     state_of,
 )
+from tests.metaraft.power_cuts import cuts
 
 
 def moments(act: Callable[[], object], disk: MemoryDisk, synced: Callable[[], int]) -> list[tuple[MemoryDisk, int]]:

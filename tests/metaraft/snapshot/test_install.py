@@ -8,13 +8,14 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from chaos.sim.cluster.disk import MemoryDisk, cuts
+from chaos.sim.cluster.disk import MemoryDisk
 from cluster.disk import Disk, write_all
 from cluster.errors import Corrupt, Refused
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.snapshot.install import MARKER_FILE, finish, mark, next_file
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from tests.metaraft.journal.model import FOLDER, JournalModel, State, open_on, state_of
+from tests.metaraft.power_cuts import cuts
 
 MEMBER = FOLDER.parent
 DATABASE = MEMBER / "store" / DATA_FILE
