@@ -303,7 +303,7 @@ def measure_edge(
     _print_head("eviction", "hits", "right after a scan", "during a scan")
     for one in rates:
         _print_row(one.policy, f"{one.steady:.1%}", f"{one.after_scan:.1%}", f"{one.during_scan:.1%}")
-    memory = {size: edge_eviction.index_bytes_per_gib(folder / "none", size) for size in (8 * MIB, MIB, 8192)}
+    memory = {size: trio.run(edge_eviction.index_bytes_per_gib, folder / "none", size) for size in (8 * MIB, MIB, 8192)}
     click.echo()
     _print_head("chunks of", "index per GiB")
     for size, used in memory.items():

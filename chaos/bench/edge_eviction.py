@@ -80,9 +80,9 @@ def _lru(capacity: int) -> Callable[[bytes], bool]:
     return request
 
 
-def index_bytes_per_gib(folder: Path, chunk_bytes: int, *, chunks: int = 20_000) -> int:
+async def index_bytes_per_gib(folder: Path, chunk_bytes: int, *, chunks: int = 20_000) -> int:
     """The memory of the index of a full cache that has evicted as much again. `folder` does not exist, so that the free
-    space of a disk does not limit the cache."""
+    space of a disk does not limit the cache. The store reads trio's clock."""
     random, count = Random(1), block_count(chunk_bytes)
     gc.collect()
     tracemalloc.start()
