@@ -103,7 +103,7 @@ class Report:
     def slope(self, name: str) -> float:
         """Growth of a process in bytes per case, once it is warm."""
         samples = [sample for sample in self.memory[name] if sample[0] >= WARM_SHARE * self.cases]
-        return linear_regression(*zip(*samples, strict=True)).slope if len(samples) > 1 else 0.0
+        return linear_regression(*zip(*samples, strict=True)).slope if len(dict(samples)) > 1 else 0.0
 
 
 async def run[C](

@@ -81,3 +81,7 @@ async def test_the_growth_of_memory_is_measured() -> None:
     assert report.responses == {"ok": 1000}
     assert report.slope("server") == KIB
     assert "+1000.00 KiB per 1,000 cases" in report.text()
+
+
+def test_a_run_of_one_batch_shows_no_growth():
+    assert Report(20, 1, memory={"server": [(0, 0), (20, KIB), (20, 2 * KIB)]}).slope("server") == 0
