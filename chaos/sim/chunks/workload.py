@@ -43,7 +43,7 @@ class Workload:
         self, world: World, meta: MetaCalls, uploader: Uploader, checker: InvariantChecker, buckets: Sequence[str]
     ) -> None:
         self._world = world
-        self._meta = MetaCalls(meta, TIMINGS)
+        self._meta = meta
         self._uploader = uploader
         self._checker = checker
         self._names = buckets

@@ -34,7 +34,7 @@ class Workload:
     def __init__(self, world: ClockedWorld, meta: MetaCalls) -> None:
         self._world = world
         self._random = world.random
-        self._meta = MetaCalls(meta, TIMINGS)
+        self._meta = meta
         self._ids: dict[str, int] = {}
         weights: dict[Callable[[str, str], Awaitable[object]], int] = {
             self._put: 30,

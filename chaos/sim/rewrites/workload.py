@@ -51,7 +51,7 @@ class Workload:
     def __init__(self, world: World, meta: MetaCalls, content: SimulatedContent) -> None:
         self._world = world
         self._random = world.random
-        self._meta = MetaCalls(meta, TIMINGS)
+        self._meta = meta
         self._content = content
 
     async def create_buckets(self) -> None:
