@@ -71,7 +71,7 @@ class JobHandlers:
     async def _scope(self, request: NativeRequest) -> Scope:
         """The scope that the body orders, if the caller may read it."""
         what, bucket = "a job, whose kind is restore, clone or rename", request.bucket
-        order: JobOrder | None
+        order: JobOrder
         order = await request.json(JobOrder, 'like {"kind": "restore", "to": "monday"}', what)  # type: ignore[arg-type]
         reads_snapshots = not isinstance(order, RenameOrder)
         await self._jobs.require_source(bucket, order.prefix, _acting(request), reads_snapshots=reads_snapshots)

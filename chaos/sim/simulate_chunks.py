@@ -95,10 +95,13 @@ def run_world(world: World, play: Callable[[trio.Nursery], Awaitable[None]]) -> 
     """Run `play` in virtual time, until it returns or an invariant is violated."""
 
     async def main() -> None:
-        async with trio.open_nursery() as nursery:
-            world.start(nursery)
-            await play(nursery)
-            nursery.cancel_scope.cancel()
+        try:
+            async with trio.open_nursery() as nursery:
+                world.start(nursery)
+                await play(nursery)
+                nursery.cancel_scope.cancel()
+        finally:
+            world.clock.stop()
 
     cheap_sleeps = patch.multiple(trio, sleep=world.clock.sleep, sleep_until=world.clock.sleep_until)
     with _deterministic(world.seed), _logging_to(world.transcript), cheap_sleeps:

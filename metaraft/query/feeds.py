@@ -43,7 +43,9 @@ _PAGE_CONFIG_BYTES = MIB // 4
 def get_feed(rows: Reader, bucket: Bucket, _query: GetFeed, _rows_max: int) -> FeedFound:
     """The feed of a bucket."""
     feed = feed_of(rows, bucket.space, bucket.bucket_id) if bucket.feed else None
-    return FeedFound(bucket, feed and _state(rows, bucket.space, feed, state_of(rows).date_ms, configs=True))
+    if feed is None:
+        return FeedFound(bucket, None)
+    return FeedFound(bucket, _state(rows, bucket.space, feed, state_of(rows).date_ms, configs=True))
 
 
 def list_feeds(rows: Reader, space: int, query: ListFeeds, _rows_max: int) -> FeedsFound | Failed:

@@ -22,6 +22,10 @@ class VirtualClock(trio.abc.Clock):
     def start_clock(self) -> None:
         """Nothing to do."""
 
+    def stop(self) -> None:
+        """Forget the timers of the tasks that have ended, so that no time passes while trio shuts down."""
+        self._timers.clear()
+
     def current_time(self) -> float:
         """The virtual time."""
         return self._now
