@@ -8,20 +8,20 @@ subfolders, whose removal takes a disk longer than most tests run. The clients' 
 """
 
 import contextlib
-import fcntl
 import os
 import secrets
 import shutil
 import signal
 import subprocess
 import tempfile
+import zlib
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
 import pytest
 import structlog
 from hypothesis import settings
-from xdist.scheduler import LoadScopeScheduling
+from xdist.scheduler import EachScheduling, LoadScopeScheduling
 
 import cluster.log  # noqa: F401 - sends the log to standard error, before `log_restored` notes its configuration
 import tests.examples  # noqa: F401 - registers the profiles of Hypothesis
@@ -60,28 +60,33 @@ class _ByFile(LoadScopeScheduling):
         return str(_CLIENTS) if PurePosixPath(file).is_relative_to(_CLIENTS) else file
 
 
+class _OwnShare(EachScheduling):
+    """Lets each worker run the tests that it has collected."""
+
+    def schedule(self) -> None:
+        session = self.config.pluginmanager.get_plugin("session")
+        session.testscollected = sum(map(len, self.node2collection.values()))  # for the progress in percent
+        super().schedule()
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--part", choices=PARTS, help="run one part of the tests (tests/parts.py)")
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_collection(session: pytest.Session) -> Iterator[None]:
-    """Let one worker collect the quick part first. In a fresh clone it compiles each file and rewrites its assertions,
-    while mypy uses the other core. The other workers then read the results from the caches."""
-    if session.config.getoption("part") != "quick" or not hasattr(session.config, "workerinput"):
-        return (yield)
-    with open(__file__) as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            fcntl.flock(lock, fcntl.LOCK_SH)
-        return (yield)
+def _is_divided(config: pytest.Config) -> bool:
+    """Whether each worker collects only its share of the files. The quick part has enough files for even shares."""
+    return config.getoption("part") == "quick" and not config.getoption("file_or_dir")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Each worker would need seconds to import all test files, of which few have a guarantee."""
-    if config.getoption("part") == "guarantees" and collection_path.match("test_*.py"):
+    """Each worker would need ten seconds to import all test files, so it skips those that it will not run."""
+    if not collection_path.match("test_*.py"):
+        return None
+    if config.getoption("part") == "guarantees":
         return b"guarantee" not in collection_path.read_bytes() or None
+    if _is_divided(config) and (worker := getattr(config, "workerinput", None)):
+        share = zlib.crc32(bytes(collection_path.relative_to(config.rootpath))) % worker["workercount"]
+        return worker["workerid"] != f"gw{share}" or None
     return None
 
 
@@ -97,9 +102,13 @@ def pytest_configure(config: pytest.Config) -> None:
     """Restore SIGINT, which a shell ignores for background jobs and their child processes, and set the environment."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    if _is_divided(config):
+        config.option.maxworkerrestart = "0"  # a new worker would have no share, so a crash ends the run
     part = config.getoption("part")
     settings.load_profile("thorough" if part == "exhaustive" else "quick")
     os.environ.setdefault(SIM_SEED, "1" if part in (None, *GATE) else str(secrets.randbits(40)))  # for the workers too
+    if part == "quick":  # no test needs the system's authorities, and each TLS context would parse them for 0.1 s
+        os.environ.update(SSL_CERT_FILE=os.devnull, CURL_CA_BUNDLE="", REQUESTS_CA_BUNDLE="")
     os.environ["PATH"] = os.pathsep.join([str(PROGRAMS), os.environ["PATH"], "/usr/sbin"])
     if os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > MEMORY_FREE_MIN:
         tempfile.tempdir = os.environ.setdefault("TMPDIR", MEMORY)
@@ -158,7 +167,7 @@ def log_restored() -> Iterator[None]:
     structlog.configure(**before)
 
 
-def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> _ByFile:
+def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> _ByFile | _OwnShare:
     """Distribute the tests by file, regardless of `--dist`, and in the order of their collection."""
     config.option.loadscopereorder = False
-    return _ByFile(config, log)
+    return (_OwnShare if _is_divided(config) else _ByFile)(config, log)

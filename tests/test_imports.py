@@ -109,7 +109,12 @@ def module_name(root: Path, path: Path) -> str:
     return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
 
 
-def imported(root: Path, path: Path) -> Iterator[tuple[int, str]]:
+@cache
+def imported(root: Path, path: Path) -> list[tuple[int, str]]:
+    return list(find_imports(root, path))
+
+
+def find_imports(root: Path, path: Path) -> Iterator[tuple[int, str]]:
     """(line, module) of each import in a file, also inside functions, and of `import_module` with a constant."""
     package = path.parent.relative_to(root).parts
     source = path.read_text(encoding="utf-8")
