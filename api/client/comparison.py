@@ -12,7 +12,7 @@ from api.client.encryption import is_as_asked
 from api.client.http import PIECE_BYTES, Client
 from api.client.names import Name, as_folder
 from api.native.schema import ObjectEntry
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 from cluster.limits import MIB
 
 _LONG_BYTES = 64 * MIB
@@ -40,12 +40,9 @@ def finder(client: Client, target: Name) -> Callable[[Name], ObjectEntry | None]
     def find(name: Name) -> ObjectEntry | None:
         if not page.cursor:
             return there.get(name.key)
-        try:
+        with suppress_refused("NoSuchKey", "AccessDenied", *_OTHER_KEY):
             return msgspec.convert(objects.stat(client, name), ObjectEntry)
-        except Refused as error:
-            if error.code not in ("NoSuchKey", "AccessDenied", *_OTHER_KEY):
-                raise
-            return None
+        return None
 
     return find
 

@@ -25,7 +25,7 @@ from api.client.paths import bucket_path, upload_path, uploads_path
 from api.client.progress import Meter
 from api.client.resume_state import ResumeFile, State
 from api.native.schema import PartEntry, QuotaList, UploadEntry, UploadMetadata
-from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError
+from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, suppress_refused
 from cluster.limits import MIB
 
 LARGE_BYTES = 64 * MIB
@@ -154,13 +154,10 @@ def _resumed(client: Client, kept: ResumeFile, target: Name, now: State, options
 def _parts(client: Client, target: Name, upload_id: str) -> dict[int, PartEntry] | None:
     """The parts of an upload on the server, None if the upload is gone."""
     query = {"key": target.key, "limit": str(LIST_PAGE)}
-    try:
+    with suppress_refused(*_GONE):
         found = pages(client, upload_path(target.bucket, upload_id), UploadMetadata, query)
         return {part.number: part for page in found for part in page.parts}
-    except Refused as error:
-        if error.code not in _GONE:
-            raise
-        return None
+    return None
 
 
 def _require_room(client: Client, target: Name, size: int) -> None:

@@ -14,7 +14,7 @@ from api.http.messages import Handler, Request
 from api.iam.protocol.arns import arn_of
 from api.iam.protocol.responses import VERSIONS
 from api.s3.protocol import xml
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Refused, Unavailable, suppress_refused
 from cluster.oidc import OidcConfig
 from cluster.sealing import Sealer
 from metaraft.protocol.client import Metadata
@@ -61,12 +61,9 @@ class Roles:
 
     async def _find(self, request: Request, name: str) -> Role | None:
         query = GetEntity(Entity("role", self.account, name))
-        try:
+        with suppress_refused("NoSuchEntity"):
             return (await self.meta.read(query, deadline=request.deadline, trace_id=request.request_id)).role
-        except Refused as error:
-            if error.code != "NoSuchEntity":
-                raise
-            return None
+        return None
 
     async def _assume(self, request: Request, role: Role, token: str, name: str) -> Session | None:
         given = {"Action": _ACTION, "Version": VERSIONS["sts"], "RoleArn": arn_of(role), "RoleSessionName": name}

@@ -14,7 +14,7 @@ from api.kms.registry import read_keys
 from api.kms.schema import KeyChangeBody, NamedKeyEntry, NamedKeyList, NewKeyBody, VaultBody, VaultEntry
 from api.kms.service import KeyService
 from cluster.config import KEY_NAME
-from cluster.errors import Corrupt, Refused, Unavailable
+from cluster.errors import Corrupt, Refused, Unavailable, suppress_refused
 from cluster.ports import is_loopback
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
@@ -196,12 +196,9 @@ class KeyAdministration:
 
     async def _name_of(self, user_id: str, call: Call) -> str:
         """Empty for a user who was removed."""
-        try:
+        with suppress_refused("NoSuchUser"):
             return (await call.read(self._meta, GetUser(user_id))).user.name
-        except Refused as error:
-            if error.code != "NoSuchUser":
-                raise
-            return ""
+        return ""
 
 
 def _valid_url(url: str) -> str:

@@ -53,7 +53,7 @@ from api.operations.quotas import require_operator
 from api.operations.transactions.transactions import Transactions
 from api.operations.values import Source, maybe_upload_id
 from cluster.config import Config
-from cluster.errors import Refused, TrilithError
+from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.limits import Limits
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Which
@@ -208,11 +208,8 @@ class NativeDialect:
 
     async def _note_administrator(self, target: Target, call: Call, context: Context) -> None:
         """Mark the call as an operator's if it is one. Raises Refused (AccessDenied) if a quota's is not."""
-        try:
+        with suppress_refused("AccessDenied"):
             await self._authorizer.administrators.require(_OF_ADMINISTRATORS[target], call, context)
-        except Refused as error:
-            if error.code != "AccessDenied":
-                raise
         if target == "quota":
             require_operator(call)  # first, because the refusal of an action of S3 suggests that it would suffice
 

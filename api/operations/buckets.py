@@ -15,7 +15,7 @@ from api.kms.names import key_name, no_such_key
 from api.operations.commits import commit, read
 from api.operations.names import check_bucket, may_exist
 from cluster.config import CODING
-from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.client import AccessMetadata, Metadata
 from metaraft.protocol.commands.buckets import (
@@ -355,14 +355,11 @@ class _Deletion:
 
         If the bucket has versions or does not exist, the following `DeleteBucket` reports that.
         """
-        try:
+        with suppress_refused("NoSuchBucket"):
             found = await read(self._meta, ListVersions(bucket=self._name, limit=1), self._step())
             if not found.versions and found.next_after is None:
                 while await self._abort_some():
                     pass
-        except Refused as error:
-            if error.code != "NoSuchBucket":
-                raise
 
     async def _abort_some(self) -> bool:
         """Abort the first uploads; False if there are none. Raises Unavailable after ABORTS_S."""

@@ -38,7 +38,7 @@ from api.replication.target import Remote, checked_id
 from api.s3.formats.headers import METADATA
 from api.s3.formats.replication import REPLICA, maybe_origin, origin_text
 from api.s3.protocol.checksums import elements_of, headers_of
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Refused, Unavailable, suppress_refused
 from cluster.limits import MIB, UPLOAD_PARTS_MAX
 from metaraft.protocol.model import ChecksumAlgorithm, DeleteMarker
 from metaraft.protocol.queries.objects import ObjectFound
@@ -148,11 +148,8 @@ class Transfer:
 
     async def _abort_upload(self) -> None:
         if self.delivery.upload_id:
-            try:
+            with suppress_refused("NoSuchUpload"):
                 await self._remote.request("DELETE", self._path, {"uploadId": self.delivery.upload_id})
-            except Refused as error:
-                if error.code != "NoSuchUpload":
-                    raise
             self.delivery = replace(self.delivery, upload_id="")
 
     async def _update(self, which: str) -> Delivery:

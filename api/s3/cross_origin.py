@@ -19,7 +19,7 @@ from api.operations.buckets import Buckets
 from api.operations.settings.cors import CORS, CorsRule, CorsRules
 from api.s3.protocol.responses import empty_response
 from api.s3.settings.cors import HEADER_NAME, METHODS
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 
 REQUESTED_HEADERS_MAX = 100
 """In one preflight; a request cannot have more headers."""
@@ -71,12 +71,9 @@ class CorsHandlers:
     async def _rules(self, bucket: str, call: Call) -> CorsRules | None:
         if not bucket:
             return None
-        try:
+        with suppress_refused("NoSuchBucket"):
             return await CORS.get(self.buckets, bucket, call)
-        except Refused as error:
-            if error.code != "NoSuchBucket":
-                raise
-            return None
+        return None
 
 
 # ---- matching rules

@@ -17,7 +17,7 @@ from api.admin.check.replicas import Fault, ReplicaCheck
 from api.admin.check.trace import trace, version_of
 from api.data.chunk_rows import Place
 from api.data.layout import WrongZone
-from cluster.errors import Refused, TrilithError
+from cluster.errors import TrilithError, suppress_refused
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.queries.chunks import Reference
 
@@ -157,11 +157,8 @@ class Comparison:
     async def _drop_excess(self, check: ReplicaCheck) -> None:
         """Remove a disk without a good replica from a chunk's row, if the chunk has enough replicas on other disks."""
         excess = {place for place, fault in self._faults.items() if fault.is_short and fault.good >= fault.required}
-        try:
+        with suppress_refused("LevelTooLow"):  # level 1 cannot remove these disks, so the differences stay
             await check.drop_excess(excess)
-        except Refused as error:
-            if error.code != "LevelTooLow":  # level 1 cannot remove these disks, so the differences stay
-                raise
         others = {place: fault for place, fault in self._faults.items() if place not in excess}
         self._faults = others | await check.examine(excess)
 

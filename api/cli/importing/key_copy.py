@@ -20,7 +20,7 @@ from api.cli.importing.transfer import Stores, Transfer
 from api.client.http import status_of
 from api.client.s3 import path_of
 from cluster.backoff import Backoff
-from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.errors import Corrupt, Refused, TrilithError, suppress_refused
 
 ATTEMPTS = 6
 """Attempts per key. Each attempt includes the client's own retries, so a store may be unavailable for some minutes."""
@@ -91,13 +91,10 @@ class KeyCopier:
         bucket, versioned = self.inventory.bucket, self.inventory.versioned
 
         def attempt(_: bool) -> None:
-            try:
+            with suppress_refused("NoSuchKey", "NoSuchVersion", "Http404"):  # deleted after it was listed
                 changed = copy_tags(stores.source, stores.target, bucket, source, copy, versioned=versioned)
                 if (self.has_lock and copy_lock(stores.source, stores.target, bucket, source, copy)) or changed:
                     self.report.add_retagged()
-            except Refused as error:
-                if error.code not in ("NoSuchKey", "NoSuchVersion", "Http404"):  # deleted after it was listed
-                    raise
 
         self._retry(source.key, stores, attempt, "its tags or lock: " if self.has_lock else "its tags: ")
 

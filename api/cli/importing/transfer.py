@@ -36,7 +36,7 @@ from api.client.s3_writes import (
     stored_parts,
 )
 from api.http.storage_classes import STORAGE_CLASS
-from cluster.errors import Corrupt, Refused
+from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.limits import MIB
 
 _MD5 = re.compile(r"[0-9a-f]{32}")
@@ -235,7 +235,7 @@ class Transfer:
             source += f" {self.version.etag}"  # parts of an earlier object with the same listing are not reused
         in_ranges = source + " in ranges"  # so that a later run never resumes this upload with numbered parts
         ranges = self._ranges()
-        try:
+        with suppress_refused(*_NO_SUCH_PART):
             first = self._get(_by_number(1))
             if count := int(first.headers.get("x-amz-mp-parts-count") or 0):
                 numbered = [_by_number(number) for number in range(1, count + 1)]
@@ -243,9 +243,6 @@ class Transfer:
                     return self._upload(numbered, first, source, numbered)
                 self._abort(source)
                 return self._upload(ranges, self._get(ranges[0]), in_ranges, numbered)
-        except Refused as error:
-            if error.code not in _NO_SUCH_PART:
-                raise
         self._abort(source)
         return self._upload(ranges, self._get(ranges[0]), in_ranges, ranges)
 
@@ -313,11 +310,8 @@ class Transfer:
         target, key = self.stores.target, self.version.key
         upload = self.record.upload(self.bucket, key, source)
         if upload is not None:
-            try:
+            with suppress_refused("NoSuchUpload"):
                 return upload, {number: etag for number, etag, _ in stored_parts(target, self._path, upload)}
-            except Refused as error:
-                if error.code != "NoSuchUpload":
-                    raise
         found = begin_upload(target, self._path, headers)
         self.record.set_upload(self.bucket, key, source, found)
         return found, {}

@@ -14,7 +14,7 @@ from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.native.jobs_schema import JobEntry, JobList
-from cluster.errors import Refused
+from cluster.errors import suppress_refused
 
 _bucket_argument = click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 _id_argument = click.argument("job_id", metavar="ID", type=click.IntRange(min=1))
@@ -52,11 +52,8 @@ def _jobs_of(client: Client, bucket: str) -> list[JobEntry]:
 def _all_jobs(client: Client) -> Iterator[JobEntry]:
     """The jobs of all buckets, except for buckets that the key may not read or that were just deleted."""
     for entry in list(listings.buckets(client)):
-        try:
+        with suppress_refused("AccessDenied", "NoSuchBucket"):
             yield from _jobs_of(client, entry.name)
-        except Refused as error:
-            if error.code not in ("AccessDenied", "NoSuchBucket"):
-                raise
 
 
 @job.command()

@@ -24,7 +24,7 @@ from api.client.progress import shown
 from api.client.removal import removing
 from api.native.bucket_snapshots_schema import Past
 from api.native.schema import BucketCaching, BucketFeed, ObjectEntry, QuotaEntry, VersionEntry
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 from cluster.text import human_bytes, plural
 
 _STATES = {"enable": "enabled", "suspend": "suspended"}
@@ -215,11 +215,8 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
     """Show the usage, the quota, the copies or the coding, and the access mode of bucket NAME."""
     with client_of(directory, endpoint) as client:
         found = decode(client.call("GET", bucket_path(name)), dict[str, Any])
-        try:
+        with suppress_refused("NoSuchPath"):  # an older release has no quotas
             found |= decode(client.call("GET", f"{bucket_path(name)}/quota"), dict[str, Any])
-        except Refused as error:
-            if error.code != "NoSuchPath":  # an older release has no quotas
-                raise
         found |= _if_allowed(client, f"{bucket_path(name)}/access")
         if found.get("feed"):
             found["feed"] = _if_allowed(client, f"{bucket_path(name)}/feed") or {"feed": True, "switched": True}
@@ -250,12 +247,9 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
 
 def _if_allowed(client: Client, path: str) -> dict[str, Any]:
     """A setting of a bucket. It is empty for a user who may list the bucket, but not read that setting."""
-    try:
+    with suppress_refused("AccessDenied"):
         return decode(client.call("GET", path), dict[str, Any])
-    except Refused as error:
-        if error.code != "AccessDenied":
-            raise
-        return {}
+    return {}
 
 
 def describe_lock(found: dict[str, Any]) -> str:

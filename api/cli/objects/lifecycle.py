@@ -34,7 +34,7 @@ from api.operations.lifecycle.configuration import (
 from api.operations.lifecycle.json_form import parse_json
 from api.s3.formats.lifecycle import ROOT, parse_configuration
 from api.s3.protocol import xml
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 from cluster.text import decode_text, human_bytes
 from metaraft.protocol.commands.lifecycle import COLDNESS, NEWER_VERSIONS_MAX, Action
 
@@ -230,12 +230,9 @@ def _read(client: Client, bucket: str) -> BucketLifecycle:
 
 
 def _maybe_read(client: Client, bucket: str) -> BucketLifecycle | None:
-    try:
+    with suppress_refused("NoSuchRule"):
         return _read(client, bucket)
-    except Refused as error:
-        if error.code != "NoSuchRule":
-            raise
-        return None
+    return None
 
 
 def _send(

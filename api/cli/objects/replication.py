@@ -16,7 +16,7 @@ from api.client.progress import shown
 from api.native.replication import BucketReplication, Failure, Failures
 from api.operations.replication.configuration import ARN_PREFIX, Configuration, Destination, Filter, Rule, Switch
 from api.operations.replication.states import LinkState
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 from cluster.text import human_bytes, plural
 
 _NONE = BucketReplication(Configuration(rules=()), "", [], sends_kms=False)
@@ -140,22 +140,16 @@ def _without(config: Configuration, bucket: str, target: str | None) -> Configur
 
 
 def _read(client: Client, bucket: str) -> BucketReplication:
-    try:
+    with suppress_refused("NoSuchRule"):
         return decode(client.call("GET", f"{bucket_path(bucket)}/replication"), BucketReplication)
-    except Refused as error:
-        if error.code != "NoSuchRule":
-            raise
-        return _NONE
+    return _NONE
 
 
 def _failures(client: Client, bucket: str) -> list[Failure]:
     """None for a user who may not list the keys."""
-    try:
+    with suppress_refused("AccessDenied"):
         return decode(client.call("GET", f"{bucket_path(bucket)}/replication/failures"), Failures).failures
-    except Refused as error:
-        if error.code != "AccessDenied":
-            raise
-        return []
+    return []
 
 
 def _write(client: Client, bucket: str, present: BucketReplication, new: Configuration) -> None:

@@ -14,7 +14,7 @@ from api.cli.shell.names import complete_bucket, complete_file, complete_name
 from api.client import names
 from api.client.endpoint import find
 from api.client.progress import shown
-from cluster.errors import UNDECODABLE, Refused
+from cluster.errors import UNDECODABLE, Refused, suppress_refused
 
 _version = version_option("Of this version, not the current one.")
 
@@ -35,13 +35,10 @@ def _tagged(name: str, version: str | None) -> names.Name:
 def show_tags(name: str, version: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Print the tags of an object or a bucket, one KEY=VALUE a line."""
     tags: dict[str, str] = {}
-    try:
+    with suppress_refused("NoSuchTagSet"):  # the error for a bucket without tags
         document = s3_documents.request(find(directory, endpoint), "GET", _tagged(name, version), "tagging")
         for element in s3_documents.parse(document).iter("Tag"):
             tags[element.findtext("Key", "")] = element.findtext("Value", "")
-    except Refused as error:
-        if error.code != "NoSuchTagSet":  # the error for a bucket without tags
-            raise
     if as_json:
         print_json({"name": name, "tags": tags})
         return

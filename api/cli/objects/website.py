@@ -18,7 +18,7 @@ from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.native.websites import WebsiteReport
 from api.operations.settings.website import Website, checked
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 
 _INDEX, _ERROR = "index.html", "404.html"
 
@@ -83,12 +83,9 @@ def website(
 
 def _current(client: Client, bucket: str) -> tuple[bool, Website | None]:
     """Whether the bucket exists, and its website."""
-    try:
+    with suppress_refused("NoSuchBucket"):
         return True, decode(client.call("GET", f"{bucket_path(bucket)}/website"), WebsiteReport).website
-    except Refused as refusal:
-        if refusal.code != "NoSuchBucket":
-            raise
-        return False, None
+    return False, None
 
 
 def _wanted(current: Website | None, folder: Path | None, index: str | None, error: str | None) -> Website:

@@ -11,7 +11,7 @@ from api.access.new_policies import parse_new
 from api.access.policies.document import Policy
 from api.iam.protocol.arns import parse_policy_arn
 from api.iam.protocol.request import IamRequest
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.iam.commands import CreatePolicy
 from metaraft.protocol.iam.model import AWS_ACCOUNT, Entity, ManagedPolicy, PolicyVersion
 from metaraft.protocol.iam.queries import GetEntity, GetPolicyDocument
@@ -113,8 +113,5 @@ async def store_aws_policy(request: IamRequest, policy: Entity) -> None:
         if error.code != "NoSuchEntity":
             raise
         await parse_new(request.services.meta, DOCUMENTS[policy.name][1], "identity")
-        try:
+        with suppress_refused("EntityAlreadyExists"):
             await request.commit(CreatePolicy(found, DOCUMENTS[policy.name][1]))
-        except Refused as other:
-            if other.code != "EntityAlreadyExists":
-                raise

@@ -13,7 +13,7 @@ from api.iam.protocol.arns import check_path, new_id
 from api.iam.protocol.request import IamRequest, Operations, more, operation
 from api.iam.protocol.responses import members
 from api.s3.protocol.xml import group
-from cluster.errors import Refused
+from cluster.errors import suppress_refused
 from metaraft.protocol.iam.commands import CreateProfile, SetProfileRole
 from metaraft.protocol.iam.model import Entity, InstanceProfile, Role
 from metaraft.protocol.iam.queries import GetEntity, ListEntities
@@ -43,12 +43,9 @@ async def _described(request: IamRequest, entity: Entity) -> str:
 
 async def _role(request: IamRequest, name: str) -> Role | None:
     """The role with this name, None if there is none."""
-    try:
+    with suppress_refused("NoSuchEntity"):
         return (await request.peek(GetEntity(Entity("role", request.account, name)))).role if name else None
-    except Refused as error:
-        if error.code != "NoSuchEntity":
-            raise
-        return None
+    return None
 
 
 async def list_profiles(request: IamRequest) -> str:

@@ -18,7 +18,7 @@ from api.iam.protocol.authorization import BOUNDARY, FindResource, Gate, Resourc
 from api.iam.protocol.responses import Service
 from api.operations.commits import commit, read
 from api.s3.protocol import xml
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.command_and_query import Command, Query
@@ -241,12 +241,9 @@ class IamRequest:
         return {key: arn("policy", AWS_ACCOUNT, "/", policy.name) if policy.account == AWS_ACCOUNT else given}
 
     async def _maybe(self, entity: Entity) -> EntityFound | None:
-        try:
+        with suppress_refused("NoSuchEntity"):
             return await self.peek(GetEntity(entity))
-        except Refused as error:
-            if error.code != "NoSuchEntity":
-                raise
-            return None
+        return None
 
     async def authorize_arn(self, resource: str = "*", facts: Facts | None = None, action: str = "") -> None:
         """As `decide`, for what has that ARN."""

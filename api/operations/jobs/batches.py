@@ -17,7 +17,7 @@ from api.kms.object_keys import ObjectKeys
 from api.operations.commits import read
 from api.operations.jobs.actors import Acting
 from api.operations.names import decode_key
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.bucket_snapshots import Point
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.envelope import ObjectName
@@ -69,11 +69,8 @@ class Batches:
 
     async def _require_folder(self, actions: tuple[str, ...], bucket: str, prefix: str, acting: Acting) -> None:
         for action in actions:
-            try:
+            with suppress_refused("AccessDenied"):
                 return await self._authorizer.require(action, bucket, prefix, *acting, is_folder=True)
-            except Refused as error:
-                if error.code != "AccessDenied":
-                    raise
         folder = f"{bucket}/{prefix}"[:200]
         raise denied(acting.call.principal, f"change every key below {folder!r}, which a rename of this size locks")
 

@@ -12,7 +12,7 @@ from api.access.policies.document import Policy
 from api.access.policies.principals import is_reusable
 from api.access.principal import account_id
 from api.operations.commits import read
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.command_and_query import Query
@@ -81,12 +81,9 @@ class Accounts:
         return None if found is None else found.user or found.role
 
     async def _find[A](self, query: Query[A], call: Call) -> A | None:
-        try:
+        with suppress_refused("NoSuchUser", "NoSuchEntity"):
             return await read(self.meta, query, call)
-        except Refused as error:
-            if error.code not in ("NoSuchUser", "NoSuchEntity"):
-                raise
-            return None
+        return None
 
     async def _roots(self, call: Call) -> AsyncIterator[User]:
         """All users that are accounts of their own."""
