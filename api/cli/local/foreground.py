@@ -158,9 +158,20 @@ def _report(endpoints: Endpoints, config: Config, folder: Path) -> None:
     if found is not None:
         say(readiness.describe(found))
     elif config.api:
-        say(welcome(folder, config.path(config.run), endpoints.object, endpoints.operator))
+        say(welcome(folder, config.path(config.run), objects_shown(config, endpoints.object), endpoints.operator))
     else:
         say(f"This host's nodes run: {', '.join(node.name for node in config.nodes)}")
+
+
+def objects_shown(config: Config, url: str) -> str:
+    """The object port for display. `s3.public_listen` opens it to other machines, but only with TLS."""
+    if (
+        config.s3.public_listen
+        and not is_loopback(config.s3.public_listen)
+        and is_loopback(parse_listen(config.api[0].object_listen)[0])
+    ):
+        return f"{url} (HTTPS for other machines)"
+    return as_listened(url)
 
 
 def as_listened(url: str) -> str:
@@ -172,12 +183,12 @@ def as_listened(url: str) -> str:
     return f"{scheme}://{join_listen('::' if ':' in host else '0.0.0.0', port)} (all addresses of this host)"  # noqa: S104
 
 
-def welcome(folder: Path, logs: Path, object_url: str, operator_url: str) -> str:
+def welcome(folder: Path, logs: Path, objects: str, operator_url: str) -> str:
     """The message with endpoints, files, and commands to copy."""
     where = "" if folder == Path("data") else f" --dir {shlex.quote(str(folder))}"
     command = _shortest(program())
     return f"""Trilith is ready.
-  objects   {as_listened(object_url)}
+  objects   {objects}
   operator  {as_listened(operator_url)}
   console   {operator_url}/console/
   keys      {folder / "credentials.json"}

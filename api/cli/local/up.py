@@ -340,7 +340,8 @@ def _print_outcome(folder: Path, endpoints: Endpoints) -> None:
     if endpoints.missing is not None:
         say(readiness.describe(endpoints.missing))
     elif endpoints.operator:
-        objects, operator = map(foreground.as_listened, (endpoints.object, endpoints.operator))
+        objects = foreground.objects_shown(load(folder / FILE_NAME), endpoints.object)
+        operator = foreground.as_listened(endpoints.operator)
         click.echo(f"Trilith is ready: objects {objects}, operator {operator}\nkeys {folder / 'credentials.json'}")
     else:
         names = ", ".join(node.name for node in local_nodes_only(load(folder / FILE_NAME)).nodes)

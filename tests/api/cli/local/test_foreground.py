@@ -3,6 +3,7 @@
 import os
 import shlex
 from pathlib import Path
+from types import SimpleNamespace
 
 import click
 import msgspec
@@ -12,7 +13,7 @@ from click.testing import CliRunner
 from api.cli import options
 from api.cli.local import foreground, up
 from api.cli.main import main
-from cluster.config import ApiConfig, Config, MemberConfig
+from cluster.config import ApiConfig, Config, MemberConfig, S3Config
 from cluster.errors import Refused
 from cluster.identity import make_cluster_key, make_credentials
 from cluster.local import create
@@ -21,7 +22,13 @@ from cluster.local.create import Shape
 
 def test_a_port_that_is_open_on_all_addresses_is_printed_so(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(foreground, "listens_on_all_addresses", lambda port: port == 9000)
-    text = foreground.welcome(Path("data"), Path("logs"), "https://127.0.0.1:9000", "http://127.0.0.1:9001")
+    config = SimpleNamespace(s3=S3Config(public_listen="0.0.0.0"), api=[SimpleNamespace(object_listen="127.0.0.1:0")])
+    assert (
+        foreground.objects_shown(config, "http://127.0.0.1:9000") == "http://127.0.0.1:9000 (HTTPS for other machines)"
+    )
+    config.s3 = S3Config()
+    objects = foreground.objects_shown(config, "https://127.0.0.1:9000")
+    text = foreground.welcome(Path("data"), Path("logs"), objects, "http://127.0.0.1:9001")
     assert "objects   https://0.0.0.0:9000 (all addresses of this host)\n  operator  http://127.0.0.1:9001\n" in text
     assert foreground.as_listened("http://[::1]:9000").startswith("http://[::]:9000 ")
 
