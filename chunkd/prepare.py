@@ -10,8 +10,8 @@ from cluster.errors import Refused
 DISK_ID_BYTES = 16
 
 
-def prepare_first_disk(directory: Path, cluster_id: str) -> str:
-    """Format the first disk of a new daemon, and return the id of the disk.
+def prepare_first_disk(directory: Path, cluster_id: str, *, only_check: bool = False) -> str:
+    """Format the first disk of a new daemon, and return the id of the disk. `only_check` writes nothing.
 
     A folder that is already a disk of the cluster stays as it is: either the command that adds the daemon was
     interrupted, or the disk was removed from the cluster and is added again.
@@ -24,7 +24,10 @@ def prepare_first_disk(directory: Path, cluster_id: str) -> str:
         if error.code != "NoDisk":
             raise
         disk_id = secrets.token_hex(DISK_ID_BYTES)
-        layout.prepare(directory, cluster_id, disk_id)
+        if only_check:
+            layout.require_empty(directory)
+        else:
+            layout.prepare(directory, cluster_id, disk_id)
         return disk_id
     if found.cluster_id != cluster_id:
         raise Refused("OtherCluster", f"{directory} is a disk of cluster {found.cluster_id}")

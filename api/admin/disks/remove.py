@@ -64,6 +64,8 @@ async def plan_removal_of(admin: Admin, disk: Disk) -> Removal:
     # For a draining disk or one with weight 0, the command that drained it has already checked the other disks.
     needed = await why_needed(admin, disk, 0) if serves and disk.state == "active" and disk.weight else None
     warning = loses_zone(info, disk) or await loses_coding(admin, info.disks, replace(disk, state="removed"))
+    if not warning and not serves and report.chunks and (reason := await why_needed(admin, disk, 0)):
+        warning = f"its replicas cannot all be made again until a disk is added: {reason}"
     plan = Removal(disk.node, disk, report, others, serves, needed, warnings=(warning,) if warning else ())
     return replace(plan, risk=_risk(plan))
 

@@ -22,7 +22,7 @@ from api.admin.disks.movement import rebalancing
 from api.cli.disks.change import WEIGHT, warn
 from api.cli.disks.replace import pid_file, wait_started
 from api.cli.grammar import Renamed, variant
-from api.cli.local.new_node import add_node, has_disk, plan_node
+from api.cli.local.new_node import add_node, claim_folder, has_disk, plan_node
 from api.cli.options import config_of, dir_option, plan_option
 from api.cli.output import say
 from api.cli.session import administer, operate
@@ -136,11 +136,13 @@ def add_daemon(
         disks = map(_disk, config.chunkd) if info is None else info.disks
         # Only the daemon knows its present disk, so a disk with the same name is no conflict yet.
         warn(plan_addition(config, [disk for disk in disks if disk.node != node.name], _disk(node)))
+    in_use = {} if info is None else {disk.disk_id.hex(): disk.node for disk in disks_in_use(info)}
     if plan:
+        if not is_planned:
+            claim_folder(config, node, in_use, only_check=True)
         click.echo(_describe_plan(config, info, node))
         return
     if not is_planned:
-        in_use = {} if info is None else {disk.disk_id.hex(): disk.node for disk in disks_in_use(info)}
         config, node = add_node(config, node, in_use)
     if info is None:
         joins = "it joins when the cluster starts" if may_register else "start it, if no supervisor runs here"

@@ -145,22 +145,30 @@ def add_node(
 
     Raises Refused (NoAuthority, PrepareFailed, DiskInUse, BadConfig), Unavailable (ConfigInUse).
     """
+    claim_folder(config, node, in_use, only_check=True)
+    if speaks_tcp(config):
+        _certify(config, node.name)
+    node = msgspec.structs.replace(node, disk_id=claim_folder(config, node, in_use))
+    return add_section(config.base, node), node
+
+
+def claim_folder(
+    config: Config, node: ChunkdConfig, in_use: Mapping[str, str] | None, *, only_check: bool = False
+) -> str:
+    """Make the folder of a planned node its disk, and return its id. Raises Refused (PrepareFailed, DiskInUse)."""
     folder = config.path(node.directory)
     for other in config.nodes:
         if isinstance(other, ChunkdConfig | MemberConfig) and folder == config.path(other.directory):
             raise Refused("DiskInUse", f"{folder} is the folder of {other.name}")
-    if speaks_tcp(config):
-        _certify(config, node.name)
     try:
-        disk_id = prepare_first_disk(folder, config.cluster_id)
+        disk_id = prepare_first_disk(folder, config.cluster_id, only_check=only_check)
     except (Refused, OSError) as error:
         reason = f"{error.code}: {error}" if isinstance(error, Refused) else error
         raise Refused("PrepareFailed", f"no disk was made for {node.name}: {reason}") from error
     owner = ({other.disk_id: other.name for other in config.chunkd} | {**(in_use or {})}).get(disk_id)
     if owner is not None:
         raise Refused("DiskInUse", f"{folder} is the disk of {owner}")
-    node = msgspec.structs.replace(node, disk_id=disk_id)
-    return add_section(config.base, node), node
+    return disk_id
 
 
 def _certify(config: Config, name: str) -> None:

@@ -40,7 +40,8 @@ async def test_a_lost_node_is_removed_unless_it_has_the_last_replica(tmp_path: P
         await stored(o, "k")
         (chunk,) = rows(o)
         await stop_daemon(o, 0)
-        (await removal(o)).refuse_risk()
+        (made := await removal(o)).refuse_risk()
+        assert "until a disk is added: 2 other disks take chunks" in made.warnings[0]
         await leave_on(o, 0, chunk)
         made = await removal(o)
         with pytest.raises(

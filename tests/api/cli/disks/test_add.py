@@ -62,6 +62,15 @@ def test_a_stopped_cluster_does_not_take_the_disk_of_a_removed_node(config: Conf
     assert len(load(Path(config.base, FILE_NAME)).chunkd) == 4
 
 
+def test_a_plan_refuses_the_folders_that_the_command_refuses(config: Config) -> None:
+    for folder, code in ((FILE_NAME, "PrepareFailed"), (".", "PrepareFailed"), ("meta-1", "DiskInUse")):
+        for options in (["--plan"], []):
+            done = run(config, "--directory", str(config.path(folder)), *options)
+            assert (done.exit_code, code in done.stderr) == (1, True), done.output
+    assert run(config, "--plan").exit_code == 0
+    assert not config.path("chunk-3").exists()
+
+
 def test_an_interrupted_command_is_completed(config: Config) -> None:
     first, second = config.chunkd
     disks = tuple(Disk(bytes.fromhex(node.disk_id), node.name, "z", 1) for node in config.chunkd)
