@@ -239,7 +239,7 @@ async def a_replication_stands_still_without_an_error(patch):
         yield w
 
 
-@breaks("notifications", "the target hook is 20 changes", "target test hook", is_dated=True)
+@breaks("notifications", "the target hook is 20 changes", "target list", is_dated=True)
 async def a_webhook_is_down(_patch):
     async with dead_webhook() as w:
         yield w
