@@ -131,6 +131,8 @@ class Report:
         host = own if host is None else host
         base = self._survey.config.base if is_here else folders.get((host, ""), "")
         command = shlex.join((*words, "--dir", base) if base else words)
+        if not base and words[:1] == ("up",):  # `up` would create a cluster in any other folder; a shell refuses this
+            command += " --dir <FOLDER>"
         command = f"{program() if is_here else 'trilith'} {command}" if words else ""
         seen = iso_time(int(1000 * self._first_seen((_NUMBER.sub("", text), words), time.time())))
         since = None if since_ms is None else iso_time(since_ms)

@@ -13,6 +13,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
+from msgspec.structs import replace
 
 from api.app import compose
 from api.host_sync.items import SETTING
@@ -85,6 +86,17 @@ async def dead_webhook(*, blocks=False, **options):
 @breaks("hosts", "the host 10.0.0.3 is down", "up --detach")
 async def a_host_stops(patch):
     spread(patch, {})
+    async with watched() as w:
+        await w.facts()
+        await w.cluster.stop("chunk-3")
+        yield w
+
+
+@breaks("hosts", "the host 10.0.0.3 is down", "up --detach --dir <FOLDER>")
+async def a_host_whose_folder_is_unknown_is_down(patch):
+    spread(patch, {})
+    known = pollers.PollerReport
+    patch.setattr(pollers, "PollerReport", lambda *values, **named: replace(known(*values, **named), folders={}))
     async with watched() as w:
         await w.facts()
         await w.cluster.stop("chunk-3")
