@@ -110,6 +110,10 @@ def test_a_host_with_another_address_names_the_one_that_it_lacks(host, notified)
         trilith(1, "init", str(host.folder), "--address", address_of(1), "--members", "1")
         done = trilith(2, "up", str(host.folder), "--detach", check=False)
         assert "READY" not in block_until(notified, lambda text: address_of(1) in text)
+        before = (host.folder / "cluster.toml").read_bytes()
+        opened = trilith(2, "host", "add", "--address", address_of(2), "--dir", str(host.folder), check=False)
+        assert "is open to other hosts already" in opened.stderr
+        assert (host.folder / "cluster.toml").read_bytes() == before
         host.down()
     assert (done.returncode, done.stdout) == (CommandExit.UNAVAILABLE, "")
     for name in ("meta-1", "chunk-1"):

@@ -50,6 +50,12 @@ def open_to_hosts(config: Config, host: str | None) -> Config:
     if present and host not in (None, present):
         raise Refused("BadAddress", f"other hosts reach this one at {present}, not at {host}; leave out --address")
     if not present:
+        if any(host_of(address(node.dial or node.listen, config.base)) for node in config.member):
+            raise Refused(
+                "BadAddress",
+                "the cluster is open to other hosts already, and no member or disk has an address of this host. If the "
+                "address has changed, restore it, or see `trilith host replace --help`",
+            )
         if host is None:
             raise one_machine()
         config = _add_addresses(config, host)
