@@ -6,6 +6,7 @@ import subprocess
 from contextlib import suppress
 
 import pytest
+import tomlkit
 
 from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
@@ -98,8 +99,11 @@ def test_a_role_that_keeps_exiting_is_named_with_its_reason(host, notified, tmp_
 def test_systemd_does_not_wait_for_the_hosts_that_start_later(host, notified):
     patient(host.folder, Shape(chunkds=1))
     file = host.folder / "cluster.toml"
-    for name in ("meta-2", "meta-3"):
-        file.write_text(file.read_text().replace(f'name = "{name}"\n', f'name = "{name}"\nhost = "192.0.2.1"\n'))
+    config = tomlkit.parse(file.read_text())
+    for member in config["member"][1:]:
+        member["host"] = "192.0.2.1"  # reserved for examples; their Unix sockets are dialled, not this address
+    config["api"][0]["host"] = "127.0.0.1"
+    file.write_text(tomlkit.dumps(config))
     assert start_without(host, "meta-2", "meta-3").returncode == CommandExit.OK
     assert "READY=1" in block_until(notified, lambda text: "no quorum" in text)
 
