@@ -20,11 +20,12 @@ SHELL := bash
 SHORTENED := awk '/^Collecting/ { sub(/[<>=~!;].*/, "", $$2); printf " %s", $$2; fflush() } END { print "" }'
 
 .DEFAULT_GOAL := help
-.PHONY: help setup up down lint types test test-quick test-guarantees test-full versions compatibility bench deb clean
+.PHONY: help setup up down lint types test test-quick test-slow test-guarantees test-full versions compatibility bench deb clean
 
 help:
 	@echo 'make up         a cluster under $(DIR), in the foreground until Ctrl-C'
 	@echo 'make test       lint, types, and the quick tests'
+	@echo 'make test-slow  the slower tests of security, of the status and of earlier releases'
 	@echo 'make test-guarantees  a test on real processes for each guarantee; boto3, the AWS CLI and rclone'
 	@echo 'make test-full  all other tests, from where it stopped; PARTS=... chooses among: $(PARTS)'
 	@echo 'make versions   a cluster on the lowest and on the newest libraries that pyproject.toml allows'
@@ -66,10 +67,10 @@ test: setup
 	@$(MAKE) --no-print-directory --jobs 3 lint types test-quick
 
 # These tests wait for timers, elections and repairs much of their time.
-test-quick test-guarantees: WORKERS = 4
+test-quick test-slow test-guarantees: WORKERS = 4
 
 # A fixed hash seed gives sets the same order in each run.
-test-quick test-guarantees: test-%: setup
+test-quick test-slow test-guarantees: test-%: setup
 	PYTHONHASHSEED=0 $(PYTEST) --part=$*
 
 # Two runs may start at once, and only one of them may install.

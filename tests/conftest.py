@@ -27,7 +27,7 @@ import cluster.log  # noqa: F401 - sends the log to standard error, before `log_
 import tests.examples  # noqa: F401 - registers the profiles of Hypothesis
 from tests.clients.environments import PROGRAMS
 from tests.folders import wait_removed
-from tests.parts import FAULTS, GATE, PARTS, runs_in
+from tests.parts import FAULTS, GATE, IN_PROCESS, PARTS, runs_in
 
 SIM_SEED = "TRILITH_SIM_SEED"
 """Environment variable: the first seed of the simulator. Its default is random in the parts of `make test-full`,
@@ -74,8 +74,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def _is_divided(config: pytest.Config) -> bool:
-    """Whether each worker collects only its share of the files. The quick part has enough files for even shares."""
-    return config.getoption("part") == "quick" and not config.getoption("file_or_dir")
+    """Whether each worker collects only its share of the files. These parts have enough files for even shares."""
+    return config.getoption("part") in IN_PROCESS and not config.getoption("file_or_dir")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -84,6 +84,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
         return None
     if config.getoption("part") == "guarantees":
         return b"guarantee" not in collection_path.read_bytes() or None
+    if config.getoption("part") == "slow" and b"mark.slow" not in collection_path.read_bytes():
+        return True
     if _is_divided(config) and (worker := getattr(config, "workerinput", None)):
         share = zlib.crc32(bytes(collection_path.relative_to(config.rootpath))) % worker["workercount"]
         return worker["workerid"] != f"gw{share}" or None
@@ -107,7 +109,7 @@ def pytest_configure(config: pytest.Config) -> None:
     part = config.getoption("part")
     settings.load_profile("thorough" if part == "exhaustive" else "quick")
     os.environ.setdefault(SIM_SEED, "1" if part in (None, *GATE) else str(secrets.randbits(40)))  # for the workers too
-    if part == "quick":  # no test needs the system's authorities, and each TLS context would parse them for 0.1 s
+    if part in IN_PROCESS:  # no test needs the system's authorities, and each TLS context would parse them for 0.1 s
         os.environ.update(SSL_CERT_FILE=os.devnull, CURL_CA_BUNDLE="", REQUESTS_CA_BUNDLE="")
     os.environ["PATH"] = os.pathsep.join([str(PROGRAMS), os.environ["PATH"], "/usr/sbin"])
     if os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > MEMORY_FREE_MIN:

@@ -1,9 +1,11 @@
 """The parts of the test suite. Markers and files put each test into one part; `pytest --part=NAME` runs that part.
 
-`make test` runs the part `quick`, `.ci/run` adds `guarantees`, and `make test-full` runs all others.
+`make test` runs the part `quick`, `.ci/run` adds `slow` and `guarantees`, and `make test-full` runs all others.
 """
 
-GATE = ("quick", "guarantees")
+IN_PROCESS = ("quick", "slow")
+
+GATE = (*IN_PROCESS, "guarantees")
 """The parts that CI runs. Their seeds are fixed, and none of their tests depends on the speed of the machine."""
 
 PARTS = (*GATE, "cluster", "nodes", "exhaustive", "models", "faults", "long", "clients", "tools", "versions")
@@ -29,11 +31,11 @@ def part_of(test_id, markers):
         return "models"
     if "probe" in markers:
         return "cluster" if test_id.startswith("tests/probe/") else "nodes"
-    return "exhaustive" if "exhaustive" in markers else "quick"
+    return "exhaustive" if "exhaustive" in markers else "slow" if "slow" in markers else "quick"
 
 
 def runs_in(part, item):
     """Whether a part runs the test. The part `exhaustive` repeats the quick property tests, with more examples."""
     markers = {marker.name for marker in item.iter_markers()}
     own = part_of(item.nodeid, markers)
-    return own == part or (own == "quick" and part == "exhaustive" and "hypothesis" in markers)
+    return own == part or (own in IN_PROCESS and part == "exhaustive" and "hypothesis" in markers)

@@ -23,6 +23,7 @@ ALLOWED = {
 }
 
 
+@pytest.mark.slow
 def test_no_test_uses_randomness_without_a_seed() -> None:
     found = {str(file.relative_to(TESTS)) for file in TESTS.rglob("*.py") if UNSEEDED.search(file.read_text())}
     assert not found - ALLOWED, "use tests.seeded.random_bytes, or `from random import Random` with a seed"

@@ -122,8 +122,8 @@ def test_a_folder_that_is_not_a_disk_is_not_adopted(tmp_path: Path, text: str | 
     assert looked.value.code == adopted.value.code == code
 
 
-@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("lose_renames", [True, False])
+@pytest.mark.exhaustive
 def test_after_a_power_cut_at_any_step_adopting_again_succeeds(tmp_path: Path, *, lose_renames: bool) -> None:
     for step in range(STEPS_MAX):
         root = tmp_path / str(step)

@@ -56,6 +56,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 
 @pytest.mark.parametrize("in_cache", [0, PIECE_BYTES, 5 * PIECE_BYTES, CHUNK_BYTES])
+@pytest.mark.exhaustive
 async def test_only_what_is_not_cached_is_sent(
     tmp_path: Path, cached: SetCached, sent: list[int], clock: SteadyClock, in_cache: int
 ) -> None:
@@ -118,6 +119,7 @@ async def put_shared(client: ChunkClient, data: bytes, file: int | None = None) 
 
 
 @pytest.mark.parametrize("size", [EAGER_BYTES_MAX, EAGER_BYTES_MAX + 1, PIECE_BYTES, PIECE_BYTES + 1, CHUNK_BYTES])
+@pytest.mark.exhaustive
 async def test_a_chunk_in_shared_memory_is_stored_without_being_sent(
     tmp_path: Path, sent: list[int], clock: SteadyClock, size: int
 ) -> None:

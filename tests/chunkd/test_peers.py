@@ -47,6 +47,7 @@ async def test_a_daemon_copies_chunks_from_another_one(tmp_path: Path) -> None:
         ("n3", "tcp:127.0.0.1", "BadAddress"),
     ],
 )
+@pytest.mark.exhaustive
 async def test_the_source_of_a_copy_proves_its_name(tmp_path: Path, name: str, where: str, code: str) -> None:
     whole = make_config(tmp_path, nodes=3)
     config = msgspec.structs.replace(whole, chunkd=whole.chunkd[:2])

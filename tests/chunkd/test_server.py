@@ -129,6 +129,7 @@ async def test_a_missing_chunk_is_reported_as_such(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("size", [1000, 3 * PIECE_BYTES])
 @pytest.mark.parametrize("wrong", ["first block", "last block", "hashes", "id"])
+@pytest.mark.exhaustive
 async def test_data_that_does_not_match_its_id_is_refused_and_leaves_no_file(
     tmp_path: Path, size: int, wrong: str
 ) -> None:
@@ -331,6 +332,7 @@ async def test_a_transfer_over_the_limit_is_refused_at_once(tmp_path: Path, monk
         await put(client, b"x")
 
 
+@pytest.mark.exhaustive
 async def test_a_cancelled_put_leaves_no_file(tmp_path: Path) -> None:
     disk = FaultyDisk()
     data = random_bytes(CHUNK_BYTES)

@@ -118,7 +118,6 @@ def test_a_process_without_standard_error_runs_without_a_log() -> None:
     assert subprocess.run(["/bin/sh", "-c", shell, code], check=True, stdout=subprocess.PIPE).stdout == b"goes on\n"
 
 
-@pytest.mark.sample(every=2)
 @pytest.mark.parametrize(
     ("modules", "unused"),
     [
@@ -129,6 +128,7 @@ def test_a_process_without_standard_error_runs_without_a_log() -> None:
         ("api.cli.local.up", {"rich", "asyncio", "cryptography.x509", "metaraft"}),
     ],
 )
+@pytest.mark.exhaustive
 def test_no_process_imports_what_it_does_not_use(modules: str, unused: set[str]) -> None:
     """Each costs MiB in every process of a cluster."""
     code = f"import {modules}, sys; print(*{unused}.intersection(sys.modules))"

@@ -53,6 +53,7 @@ def test_an_authority_in_a_usual_variable_is_trusted(server, tmp_path, monkeypat
     assert len(script.seen) == 1
 
 
+@pytest.mark.exhaustive
 def test_the_collector_of_traces_may_have_a_private_authority(server, tmp_path, monkeypatch):
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_CERTIFICATE", str(tmp_path / "root.pem"))
     with scripted(answering(200), tls=server) as script:

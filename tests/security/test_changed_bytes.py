@@ -171,6 +171,7 @@ FORMS: dict[str, Callable[[Client], Sent]] = {
 
 @pytest.mark.sample("header", "chunks and trailer", "presigned", "V2 form")
 @pytest.mark.parametrize("name", FORMS)
+@pytest.mark.slow
 async def test_a_request_with_any_changed_byte_is_refused(name: str) -> None:
     async with running_cluster() as cluster:
         root = Client(cluster, ACCESS, SECRET)

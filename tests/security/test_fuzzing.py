@@ -64,6 +64,7 @@ async def running_nodes() -> AsyncIterator[Config]:
         shutil.rmtree(root)
 
 
+@pytest.mark.slow
 async def test_s04_fuzzed_frames_leave_the_nodes_running() -> None:
     with capture_logs() as logs:
         async with running_nodes() as config:
@@ -88,11 +89,13 @@ async def fuzz_requests(cases: int, *, documents: bool = False) -> Report:
 
 @pytest.mark.sample("200")
 @pytest.mark.parametrize("cases", [200, 800])
+@pytest.mark.slow
 async def test_fuzzed_requests_get_a_response(cases: int) -> None:
     report = await fuzz_requests(cases)
     assert report.responses["200"] > cases // 8, report.text()
 
 
+@pytest.mark.slow
 async def test_fuzzed_documents_get_a_response() -> None:
     report = await fuzz_requests(300, documents=True)
     assert report.responses["400"] > 50, report.text()

@@ -9,6 +9,8 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 from api.s3.protocol import xml
 from cluster.limits import MIB
 from tests.api.s3 import browser_forms
@@ -73,6 +75,7 @@ def check(answer: bytes, *context: object) -> int:
     return status
 
 
+@pytest.mark.slow
 async def test_s24_headers_of_connection_and_signature_may_have_any_value() -> None:
     async with raw_client() as client:
         body, found = b"1\r\nx\r\n0\r\n\r\n", set()
@@ -92,6 +95,7 @@ async def test_s24_headers_of_connection_and_signature_may_have_any_value() -> N
         assert check(await client.send(b"/minio/health/live", {b"host": b"test"}, method=b"GET")) == 200
 
 
+@pytest.mark.slow
 async def test_s24_parameters_of_a_signature_may_have_any_value() -> None:
     async with raw_client() as client:
         url = client.on.ann.presign("GET", "/anns/k")
@@ -119,6 +123,7 @@ UNPACKING_NOTHING_OF_CLIENTS = ["api/console/files.py", "api/console/zips/writer
 """Files of the product itself, a writer that only packs, and a file that the operator names, up to a limit."""
 
 
+@pytest.mark.slow
 def test_s25_no_source_decompresses_what_clients_send() -> None:
     """Of zlib only the checksum is used."""
     root = Path(__file__).parents[2]
@@ -196,6 +201,7 @@ BUFFERED_MAX = 8 * MIB
 """What the buffers of two sockets may have taken before the client sees the response."""
 
 
+@pytest.mark.slow
 async def test_s25_nothing_that_does_not_end_is_buffered() -> None:
     async with raw_client() as client:
         for what, start, filler in endless(client.on):

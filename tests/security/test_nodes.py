@@ -43,6 +43,7 @@ async def test_s01_a_peer_with_another_key_gets_no_byte_beyond_the_tls_handshake
                 assert await response(node, stranger, request(node, 1, on.config)) == b"", (who, node)
 
 
+@pytest.mark.slow
 async def test_s05_no_method_of_a_node_serves_callers_without_a_certificate(tmp_path: Path) -> None:
     async with tls_nodes(tmp_path) as on:
         without = strangers(tmp_path / "other", on.config)["no certificate"]

@@ -38,6 +38,7 @@ def threads(process: int) -> int:
     return len(os.listdir(f"/proc/{process}/task"))
 
 
+@pytest.mark.slow
 async def test_s26_idle_sockets_leave_no_task_and_no_descriptor(clock: SteadyClock) -> None:
     """The server ends all of them, and serves others meanwhile."""
     limits = Limits()

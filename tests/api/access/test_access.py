@@ -244,6 +244,7 @@ async def test_nobodys_secret_is_compared_and_never_right() -> None:
     assert len(compared[0]) == 40
 
 
+@pytest.mark.slow
 async def test_few_keys_are_kept_and_the_oldest_goes_first(autojump_clock: trio.testing.MockClock) -> None:
     door = Door()
     for number in range(CACHE_MAX):

@@ -168,6 +168,7 @@ async def verdict(decide: Decide, process: Process) -> object:
 
 @pytest.mark.sample("5")
 @pytest.mark.parametrize("seeds", [5, 20])
+@pytest.mark.slow
 async def test_a_decision_that_is_not_voided_equals_deciding_again(seeds: int) -> None:
     counts = Counter[str]()
     for seed in range(seeds):

@@ -53,6 +53,7 @@ def check(seeds):
     assert allowed > len(seeds)  # a tenth of the requests
 
 
+@pytest.mark.slow
 def test_a_session_may_do_nothing_that_its_parent_may_not():
     check(range(200))
 
@@ -64,6 +65,7 @@ def test_no_session_of_3_000_may_do_what_its_parent_may_not():
 
 @pytest.mark.sample("200")
 @pytest.mark.parametrize("seeds", [200, 1000])
+@pytest.mark.slow
 def test_a_federated_user_may_do_nothing_that_the_user_may_not(seeds):
     """Unless a policy names the session itself, or has conditions on the ARN or type of the principal."""
     compared = 0

@@ -42,6 +42,7 @@ def compare(seed):
     return allowed
 
 
+@pytest.mark.slow
 def test_decisions_are_those_of_the_reference():
     allowed = sum(map(compare, range(300)))
     assert 0.3 < allowed / (300 * REQUESTS) < 0.7  # else the comparison shows little

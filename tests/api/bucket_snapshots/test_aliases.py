@@ -73,6 +73,7 @@ async def test_each_operation_reads_what_the_bucket_had_or_is_refused(tmp_path):
 
 
 @pytest.mark.parametrize("headers", [{}, {"x-amz-server-side-encryption": "AES256"}], ids=["plain", "encrypted"])
+@pytest.mark.exhaustive
 async def test_a_deleted_object_in_parts_is_read_and_copied_from_the_alias(headers):
     parts = [random_bytes(20_000), random_bytes(9_000)]
     async with running_cluster(limits=LIMITS) as cluster:

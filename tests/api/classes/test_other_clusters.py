@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 import trio
 
 from api.steward import replication
@@ -39,6 +40,7 @@ async def test_a_replica_has_the_class_if_the_target_has_it(monkeypatch):
         assert await until(lambda: classes(far), lambda found: len(found) == len(EXPECTED)) == EXPECTED
 
 
+@pytest.mark.exhaustive
 async def test_an_import_keeps_the_classes_that_exist_and_reports_the_others():
     async with two_sites() as (near, far):
         await fill(near, far)

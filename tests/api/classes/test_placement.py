@@ -15,6 +15,7 @@ LARGE, SMALL = random_bytes(MIB), random_bytes(100 * KIB)
 OBJECTS = "/buckets/default/objects"
 
 
+@pytest.mark.exhaustive
 async def test_files_lie_in_their_class_also_after_the_loss_of_a_disk():
     async with running_site() as site:
         cluster = site.cluster

@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from tests.api.cli.served import NO_KEYS, Trilith
 from tests.api.console.issuer_sign_in import cluster_with, sign_in
 from tests.api.iam.issuer import running_issuer
@@ -9,6 +11,7 @@ from tests.api.operator.administrators import Person
 from tests.api.served_cluster import served
 
 
+@pytest.mark.slow
 async def test_an_administrator_from_an_issuer_adds_a_reader_who_can_change_nothing() -> None:
     with running_issuer() as issuer:
         issuer.claims = {"sub": "ann", "groups": ["admins"]}

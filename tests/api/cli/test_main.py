@@ -52,6 +52,7 @@ def test_a_name_leads_to_its_command_with_the_arguments(words: str, option: str,
         (["man"], {"quart", "chaos"}),
     ],
 )
+@pytest.mark.exhaustive
 def test_a_command_does_not_import_what_it_does_not_use(words: list[str], unused: set[str], tmp_path) -> None:
     code = (
         "import atexit, sys; from api.cli.main import main; "

@@ -111,6 +111,7 @@ async def uploading(folder: Path) -> AsyncIterator[FileUpload]:
             yield FileUpload(cluster, access, file, data)
 
 
+@pytest.mark.exhaustive
 async def test_a_file_in_parts_is_stored_completely_and_leaves_no_state(tmp_path: Path) -> None:
     async with uploading(tmp_path) as p:
         made = await p.put(UploadOptions(PART_BYTES_MIN))
@@ -123,6 +124,7 @@ async def test_a_file_in_parts_is_stored_completely_and_leaves_no_state(tmp_path
         assert (await p.uploads(), kept_files(), p.notes) == ([], [], [])
 
 
+@pytest.mark.exhaustive
 async def test_an_interrupted_upload_is_resumed_without_sending_stored_parts_again(tmp_path: Path) -> None:
     async with uploading(tmp_path) as p:
         upload = await p.interrupt(stored=3)
@@ -140,6 +142,7 @@ async def test_an_interrupted_upload_is_resumed_without_sending_stored_parts_aga
         assert (await p.uploads(), kept_files()) == ([], [])
 
 
+@pytest.mark.exhaustive
 async def test_a_stored_part_that_differs_from_the_file_is_sent_again(tmp_path: Path) -> None:
     async with uploading(tmp_path) as p:
         upload = await p.interrupt(stored=2)
@@ -163,8 +166,8 @@ async def test_a_changed_file_is_uploaded_from_scratch(tmp_path: Path) -> None:
         assert (await p.cluster.get(f"{UPLOADS}/{upload}?key=a/x%20%C3%BC")).status == 404
 
 
-@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("other", [{"how": UploadOptions(PART_BYTES_MIN + 1)}, {"Content_Type": "text/x"}])
+@pytest.mark.exhaustive
 async def test_an_upload_with_other_options_starts_from_scratch(tmp_path: Path, other: dict[str, Any]) -> None:
     async with uploading(tmp_path) as p:
         await p.interrupt(stored=2)
@@ -198,8 +201,8 @@ async def test_without_resuming_an_upload_starts_from_scratch_and_leaves_no_stat
         assert kept_files() == []
 
 
-@pytest.mark.sample("is touched")
 @pytest.mark.parametrize("change", ["grows", "shrinks", "is touched"])
+@pytest.mark.exhaustive
 async def test_a_file_that_changes_during_the_upload_is_not_stored(tmp_path: Path, change: str) -> None:
     async with uploading(tmp_path) as p:
 
@@ -228,6 +231,7 @@ async def test_two_processes_never_share_an_upload(tmp_path: Path) -> None:
         assert await p.uploads() == []
 
 
+@pytest.mark.exhaustive
 async def test_without_a_state_folder_a_file_is_stored_and_an_interrupted_upload_is_aborted(tmp_path: Path) -> None:
     (tmp_path / "state").write_text("no folder")
     async with uploading(tmp_path) as p:

@@ -62,8 +62,8 @@ async def test_renewals_are_frequent_from_the_moment_when_a_disk_is_nearly_full(
     assert pending.times == [135, 180]
 
 
-@pytest.mark.sample("586")
 @pytest.mark.parametrize("full_from_s", [0, 1, 170, 584, 586, 1000])
+@pytest.mark.exhaustive
 async def test_the_horizon_never_passes_an_upload_in_progress(autojump_clock: MockClock, full_from_s: int) -> None:
     """Not even if one renewal fails. The revision is the time in seconds, and the steward's samples are its own."""
     timings = Timings()

@@ -88,6 +88,7 @@ def test_the_first_part_of_an_object_without_parts_is_the_whole() -> None:
     assert (part_span(version, 1), part_span(version, 2), parts_count(version)) == (Span(0, 3), None, None)
 
 
+@pytest.mark.exhaustive
 async def test_any_range_is_the_bytes_of_that_range(tmp_path: Path) -> None:
     async with running_daemons(tmp_path) as w:
         data = random_bytes(SIZE)
@@ -109,6 +110,7 @@ async def test_an_inline_body_needs_no_daemon(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("size", [100_000, CHUNK_BYTES])
+@pytest.mark.exhaustive
 async def test_corrupt_and_truncated_replicas_are_skipped_and_reported(tmp_path: Path, size: int) -> None:
     async with running_daemons(tmp_path) as w:
         data = random_bytes(size)
@@ -182,6 +184,7 @@ async def test_unreachable_holders_are_unavailable_not_lost(tmp_path: Path) -> N
         assert caught.value.code == "NoCopyReached"
 
 
+@pytest.mark.exhaustive
 async def test_a_read_continues_when_a_daemon_dies_in_the_middle(tmp_path: Path) -> None:
     async with running_daemons(tmp_path) as w:
         data = random_bytes(SIZE)
@@ -232,6 +235,7 @@ async def test_returned_bytes_come_again(tmp_path: Path) -> None:
             assert read == data[start:]
 
 
+@pytest.mark.exhaustive
 async def test_a_download_that_has_begun_survives_a_restart_of_all_daemons(tmp_path: Path) -> None:
     async with running_daemons(tmp_path) as w:
         data = random_bytes(SIZE)
@@ -328,6 +332,7 @@ async def test_without_the_metadata_only_the_known_holders_are_tried(tmp_path: P
         assert caught.value.code == "NoCopyReached"
 
 
+@pytest.mark.exhaustive
 async def test_a_slow_client_keeps_no_connection_and_gets_every_byte(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -346,6 +351,7 @@ async def test_a_slow_client_keeps_no_connection_and_gets_every_byte(
         await all_returned(w)
 
 
+@pytest.mark.exhaustive
 async def test_a_piece_is_valid_until_the_next_one_is_requested(tmp_path: Path) -> None:
     async with running_daemons(tmp_path) as w:
         data = random_bytes(SIZE)
@@ -360,6 +366,7 @@ async def test_a_piece_is_valid_until_the_next_one_is_requested(tmp_path: Path) 
         assert at == SIZE
 
 
+@pytest.mark.exhaustive
 async def test_readers_without_memory_for_a_piece_ahead_still_read(tmp_path: Path) -> None:
     async with running_daemons(tmp_path) as w:
         data = random_bytes(SIZE)
@@ -375,6 +382,7 @@ async def test_readers_without_memory_for_a_piece_ahead_still_read(tmp_path: Pat
         await all_returned(w)
 
 
+@pytest.mark.exhaustive
 async def test_a_long_read_is_cut_when_its_chunks_are_gone(tmp_path: Path) -> None:
     async with running_daemons(tmp_path, renew_s=0.0) as w:
         data = random_bytes(SIZE)
@@ -402,8 +410,8 @@ async def test_a_read_whose_chunks_were_deleted_says_that_the_object_is_gone(tmp
         assert caught.value.code == "ObjectGone"
 
 
-@pytest.mark.sample(every=5)
 @pytest.mark.parametrize("at", range(0, 45, 3))
+@pytest.mark.exhaustive
 async def test_a_read_cancelled_anywhere_leaves_nothing_behind(tmp_path: Path, at: int) -> None:
     async with running_daemons(tmp_path) as w:
         data = random_bytes(CHUNK_BYTES + MIB)
@@ -421,6 +429,7 @@ async def test_a_read_cancelled_anywhere_leaves_nothing_behind(tmp_path: Path, a
         assert await w.fetch(found) == data
 
 
+@pytest.mark.exhaustive
 async def test_a_read_that_is_abandoned_leaves_nothing_behind(tmp_path: Path) -> None:
     async with running_daemons(tmp_path) as w:
         data = random_bytes(SIZE)

@@ -73,6 +73,7 @@ async def test_queries_are_bounded_in_size_and_number(tmp_path: Path) -> None:
         assert not [query for query in o.meta.queries if isinstance(query, GetHolders)]
 
 
+@pytest.mark.slow
 async def test_the_offset_of_a_range_saves_a_query(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         data = await scattered(o)
@@ -82,6 +83,7 @@ async def test_the_offset_of_a_range_saves_a_query(tmp_path: Path) -> None:
         assert not [query for query in o.meta.queries if isinstance(query, GetParts)]
 
 
+@pytest.mark.exhaustive
 async def test_a_read_is_cut_when_the_object_is_deleted_before_its_next_page(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         data = await scattered(o)
@@ -94,6 +96,7 @@ async def test_a_read_is_cut_when_the_object_is_deleted_before_its_next_page(tmp
         assert caught.value.code == "ObjectGone"
 
 
+@pytest.mark.exhaustive
 async def test_a_read_that_has_begun_completes_though_the_object_is_deleted(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         source = random_bytes(1000)
@@ -113,6 +116,7 @@ async def test_a_read_that_has_begun_completes_though_the_object_is_deleted(tmp_
         assert data == b"".join((source * 8)[start:stop] for start, stop in cuts)
 
 
+@pytest.mark.exhaustive
 async def test_parts_are_listed_without_their_chunks(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         data = await scattered(o, 1100)

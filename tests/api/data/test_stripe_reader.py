@@ -59,9 +59,9 @@ async def read_until_error(o, found, start, stop):
     return data, None
 
 
-@pytest.mark.sample("some-Coded(k=4, m=2)")
 @pytest.mark.parametrize("scheme", ZONES, ids=str)
 @pytest.mark.parametrize("each", [2, pytest.param(None, marks=pytest.mark.exhaustive)], ids=["some", "all"])
+@pytest.mark.exhaustive
 async def test_up_to_m_faults_yield_the_right_bytes_and_more_never_wrong_ones(tmp_path, monkeypatch, scheme, each):
     monkeypatch.setattr("api.data.reader._REPORTS_MAX", 0)  # a quarantine would race with the next pattern
     monkeypatch.setattr("chunkd.verifier.IDLE_S", 3600)  # and so would the scrub
@@ -88,6 +88,7 @@ async def test_up_to_m_faults_yield_the_right_bytes_and_more_never_wrong_ones(tm
         await all_returned(o.disks)
 
 
+@pytest.mark.exhaustive
 async def test_only_the_needed_blocks_are_read_and_nothing_is_decoded_without_a_fault(tmp_path, monkeypatch, fetched):
     async with coded_operations(tmp_path, slow_replica_s=600) as o:
         data = random_bytes(CHUNK_BYTES)
@@ -170,6 +171,7 @@ async def test_decoded_bytes_are_verified_against_the_id_of_the_chunk(tmp_path):
 
 
 @pytest.mark.parametrize("index", [1, 3])
+@pytest.mark.exhaustive
 async def test_an_encrypted_part_does_not_rely_on_the_fragment_ids_in_the_metadata(tmp_path, monkeypatch, index):
     monkeypatch.setattr("api.data.segments.Pages.is_encrypted", True)
     async with coded_operations(tmp_path) as o:
@@ -215,6 +217,7 @@ async def test_a_read_follows_its_chunk_to_another_scheme_and_ends_if_there_is_n
             await o.content(found)
 
 
+@pytest.mark.exhaustive
 async def test_a_daemon_passes_all_its_files_of_a_read_at_once_and_none_stays_open(tmp_path, monkeypatch):
     asked, original = [], Transfers.get
 

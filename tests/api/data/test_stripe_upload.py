@@ -50,6 +50,7 @@ async def test_small_parts_keep_replicas_also_if_their_size_was_not_announced(tm
         assert not o.meta.state.ask(GetSpace()).space.under_replicated
 
 
+@pytest.mark.exhaustive
 async def test_equal_chunks_of_zeros_are_stored_once(tmp_path):
     async with coded_operations(tmp_path) as o:
         zeros = bytes(2 * CHUNK_BYTES)
@@ -61,6 +62,7 @@ async def test_equal_chunks_of_zeros_are_stored_once(tmp_path):
 
 
 @pytest.mark.parametrize("in_mid_part", [False, True])
+@pytest.mark.exhaustive
 async def test_writes_go_on_without_a_zone_and_survive_the_loss_of_another(tmp_path, in_mid_part):
     async with coded_operations(tmp_path) as o:
         data = random_bytes(CHUNK_BYTES * in_mid_part + 2 * MIB)
@@ -129,6 +131,7 @@ async def test_a_commit_that_the_horizon_overtakes_renews_its_fragments_or_fails
             assert await o.get("k") == data
 
 
+@pytest.mark.exhaustive
 async def test_copies_between_schemes_share_the_files(tmp_path):
     async with coded_operations(tmp_path) as o:
         await o.do.buckets.create("plain", o.call())
@@ -164,6 +167,7 @@ async def test_an_object_larger_than_the_transfer_memory_is_written_and_decoded(
         await all_returned(o.disks)
 
 
+@pytest.mark.exhaustive
 async def test_the_largest_put_fits_a_command_with_every_scheme_and_a_zone_down(tmp_path):
     async with coded_operations(tmp_path, Coded(10, 5), "aaaaabbbbbccccc") as o:
         await stop(o, *range(5))

@@ -3,6 +3,7 @@
 import time
 
 import msgspec
+import pytest
 
 from api.data.worker_reports import read_workers
 from api.workers.states import WorkerState, WorkerStates
@@ -18,6 +19,7 @@ def succeeded(found, process):
     return {state.name for state in found.by_process.get(process, ()) if state.condition == "ok"}
 
 
+@pytest.mark.exhaustive
 async def test_the_workers_of_the_lease_move_to_the_next_steward_and_are_readable_without_a_quorum(monkeypatch):
     monkeypatch.setattr("api.steward.lease.RENEW_S", 0.1)
     async with running_cluster(stewards=2, metadata_deadline_s=1.0) as cluster:

@@ -49,9 +49,9 @@ async def test_a_small_body_is_stored_in_the_metadata_without_a_daemon(tmp_path:
             stored.committed()
 
 
-@pytest.mark.sample("True-4097", "True-300000", "True-8388608", "False-65536", "False-8388609")
 @pytest.mark.parametrize("size", [4097, 65_536, 300_000, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES + 12_345])
 @pytest.mark.parametrize("announced", [True, False])
+@pytest.mark.exhaustive
 async def test_what_was_stored_is_read_back(tmp_path: Path, size: int, announced: bool) -> None:
     async with running_daemons(tmp_path) as w:
         data = random_bytes(size)
@@ -75,6 +75,7 @@ async def test_what_was_stored_is_read_back(tmp_path: Path, size: int, announced
         await all_returned(w)
 
 
+@pytest.mark.exhaustive
 async def test_equal_chunks_are_stored_once(tmp_path: Path) -> None:
     async with running_daemons(tmp_path) as w:
         data = random_bytes(CHUNK_BYTES) * 3
@@ -246,6 +247,7 @@ async def test_a_trailing_checksum_is_read_after_the_whole_body(tmp_path: Path) 
 
 @pytest.mark.parametrize("size", [0, 1, 4096, 300_000])
 @pytest.mark.parametrize("announced", [True, False])
+@pytest.mark.exhaustive
 async def test_a_part_of_an_upload_is_stored_in_chunks_however_small(
     tmp_path: Path, size: int, announced: bool
 ) -> None:
@@ -301,8 +303,8 @@ async def test_a_disconnected_client_leaves_no_buffer_in_use(tmp_path: Path) -> 
         await all_returned(w)
 
 
-@pytest.mark.sample(every=5)
 @pytest.mark.parametrize("at", range(0, 60, 3))
+@pytest.mark.exhaustive
 async def test_an_upload_cancelled_anywhere_leaves_nothing_behind(tmp_path: Path, at: int) -> None:
     async with running_daemons(tmp_path) as w:
         data = random_bytes(CHUNK_BYTES + MIB)
@@ -361,6 +363,7 @@ async def test_uncommitted_chunks_are_renewed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("reason", ["full", "down"])
+@pytest.mark.exhaustive
 async def test_uncommitted_chunks_are_renewed_more_often_while_a_disk_is_nearly_full(
     tmp_path: Path, reason: str
 ) -> None:

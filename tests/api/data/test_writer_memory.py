@@ -106,6 +106,7 @@ async def test_many_slow_uploads_leave_memory_for_a_fast_one(tmp_path: Path) -> 
         await all_returned(w)
 
 
+@pytest.mark.exhaustive
 async def test_an_upload_gives_up_a_whole_buffer_that_it_holds_for_long(tmp_path: Path) -> None:
     async with running_daemons(tmp_path, limits=SMALL, memory_wait_s=30.0) as w:
         skip_idle_time()

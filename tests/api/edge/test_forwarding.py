@@ -51,6 +51,7 @@ async def allow_everybody(cluster, condition):
     assert (await cluster.call("PUT", "/buckets/default/policy", json.dumps(policy).encode())).status < 300
 
 
+@pytest.mark.exhaustive
 async def test_each_response_equals_that_of_the_origin(tmp_path):
     async with running_cluster() as cluster, running_edge(cluster, tmp_path) as edge:
         direct, near = Client(cluster, ACCESS, SECRET), Client(edge, ACCESS, SECRET)
@@ -186,6 +187,7 @@ async def test_policies_see_the_client_as_the_edge_does_and_no_forged_header(tmp
         assert (await edge.call("GET", "/default/a", headers=forged, key=None, source="127.0.0.7")).status == 403
 
 
+@pytest.mark.exhaustive
 async def test_tls_to_the_client_and_to_an_origin_that_only_the_token_vouches_for(tmp_path):
     pem, server = certificate(tmp_path, "own"), tls_context(str(tmp_path / "own.pem"), "")
     trust = ssl.create_default_context(cadata=pem)

@@ -3,6 +3,7 @@
 from contextlib import aclosing, suppress
 from unittest.mock import patch
 
+import pytest
 import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -105,6 +106,7 @@ ATTEMPT = st.tuples(st.integers(1, 2), st.lists(st.integers(16, 200), min_size=1
 
 @settings(max_examples=max(5, settings().max_examples // 10))
 @given(st.lists(ATTEMPT, min_size=2, max_size=12), st.integers(16, 200))
+@pytest.mark.exhaustive
 def test_no_pair_of_key_and_counter_repeats_over_retried_parts(attempts, chunk_bytes):
     streams = trio.run(key_streams, [*attempts, (1, [300, 300], False), (1, [300, 300], False)], chunk_bytes)
     windows = [stream[at : at + 16] for stream in streams for at in range(len(stream) - 15)]

@@ -75,9 +75,9 @@ async def check_reads(store, key, mode, parts, *, is_multipart):
         assert not part or one.headers["content-range"] == f"bytes {stop - len(part)}-{stop - 1}/{len(data)}"
 
 
-@pytest.mark.sample("some-kms")
 @pytest.mark.parametrize("mode", ENCRYPTED, ids=name_of)
 @sizes(0, 17, LIMITS.inline_bytes + 1, PIECE_BYTES + 1)
+@pytest.mark.exhaustive
 async def test_what_is_written_is_read(mode, sizes):
     async with running_store() as store:
         for size in sizes:
@@ -91,9 +91,9 @@ async def test_what_is_written_is_read(mode, sizes):
             await check_reads(store, "k", mode, cut(data), is_multipart=True)
 
 
-@pytest.mark.sample("some-plain-s3", "some-customer-kms")
 @pairs
 @sizes(17, BLOCK_BYTES + 1)
+@pytest.mark.exhaustive
 async def test_what_is_copied_is_read(origin, mode, sizes):
     async with running_store() as store:
         for size in sizes:
@@ -109,6 +109,7 @@ async def test_what_is_copied_is_read(origin, mode, sizes):
                 await check_reads(store, "parts", mode, cut(data), is_multipart=True)
 
 
+@pytest.mark.exhaustive
 async def test_the_counter_runs_on_across_chunks_and_starts_anew_with_each_page_of_parts():
     data = Random(1).randbytes(CHUNK_BYTES + 100)
     parts = [data[at : at + 1001] for at in range(0, 40_040, 1001)]
@@ -120,8 +121,8 @@ async def test_the_counter_runs_on_across_chunks_and_starts_anew_with_each_page_
         assert (await store.get("k", CUSTOMER, range="bytes=2500-39000")).body == data[2500:39_001]
 
 
-@pytest.mark.sample(every=3)
 @pairs
+@pytest.mark.exhaustive
 async def test_a_copy_shares_chunks_only_under_the_same_key(origin, mode):
     async with running_store() as store:
         await store.put("from", bytes(5000), origin)
@@ -152,6 +153,7 @@ async def test_bytes_that_a_slow_client_gives_back_are_decrypted_once():
     assert received == data
 
 
+@pytest.mark.exhaustive
 async def test_a_coded_object_is_decrypted_with_a_disk_down():
     data = Random(4).randbytes(2 * PIECE_BYTES + 5)
     async with running_store() as store:

@@ -87,6 +87,7 @@ async def test_an_invalid_request_for_encryption_stores_nothing():
 
 
 @pytest.mark.parametrize("size", [0, 10, 300_000])
+@pytest.mark.exhaustive
 async def test_a_read_needs_the_clients_key_and_fails_before_the_first_byte(size):
     async with running_store() as store:
         await store.put("k", bytes(size), CUSTOMER)
@@ -126,6 +127,7 @@ async def test_a_part_is_encrypted_like_its_upload():
             assert (await store.get("k", mode)).body == DATA
 
 
+@pytest.mark.exhaustive
 async def test_each_write_accepts_and_confirms_a_named_key_with_its_context_and_a_bucket_key():
     bucket_key = {f"{SSE}-bucket-key-enabled": "true"}
     headers, source = KMS.write | bucket_key, {"x-amz-copy-source": "bucket/put"}
@@ -163,6 +165,7 @@ async def test_an_upload_is_completed_without_the_clients_key_unless_it_has_a_ch
 
 
 @modes
+@pytest.mark.exhaustive
 async def test_checksums_of_parts_are_shown_and_compared(mode):
     async with running_store() as store:
         upload = await store.begin("k", mode, **{"x-amz-checksum-algorithm": "CRC32"})

@@ -37,6 +37,7 @@ async def test_a_registry_that_begins_before_the_disks_are_in_the_log_has_their_
         assert {entry.key.name for entry in registry.active} >= set(NODES)
 
 
+@pytest.mark.exhaustive
 async def test_the_registry_starts_at_level_3_and_waits_for_a_host_that_is_down(tmp_path):
     async with three_hosts(tmp_path, level=2) as (first, second, third):
         await settle(first, second)
@@ -60,6 +61,7 @@ async def test_the_registry_starts_at_level_3_and_waits_for_a_host_that_is_down(
         assert (await first.notes())[0].startswith("api-3 has the private keys of n2")
 
 
+@pytest.mark.exhaustive
 async def test_s32_a_change_reaches_a_returning_host_but_no_withdrawn_one_and_no_file_in_clear(tmp_path):
     async with three_hosts(tmp_path) as (first, second, third):
         await settle(first, second, third)
@@ -113,6 +115,7 @@ async def test_s32_a_change_reaches_a_returning_host_but_no_withdrawn_one_and_no
         assert list(restored.scan(TRUST, b"\x61")) == []
 
 
+@pytest.mark.exhaustive
 async def test_an_edit_on_one_host_stays_and_is_reported_and_concurrent_changes_are_refused(tmp_path):
     async with three_hosts(tmp_path) as (first, second, third):
         await settle(first, second, third)
@@ -148,6 +151,7 @@ async def test_an_edit_on_one_host_stays_and_is_reported_and_concurrent_changes_
         assert [copy.read_bytes() for copy in third.folder.glob("cluster.key.*")] == [unknown]
 
 
+@pytest.mark.exhaustive
 async def test_a_joining_host_neither_brings_an_earlier_certificate_back_nor_replaces_that_of_an_operator(tmp_path):
     async with three_hosts(tmp_path) as (first, second, third):
         await settle(first, second, third)
@@ -169,6 +173,7 @@ async def test_a_joining_host_neither_brings_an_earlier_certificate_back_nor_rep
         assert load(file).api[2].tls_cert == "tls/public.pem"
 
 
+@pytest.mark.exhaustive
 async def test_a_host_that_is_up_to_date_reads_nothing_more_until_something_changes(tmp_path, monkeypatch):
     monkeypatch.setattr("api.host_sync.follower.COMPARE_S", float("inf"))
     async with three_hosts(tmp_path) as (first, second, third):

@@ -63,6 +63,7 @@ async def test_a_new_user_has_a_grant_only_after_the_policy_is_set_again() -> No
         assert await may_list()
 
 
+@pytest.mark.exhaustive
 async def test_a_new_role_has_no_grant_of_the_former_one_or_its_sessions() -> None:
     async with running_sdk() as sdk:
         iam, s3, sts = sdk.client("iam"), sdk.client("s3"), sdk.client("sts", await sdk.user("ann"))

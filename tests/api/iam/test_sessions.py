@@ -84,6 +84,7 @@ async def fetched(sdk: Sdk, url: str) -> int:
     return (await sdk.cluster.call("GET", f"/{target}", headers={"host": host}, key=None)).status
 
 
+@pytest.mark.exhaustive
 async def test_a_role_is_assumed_by_whom_it_trusts_and_limited_by_the_session() -> None:
     async with running_sdk() as sdk:
         await photos(sdk)

@@ -1,5 +1,6 @@
 """Users, access keys, groups, roles and policies by an SDK: what it writes it reads again, and rights take effect."""
 
+import pytest
 import trio
 
 from tests.api.iam.sdk import document, running_sdk, trust
@@ -39,6 +40,7 @@ async def test_a_user_has_exactly_the_rights_of_its_policies() -> None:
         await iam.refused("NoSuchEntity", "get_user", 404, UserName="ann")
 
 
+@pytest.mark.exhaustive
 async def test_groups_and_managed_policies_give_rights() -> None:
     async with running_sdk() as sdk:
         iam, s3 = sdk.client("iam"), sdk.client("s3")

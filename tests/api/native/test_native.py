@@ -4,6 +4,7 @@ import base64
 import hashlib
 from email.utils import formatdate
 
+import pytest
 from blake3 import blake3
 
 from cluster.limits import Limits
@@ -380,6 +381,7 @@ async def test_health_needs_no_credentials_and_status_does() -> None:
         assert SECRET not in str(facts)
 
 
+@pytest.mark.exhaustive
 async def test_without_a_quorum_reads_writes_and_health_are_503_before_the_deadline() -> None:
     async with running_cluster(metadata_deadline_s=1.0) as cluster:
         await cluster.put("/objects/a", SMALL)
@@ -419,6 +421,7 @@ async def test_an_incomplete_body_leaves_nothing_visible() -> None:
         refused(await cluster.get("/objects/a"), 404, "NoSuchKey")
 
 
+@pytest.mark.exhaustive
 async def test_random_bodies_are_read_back() -> None:
     async with running_cluster() as cluster:
         for size in (1, 4096, 4097, 65_535, 65_536, 65_537, 8 << 20, (8 << 20) + 1):

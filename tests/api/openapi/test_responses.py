@@ -3,6 +3,7 @@
 import json
 from urllib.parse import urlencode
 
+import pytest
 from jsonschema import Draft202012Validator
 
 from tests.api.whole_cluster import running_cluster
@@ -63,6 +64,7 @@ async def described(cluster, app, **names):
     return Described(cluster, app, (await cluster.call("GET", "/openapi.json", app=app)).json, **names)
 
 
+@pytest.mark.exhaustive
 async def test_the_rest_api_does_what_its_document_says() -> None:
     async with running_cluster() as cluster:
         call = await described(cluster, cluster.apps.object, bucket="box", key="a/b", part=1)

@@ -79,6 +79,7 @@ async def test_a_bucket_with_only_uploads_is_deleted_with_them(level: int) -> No
 
 
 @pytest.mark.parametrize("level", range(1, LEVEL + 1))
+@pytest.mark.exhaustive
 async def test_a_refused_deletion_keeps_the_uploads(level: int) -> None:
     async with filled(level) as made:
         await made.do(PutObject("spare", 2, "k", 1, "e", "text/plain", Inline(b"x")))

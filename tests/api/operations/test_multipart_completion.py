@@ -232,6 +232,7 @@ async def test_an_upload_with_several_pages_of_parts_is_completed(tmp_path: Path
         assert await o.content(await o.find("a"), 0, 50_000) == whole[:50_000]
 
 
+@pytest.mark.exhaustive
 async def test_only_pages_with_named_parts_are_read(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         upload = await o.begin("a")
@@ -241,6 +242,7 @@ async def test_only_pages_with_named_parts_are_read(tmp_path: Path) -> None:
         assert len([query for query in o.meta.queries if isinstance(query, ListParts)]) == 1
 
 
+@pytest.mark.exhaustive
 async def test_pages_of_parts_from_different_generations_are_read_again(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         upload = await o.begin("a")

@@ -22,6 +22,7 @@ from tests.api.whole_cluster import running_cluster
 from tests.seeded import random_bytes
 
 
+@pytest.mark.exhaustive
 async def test_an_object_consists_of_its_parts_in_order_and_all_ranges_can_be_read(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         datas = [random_bytes(size) for size in (CHUNK_BYTES + 70_000, 5000, 100_000, 10)]
@@ -204,6 +205,7 @@ async def test_uploads_in_progress_are_listed_in_order_and_in_pages(tmp_path: Pa
         assert found.upload == uploads[1]
 
 
+@pytest.mark.exhaustive
 async def test_an_upload_continues_after_restarts_of_daemons_and_members() -> None:
     limits = Limits(
         disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0, map_bytes=1 << 30, part_bytes_min=PART_BYTES_MIN

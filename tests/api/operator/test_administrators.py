@@ -4,6 +4,8 @@ import hashlib
 import time
 from urllib.parse import urlencode
 
+import pytest
+
 from api.access.policies.actions import CLUSTER_ACTIONS
 from api.access.sessions import Session, seal_session
 from api.console.signing import SessionKey
@@ -39,6 +41,7 @@ async def test_only_an_allow_that_names_them_grants_the_actions_and_every_deny_t
             assert (await user.operate("GET", "/users")).status == (200 if actions else 403)
 
 
+@pytest.mark.exhaustive
 async def test_each_route_needs_the_action_that_its_document_names() -> None:
     async with running_cluster(chunkds=1) as cluster:
         root = await root_of(cluster)

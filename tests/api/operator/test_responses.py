@@ -241,6 +241,7 @@ def by_request_id(text: str) -> dict[str, Any]:
     return {line["request_id"]: line for line in lines}
 
 
+@pytest.mark.slow
 async def test_responses_and_logs_are_those_of_the_release(capfd: pytest.CaptureFixture[str]) -> None:
     responses = {}
     async with running_cluster() as cluster, served(cluster, operator=True) as access:

@@ -120,6 +120,7 @@ async def test_an_issuer_and_an_exempt_webhook_are_reached_directly(monkeypatch,
     assert [seen.target for seen in server.seen] == ["/keys", "/in"]
 
 
+@pytest.mark.exhaustive
 def test_an_api_process_starts_without_the_libraries_that_it_may_never_use():
     program = "import sys, api.process; print({'httpx2', 'tomlkit'} & set(sys.modules))"
     assert subprocess.check_output([sys.executable, "-c", program]) == b"set()\n"

@@ -65,6 +65,7 @@ async def while_sending(near, far):
         await near.caught_up()
 
 
+@pytest.mark.exhaustive
 async def test_a_write_after_a_change_of_the_target_goes_to_the_new_address():
     async with two_sites() as (near, far):
         await far.ok("PUT", "/moved")

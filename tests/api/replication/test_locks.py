@@ -3,6 +3,8 @@
 import json
 from pathlib import Path
 
+import pytest
+
 from api.replication import link
 from api.s3.formats.locks import BYPASS, write_retention
 from api.steward import replication
@@ -16,6 +18,7 @@ RIGHT = "s3:BypassGovernanceRetention"
 G1, G2, C1, C2 = (Retention(mode, ms) for mode in ("GOVERNANCE", "COMPLIANCE") for ms in (4 * 10**12, 5 * 10**12))
 
 
+@pytest.mark.slow
 async def test_a_change_to_compliance_arrives_with_the_rights_in_the_manual_and_alone_needs_the_bypass(monkeypatch):
     monkeypatch.setattr(replication, "POLL_S", 0.02)
     monkeypatch.setattr(link, "RETRY_S_MAX", 0.1)

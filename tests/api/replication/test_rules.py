@@ -98,6 +98,7 @@ async def test_an_account_names_only_targets_that_are_open_to_it_and_needs_versi
         assert code(await ann("GET", "/data?replication")) == "AccessDenied"
 
 
+@pytest.mark.exhaustive
 async def test_the_rights_in_the_manual_suffice_and_a_replica_needs_its_own():
     page = (Path(__file__).parents[3] / "docs" / "replication.md").read_text()
     policy = json.loads(page.split("```json")[1].split("```")[0].replace("photos", "data"))
@@ -126,6 +127,7 @@ async def test_the_rights_in_the_manual_suffice_and_a_replica_needs_its_own():
         assert code(await far.s3("PUT", "/data/new", b"", REPLICA)) == "ReplicaSuperseded"
 
 
+@pytest.mark.exhaustive
 async def test_one_command_replicates_shows_and_removes():
     async with two_sites() as (near, far):
         keys = {"AWS_ACCESS_KEY_ID": near.access.access_key, "AWS_SECRET_ACCESS_KEY": near.access.secret_key}
@@ -164,6 +166,7 @@ async def test_a_cluster_below_level_3_has_no_rules():
         await near.ok("DELETE", "/data?replication")
 
 
+@pytest.mark.exhaustive
 async def test_only_rules_of_the_root_key_send_objects_with_sse_kms():
     async with two_sites(accounts=("*",)) as (near, far):
         await add_ann_and_bob(near.cluster)

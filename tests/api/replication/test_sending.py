@@ -40,8 +40,8 @@ def retention(mode, year):
     )
 
 
-@pytest.mark.sample("trilith")
 @BOTH
+@pytest.mark.exhaustive
 async def test_a_replica_equals_its_version_and_follows_its_tags_and_lock(foreign):
     async with two_sites(foreign=foreign) as (near, far):
         for site in (near, far):
@@ -88,6 +88,7 @@ async def test_a_replica_equals_its_version_and_follows_its_tags_and_lock(foreig
         assert await far.history() == await near.history()
 
 
+@pytest.mark.exhaustive
 async def test_encrypted_objects_arrive_encrypted_and_a_clients_key_holds_back_nothing():
     async with two_sites() as (near, far):
         key = {
@@ -111,8 +112,8 @@ async def test_encrypted_objects_arrive_encrypted_and_a_clients_key_holds_back_n
         assert failed.headers["x-amz-replication-status"] == "FAILED"
 
 
-@pytest.mark.sample("other store")
 @BOTH
+@pytest.mark.exhaustive
 async def test_a_cut_link_loses_nothing_and_lost_responses_add_no_version(foreign):
     async with two_sites(foreign=foreign) as (near, far):
         far.wire.is_cut = True
@@ -155,6 +156,7 @@ async def test_a_key_that_the_target_refuses_holds_back_only_itself():
         assert await far.history() == await near.history()
 
 
+@pytest.mark.exhaustive
 async def test_two_sites_that_replicate_to_each_other_end_on_the_same_version_without_a_loop():
     async with two_sites() as (near, far):
         await far.add_target(near, "near")
@@ -176,9 +178,9 @@ async def test_two_sites_that_replicate_to_each_other_end_on_the_same_version_wi
         assert ((await near.link())["sent"], (await far.link())["sent"]) == (1, 2)
 
 
-@pytest.mark.sample(every=3)
 @BOTH
 @pytest.mark.parametrize("late", ["PUT", "DELETE"])
+@pytest.mark.exhaustive
 async def test_a_request_that_arrives_after_newer_versions_does_not_become_the_last(foreign, late):
     async with two_sites(foreign=foreign) as (near, far):
         await near.replicate()
@@ -204,6 +206,7 @@ async def test_a_request_that_arrives_after_newer_versions_does_not_become_the_l
         assert await far.history() == await near.history()
 
 
+@pytest.mark.exhaustive
 async def test_the_bandwidth_limit_holds_for_all_keys_together():
     async with two_sites(bytes_per_s=MIB) as (near, _):
         for key in range(4):

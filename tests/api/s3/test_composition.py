@@ -74,6 +74,7 @@ async def test_a_bucket_in_the_host_header_takes_precedence_over_the_path() -> N
         ("ANNKEY", ANN_SECRET, "AccessDenied"),
     ],
 )
+@pytest.mark.exhaustive
 async def test_every_operation_refuses_callers_without_permission(access: str, secret: str, expected: str) -> None:
     async with running_cluster() as cluster:
         await add_ann_and_bob(cluster)

@@ -152,8 +152,8 @@ async def each_body(s3: Composed, ask: Example) -> None:
         await answered(s3, replace(ask, headers=headers), data)
 
 
-@pytest.mark.sample("PutObject", "GetObject", "DeleteObjects", every=16)
 @each_operation
+@pytest.mark.exhaustive
 async def test_s24_each_operation_responds_to_any_input(tmp_path: Path, operation: Operation) -> None:
     async with composed(tmp_path) as s3:
         ask = EXAMPLES[operation.name].filled(s3.words)
@@ -184,6 +184,7 @@ async def test_s24_common_headers_may_have_any_value(tmp_path: Path, name: str) 
 
 
 @pytest.mark.parametrize("origin", [*STATES, "http://a"])
+@pytest.mark.exhaustive
 async def test_a_preflight_request_may_have_any_headers(tmp_path: Path, origin: str) -> None:
     names = ("access-control-request-method", "access-control-request-headers", "host")
     async with composed(tmp_path) as s3:
@@ -192,8 +193,8 @@ async def test_a_preflight_request_may_have_any_headers(tmp_path: Path, origin: 
             await each_header(s3, Example("OPTIONS", target, headers=said), names, STATES)
 
 
-@pytest.mark.sample("PutObject", "GetObject", "DeleteObjects", every=16)
 @each_operation
+@pytest.mark.exhaustive
 async def test_handlers_use_exactly_the_headers_in_the_table(tmp_path: Path, operation: Operation) -> None:
     async with composed(tmp_path) as s3:
         ask = EXAMPLES[operation.name].filled(s3.words)
@@ -222,6 +223,7 @@ async def acts_as_named(s3: Composed, operation: Operation, ask: Example) -> Non
     assert {name for name in read if not operation.acts_on(name)} <= {*COMMON_HEADERS}, operation.name
 
 
+@pytest.mark.exhaustive
 async def test_s24_a_form_may_have_any_fields(tmp_path: Path) -> None:
     states = (b"", b"1", LONG.encode(), b"\0", b"\xff\xfe", b"${filename}", b"<a/>", b"\r\n", b"http://[", b"/", b"201")
     form, found = Example("POST", "/bucket", headers={"content-type": CONTENT_TYPE}), set[int]()

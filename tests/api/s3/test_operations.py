@@ -40,8 +40,8 @@ async def send(s3: Composed, name: str, **headers: str) -> HttpResponse:
     return await s3.ask(replace(ask, headers={**ask.headers, **said}))
 
 
-@pytest.mark.sample(every=6)
 @pytest.mark.parametrize("operation", FULL, ids=lambda operation: operation.name)
+@pytest.mark.exhaustive
 async def test_the_example_request_of_each_operation_succeeds(tmp_path: Path, operation: Operation) -> None:
     async with composed(tmp_path) as s3:
         answer = await s3.ask(EXAMPLES[operation.name])
@@ -88,8 +88,8 @@ async def test_a_refused_configuration_leaves_the_former_one(tmp_path: Path) -> 
             assert (former.status, former.body) == (200, (await s3.call("GET", ask.target)).body)
 
 
-@pytest.mark.sample("PutObject", every=6)
 @pytest.mark.parametrize("name", operations_with(header="x-amz-sdk-checksum-algorithm"))
+@pytest.mark.exhaustive
 async def test_each_stated_digest_of_a_body_is_checked(tmp_path: Path, name: str) -> None:
     async with composed(tmp_path) as s3:
         data = EXAMPLES[name].body.encode()

@@ -4,6 +4,7 @@ import hashlib
 import itertools
 from collections.abc import Awaitable, Callable, Iterable
 
+import pytest
 import trio
 
 from api.s3.protocol import xml
@@ -49,6 +50,7 @@ async def create_upload(on: TwoUsers, key: str, data: bytes) -> tuple[str, str]:
     return f"/anns/{key}?uploadId={upload}", part.headers["etag"]
 
 
+@pytest.mark.exhaustive
 async def test_one_of_many_concurrent_conditional_writes_succeeds() -> None:
     async with two_users() as on:
         etag = (await on.ann("PUT", "/anns/kept", b"first")).headers["etag"]

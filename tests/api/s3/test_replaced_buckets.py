@@ -140,8 +140,8 @@ class ReplacedBucket:
         return [self._state.ask(query) for query in queries]
 
 
-@pytest.mark.sample(every=5)
 @pytest.mark.parametrize("sent", REQUESTS, ids=lambda sent: f"{sent.method} {sent.target} {sorted(sent.headers)}")
+@pytest.mark.exhaustive
 async def test_a_request_never_affects_a_replacement_of_its_bucket(tmp_path: Path, sent: BucketRequest) -> None:
     for message_number in range(1, MESSAGES_MAX):
         folder = tmp_path / str(message_number)

@@ -174,12 +174,12 @@ async def test_a_webhook_gets_the_lines_with_the_password_of_its_url(tmp_path: P
     assert hook.authorizations == [None, f"Basic {base64.b64encode(b'ann:p/w').decode()}"]
 
 
-@pytest.mark.sample(every=2)
 @pytest.mark.parametrize(
     "response",
     [b"ok hunter2\n", b"", b"HTTP/1.0 500 hunter2\r\n\r\n", b"HTTP/1.0 302 Found\r\nlocation: /other\r\n\r\n"],
     ids=["not HTTP", "nothing", "error", "redirect"],
 )
+@pytest.mark.exhaustive
 async def test_a_failing_webhook_is_logged_once_until_it_works_and_gets_the_number_of_lost_lines(
     response: bytes, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -146,6 +146,7 @@ REFUSED = {
 
 @BOTH
 @pytest.mark.parametrize("name", REFUSED)
+@pytest.mark.exhaustive
 async def test_what_two_parsers_may_read_differently_is_refused_and_the_connection_closed(
     name: str, by: Server
 ) -> None:

@@ -120,8 +120,8 @@ SHAPES = {
 }
 
 
-@pytest.mark.sample("plain-inline", "plain-parts", "tls-one chunk")
 @pytest.mark.parametrize("shape", SHAPES)
+@pytest.mark.exhaustive
 async def test_a_pause_longer_than_every_timeout_costs_no_byte(
     tmp_path: Path,
     clock: SteadyClock,
@@ -204,7 +204,6 @@ async def body_of(_request: Request) -> Response:
     return Response(200, body=bytes(16 * MIB))
 
 
-@pytest.mark.sample(every=4)
 @pytest.mark.parametrize(
     ("limits", "most", "ended"),
     [
@@ -217,6 +216,7 @@ async def body_of(_request: Request) -> Response:
     ],
     ids=lambda value: "-".join(value) if isinstance(value, dict) else "",
 )
+@pytest.mark.exhaustive
 async def test_who_has_stalled_longest_is_ended_first_in_favour_of_others(
     clock: SteadyClock, limits: dict[str, Any], most: int, ended: int
 ) -> None:

@@ -67,6 +67,7 @@ def schemes(o: LocalOperations) -> set[bytes]:
     return {scheme for (scheme, _), row in chunk_rows(o.meta.state).items() if row.count}
 
 
+@pytest.mark.exhaustive
 async def test_a_bucket_is_converted_to_fewer_and_more_copies(tmp_path: Path) -> None:
     async with converting(tmp_path) as (o, s, converter):
         bodies = {f"k{number}": random_bytes(DATA_BYTES) for number in range(4)}
@@ -87,6 +88,7 @@ async def test_a_bucket_is_converted_to_fewer_and_more_copies(tmp_path: Path) ->
         assert (await o.disks.nodes.space.read(since=trio.current_time())).under_replicated is None
 
 
+@pytest.mark.exhaustive
 async def test_an_upload_that_began_before_the_change_succeeds(tmp_path: Path) -> None:
     async with converting(tmp_path) as (o, _, converter):
         for before, after in ((3, 1), (1, 3)):

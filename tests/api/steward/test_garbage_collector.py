@@ -331,6 +331,7 @@ async def test_the_time_after_which_an_upload_is_abandoned_can_be_set(tmp_path: 
 
 
 @pytest.mark.parametrize("kind", [AbortUpload, Dereference, MarkGarbage, DropHolder])
+@pytest.mark.exhaustive
 async def test_a_steward_that_was_replaced_stops_at_its_next_command(tmp_path: Path, kind: type[Command]) -> None:
     async with steward(tmp_path) as (o, s):
         data = await stored(o, "a")

@@ -119,6 +119,7 @@ async def test_a_bucket_with_nothing_due_costs_one_scan_of_its_prefixes_a_day_ac
         assert len(read) <= count + 2 * 3, "each page also reads the row after it, and its first key twice"
 
 
+@pytest.mark.exhaustive
 async def test_new_rules_take_effect_while_other_buckets_are_being_scanned(autojump_clock):
     site = Site()
     site.fill(4 * STEP_ROWS)

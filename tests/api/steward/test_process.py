@@ -75,6 +75,7 @@ async def holder(w: WholeCluster) -> str:
     return refused.message.partition(" ")[0]
 
 
+@pytest.mark.exhaustive
 async def test_deleted_objects_leave_the_disks_and_others_stay() -> None:
     async with stewarded() as w:
         await stored(w, "a")
@@ -89,6 +90,7 @@ async def test_deleted_objects_leave_the_disks_and_others_stay() -> None:
         await until(lambda: files(w) == [])
 
 
+@pytest.mark.exhaustive
 async def test_an_abandoned_upload_leaves_the_disks() -> None:
     async with stewarded(upload_abandoned_s=2) as w:
         uploads = w.apps.operations.uploads
@@ -141,6 +143,7 @@ async def test_orphans_of_an_interrupted_upload_leave_the_disks() -> None:
         assert (await w.get("/objects/kept")).body == data
 
 
+@pytest.mark.exhaustive
 async def test_another_steward_takes_over_from_a_stopped_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """State time follows the wall clock, so the lease is short only while the test waits for its end."""
     monkeypatch.setattr(lease_rows, "STEWARD_LEASE_MS", 3_600_000)
@@ -160,6 +163,7 @@ async def test_another_steward_takes_over_from_a_stopped_one(monkeypatch: pytest
         assert await holder(w) == "steward-2"
 
 
+@pytest.mark.exhaustive
 async def test_deletion_continues_after_members_and_daemons_return() -> None:
     async with stewarded(metadata_deadline_s=1) as w:
         await stored(w, "a")

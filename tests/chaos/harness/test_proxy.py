@@ -135,6 +135,7 @@ async def test_a_call_that_times_out_behind_a_long_message_does_not_interrupt_it
 
 @pytest.mark.parametrize("way", ["forward", "back"])
 @pytest.mark.parametrize("damage", DAMAGES)
+@pytest.mark.exhaustive
 async def test_lost_or_corrupt_bytes_end_the_connection_and_the_next_one_works(
     damage: Damage, way: Literal["forward", "back"], autojump_clock: object
 ) -> None:

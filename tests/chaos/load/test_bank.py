@@ -133,6 +133,7 @@ async def checked(monkeypatch, defect, seconds):
     return bank, await bank.check()
 
 
+@pytest.mark.slow
 async def test_a_correct_store_has_no_violation(monkeypatch, autojump_clock):
     bank, violations = await checked(monkeypatch, "", 12)
     assert violations == []

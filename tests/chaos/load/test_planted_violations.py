@@ -128,6 +128,7 @@ async def load_on(store: Store, monkeypatch: pytest.MonkeyPatch) -> Load:
     return load
 
 
+@pytest.mark.slow
 async def test_a_store_that_keeps_its_promises_has_no_violation(
     autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -147,8 +148,8 @@ async def test_a_store_that_keeps_its_promises_has_no_violation(
     assert answered <= load.history.counts.keys()
 
 
-@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("defect", DEFECTS)
+@pytest.mark.exhaustive
 async def test_each_broken_promise_is_found(
     defect: str, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,6 +12,7 @@ from chaos.sim.simulate_rewrites import simulate_bucket_snapshots
 from tests.conftest import SIM_SEED
 
 
+@pytest.mark.slow
 def test_the_past_stays_exact_and_is_freed_in_a_fresh_seed():
     first = int(os.environ[SIM_SEED])
     tally = campaign.run([first], simulate_bucket_snapshots, operations=100, echo=click.echo)

@@ -28,6 +28,7 @@ def simulate_shortly(seed: int, transcript: Transcript) -> Outcome:
     return simulate(seed, operations=600, transcript=transcript)
 
 
+@pytest.mark.slow
 def test_no_chunk_is_lost_or_leaked_by_a_fresh_seed() -> None:
     first = int(os.environ[SIM_SEED])
     tally = campaign.run(range(first, first + 1), simulate_shortly, echo=click.echo)
@@ -36,6 +37,7 @@ def test_no_chunk_is_lost_or_leaked_by_a_fresh_seed() -> None:
     assert tally.counts["deleted replicas"] > 100
 
 
+@pytest.mark.slow
 def test_no_stripe_is_lost_or_leaked_by_a_fresh_seed() -> None:
     outcome = simulate(int(os.environ[SIM_SEED]), operations=300, coded=True)
     assert not outcome.broken

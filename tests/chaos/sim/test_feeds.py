@@ -14,6 +14,7 @@ from tests.chaos.sim.mutant_lists import mutants_of
 from tests.conftest import SIM_SEED
 
 
+@pytest.mark.slow
 def test_feed_and_state_agree_and_all_changes_arrive_in_fresh_seeds():
     first = int(os.environ[SIM_SEED])
     seeds = range(first, first + 2)

@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 import trio
 from click.testing import CliRunner
 
@@ -16,6 +17,7 @@ from metaraft.protocol.commands.disks import ChangeDisk
 DISKS = 4 * POLLS_MAX
 
 
+@pytest.mark.exhaustive
 def test_only_the_steward_polls_more_with_more_disks(tmp_path):
     options = ["--disks", "20,40", "--objects", "20", "--json", str(tmp_path / "report")]
     done = CliRunner().invoke(main, ["disks", *options])
@@ -79,6 +81,7 @@ def test_a_daemon_that_restarts_or_fails_a_request_is_polled_without_its_turn():
     simulated(DISKS, play)
 
 
+@pytest.mark.exhaustive
 def test_a_process_learns_from_the_steward_that_a_daemon_hangs(monkeypatch):
     async def play(site: Site):
         async with site.process("api") as (_, nodes, _), site.process("steward") as (meta, watched, nursery):

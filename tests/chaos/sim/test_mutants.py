@@ -52,8 +52,8 @@ def test_mutants_have_unique_names_and_restore_the_code() -> None:
         assert all(vars(owner)[name] is each for (owner, name), each in zip(places, original, strict=True))
 
 
-@pytest.mark.sample(every=3)
 @pytest.mark.parametrize(("name", "scenario", "timeout_s", "invariant"), FOUND_BY_SCENARIO)
+@pytest.mark.exhaustive
 def test_a_planted_fault_is_found_by_its_scenario(name: str, scenario: type, timeout_s: float, invariant: str) -> None:
     assert play(scenario, 1, timeout_s)[scenario.succeeded] == 1
     (mutant,) = search.named([name])

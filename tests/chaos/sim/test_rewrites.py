@@ -14,6 +14,7 @@ from tests.chaos.sim.mutant_lists import mutants_of
 from tests.conftest import SIM_SEED
 
 
+@pytest.mark.slow
 def test_no_object_changes_and_no_space_leaks_in_a_fresh_seed():
     first = int(os.environ[SIM_SEED])
     tally = campaign.run([first], simulate, operations=150, echo=click.echo)

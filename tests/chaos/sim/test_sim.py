@@ -64,6 +64,7 @@ def test_different_seeds_give_different_histories() -> None:
 
 @pytest.mark.sample("3")
 @pytest.mark.parametrize("size", [1, 3, 5])
+@pytest.mark.slow
 def test_no_invariant_is_violated_under_any_fault(size: int) -> None:
     """The faults of a seed may stall the cluster throughout, so seeds are added until they have checked enough."""
     counts: Counter[str] = Counter()
@@ -109,6 +110,7 @@ def test_a_violation_is_reported_with_the_last_events(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.usefixtures("three_members")
+@pytest.mark.slow
 def test_trace_prints_a_whole_history_and_a_violation_exits_with_1(monkeypatch: pytest.MonkeyPatch) -> None:
     good = CliRunner().invoke(main, ["sim", "--seed", "4", "--seconds", "1", "--trace"])
     assert good.exit_code == 0
@@ -148,6 +150,7 @@ def test_parallel_jobs_stop_after_the_given_minutes_and_their_tally_can_be_summe
     assert campaign.summed(tallies).seeds == 2
 
 
+@pytest.mark.slow
 def test_tallies_are_summed(tmp_path: Path) -> None:
     tally = run(range(3), until=float("inf"), seconds=1.0, echo=pytest.fail)
     assert (tally.first_seed, tally.last_seed, tally.seeds, tally.broken) == (0, 2, 3, {})

@@ -47,6 +47,7 @@ def _disarm() -> None:
         ("sync_directory", errno.EIO, "DiskFailed", "failed"),
     ],
 )
+@pytest.mark.exhaustive
 def test_a_put_that_fails_leaves_no_file(
     tmp_path: Path, call: str, code: int, error_code: str, state: DiskState
 ) -> None:

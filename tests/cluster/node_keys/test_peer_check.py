@@ -139,6 +139,7 @@ async def test_a_host_that_was_down_catches_up_from_a_host_that_it_never_knew(tm
         assert await api.calls(member) == "LockedOut"
 
 
+@pytest.mark.exhaustive
 async def test_s31_a_withdrawn_host_cannot_sponsor_keys_or_offer_a_registry(tmp_path):
     registry, api, daemon, member = await three_hosts(tmp_path)
     present = removed(registry, api, member)

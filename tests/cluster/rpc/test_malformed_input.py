@@ -66,6 +66,7 @@ async def abuse(pair: Pair, rng: Random, mode: Mode | None) -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("mode", [None, "mux", "transfer"])
+@pytest.mark.exhaustive
 async def test_malformed_input_ends_its_connection_and_nothing_else(seed: int, mode: Mode | None) -> None:
     rng = Random(seed)
     async with running(service()) as pair:

@@ -239,6 +239,7 @@ async def test_a_cancelled_call_cancels_its_handler_and_leaves_the_channel_usabl
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
 @pytest.mark.parametrize("method", [ECHO, INLINE, HANG, LATER, FAIL])
+@pytest.mark.exhaustive
 async def test_a_cancel_at_any_point_leaves_channel_and_server_usable(transport: Transport, method: int) -> None:
     world = RecordingService()
     async with running(world.service, transport) as pair:

@@ -139,6 +139,7 @@ async def test_an_unknown_method_is_refused() -> None:
 
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
+@pytest.mark.exhaustive
 async def test_after_a_cancel_at_any_point_the_pool_is_usable(transport: Transport) -> None:
     disk = Disk()
     async with running(disk.service, transport) as pair, pair.pool() as pool:

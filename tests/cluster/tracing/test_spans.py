@@ -85,6 +85,7 @@ async def test_a_node_of_an_earlier_release_gets_no_trace_id(monkeypatch: pytest
         ({"OTEL_PROPAGATORS": "none"}, f"00-{TRACE}-{PARENT}-01", [(REQUEST * 2, "")]),
     ],
 )
+@pytest.mark.exhaustive
 def test_the_parent_and_the_sampler_decide_on_the_trace(collector, monkeypatch, variables, traceparent, found) -> None:
     for name, value in variables.items():
         monkeypatch.setenv(name, value)

@@ -135,6 +135,7 @@ def test_a_restored_database_continues_with_the_next_revision_a_new_steward_and_
         store.close()
 
 
+@pytest.mark.exhaustive
 async def test_an_empty_member_joins_a_restored_cluster_by_a_snapshot(tmp_path: Path) -> None:
     file = some_snapshot(tmp_path)
     with cluster_folder() as config:

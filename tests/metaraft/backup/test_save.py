@@ -118,6 +118,7 @@ async def fill(client: MetaClient, count: int) -> None:
         await client.commit(put(number), deadline=soon())
 
 
+@pytest.mark.exhaustive
 async def test_all_writes_acknowledged_before_the_save_are_in_it_while_writes_go_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -201,6 +201,7 @@ def test_a_missing_segment_is_refused(lost: str) -> None:
 
 
 @pytest.mark.parametrize("segment", [0, 1])
+@pytest.mark.exhaustive
 def test_a_truncated_segment_is_refused_or_loses_only_the_tail_of_the_newest_one(segment: int) -> None:
     twin = JournalModel()
     short_history(twin)
@@ -229,6 +230,7 @@ FAILURES = ["write", "fdatasync", "allocate", "create", "rename", "sync_director
 
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
 @pytest.mark.parametrize("failing", FAILURES)
+@pytest.mark.exhaustive
 def test_a_failed_disk_call_is_never_retried_and_loses_nothing_synced(failing: str, code: int) -> None:
     times, codes = 0, set()
     while True:

@@ -119,6 +119,7 @@ async def test_a_joining_member_is_not_needed_and_takes_over_the_vote_of_a_remov
         await cluster.serves()
 
 
+@pytest.mark.exhaustive
 async def test_a_member_that_has_missed_the_growth_follows_a_leader_that_it_never_heard_of() -> None:
     async with site(3) as cluster:
         await cluster.members.stop(3)

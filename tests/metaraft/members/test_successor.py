@@ -148,6 +148,7 @@ async def test_a_successor_created_while_the_old_process_was_waited_for_is_kept(
         assert incarnation_of(cluster.folder) == plan.successor
 
 
+@pytest.mark.exhaustive
 async def test_a_lost_successor_that_votes_is_replaced_by_another_though_the_plan_still_exists() -> None:
     async with site() as cluster:
         config = cluster.members.config
@@ -198,6 +199,7 @@ async def test_a_replacement_outlasts_a_time_without_a_leader() -> None:
         assert (await cluster.assignments())[3].voter
 
 
+@pytest.mark.exhaustive
 async def test_a_successor_that_crashes_or_has_a_wrong_address_ends_the_command_and_can_be_abandoned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -276,6 +278,7 @@ def test_a_completed_replacement_does_not_remove_the_plan_of_another() -> None:
             assert noted(config, node) is None
 
 
+@pytest.mark.exhaustive
 async def test_the_plan_reports_a_missing_folder_and_nothing_changes_without_confirmation() -> None:
     async with site() as cluster:
         config = cluster.members.config
@@ -361,8 +364,8 @@ def test_an_undecodable_plan_is_refused_with_advice() -> None:
                 noted(config, config.member[0])
 
 
-@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("options", [[], ["--snapshot", "some-file"]])
+@pytest.mark.exhaustive
 def test_no_further_member_of_an_existing_cluster_can_be_prepared(options: list[str]) -> None:
     with cluster_folder() as config:
         node, folder = some_member(config)

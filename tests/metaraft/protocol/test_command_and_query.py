@@ -164,6 +164,7 @@ def test_the_table_has_every_command() -> None:
 
 
 @pytest.mark.parametrize("name", ROWS)
+@pytest.mark.slow
 def test_a_command_declares_what_the_table_says(name: str) -> None:
     level, weight, grows, keys = ROWS[name]
     draw = Random(name)

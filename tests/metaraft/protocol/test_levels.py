@@ -365,6 +365,7 @@ def is_of_level_3(command: Any) -> bool:
     return any(isinstance(value, Entity) and value.kind == "profile" for value in msgspec.structs.astuple(command))
 
 
+@pytest.mark.slow
 def test_random_commands_need_the_level_that_the_last_release_computed() -> None:
     draw = Random(1)
     for _ in range(10_000):

@@ -4,6 +4,8 @@ Each scenario runs twice: the `unguarded` test shows the fault, the `guarded` on
 `test_faults.py` lists all faults with their tests.
 """
 
+import pytest
+
 from cluster.limits import Timings
 from metaraft.raft.messages import (
     AppendEntries,
@@ -56,6 +58,7 @@ def test_unguarded_member_that_receives_nothing_keeps_raising_the_term() -> None
         assert cluster.term(0) > 20
 
 
+@pytest.mark.slow
 def test_guarded_member_that_receives_nothing_does_not_disrupt_the_leader() -> None:
     cluster = GuardedCluster(3)
     assert _member_receives_nothing(cluster, 2, 60.0) == 1.0

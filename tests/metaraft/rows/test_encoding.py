@@ -162,6 +162,7 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
 
 
 @pytest.mark.parametrize("kind", STORED, ids=lambda kind: kind.__name__)
+@pytest.mark.slow
 def test_random_rows_have_the_bytes_of_the_last_release_and_decode_to_themselves(kind: Any) -> None:
     draw, decoder = Random(kind.__name__), msgspec.msgpack.Decoder(kind)
     for _ in range(300):

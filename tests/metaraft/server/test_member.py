@@ -179,6 +179,7 @@ async def test_a_restarted_member_catches_up() -> None:
             await until(client.status, equal_rows)
 
 
+@pytest.mark.exhaustive
 async def test_after_a_restart_of_all_members_nothing_is_missing() -> None:
     with cluster_folder() as config:
         async with members_of(config) as (members, client):
@@ -193,6 +194,7 @@ async def test_after_a_restart_of_all_members_nothing_is_missing() -> None:
             assert client.state_time_ms >= before
 
 
+@pytest.mark.exhaustive
 async def test_commits_continue_under_a_new_leader_and_no_acknowledged_one_is_lost() -> None:
     with cluster_folder() as config:
         async with members_of(config) as (members, client):
@@ -231,6 +233,7 @@ class Short:
         Short("LogFull", {"log_bytes_max": 1}),
     ],
 )
+@pytest.mark.exhaustive
 async def test_while_space_is_short_growing_commands_are_refused_and_deletes_are_not(short: Short) -> None:
     limits = msgspec.structs.replace(SMALL, **short.limits)
     with cluster_folder(limits=limits) as config:
@@ -275,6 +278,7 @@ async def test_while_a_members_preallocated_space_is_used_up_all_commands_are_re
             await client.commit(bucket("c"), deadline=soon())
 
 
+@pytest.mark.exhaustive
 async def test_the_log_is_cut_at_every_member_below_what_all_have() -> None:
     limits = msgspec.structs.replace(SMALL, journal_segment_bytes=64 * 1024, journal_cache_bytes=64 * 1024)
     with cluster_folder(limits=limits) as config:

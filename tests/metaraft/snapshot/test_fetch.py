@@ -308,6 +308,7 @@ async def test_a_snapshot_that_cannot_be_installed_is_not_read(
 
 
 @pytest.mark.parametrize("wrong", [{"index": ENTRIES + 1}, {"term": 2}, {"set_hash": "00" * 16}, {"blake3": "00" * 32}])
+@pytest.mark.exhaustive
 async def test_a_snapshot_that_differs_from_the_offer_is_never_marked(
     leader: Leader, lagging: Lagging, wrong: dict[str, object], autojump_clock: trio.testing.MockClock
 ) -> None:

@@ -172,6 +172,7 @@ def test_a_member_takes_over_the_snapshots_term_without_a_vote_in_it() -> None:
     assert start(twin.disk.kill()) == (State(((50, 9, b""),), 9, None), NEW)
 
 
+@pytest.mark.exhaustive
 def test_a_corrupt_marker_prevents_the_start() -> None:
     twin = marked()
     whole = content(twin.disk, MEMBER / MARKER_FILE)

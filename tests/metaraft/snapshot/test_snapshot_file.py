@@ -69,6 +69,7 @@ def creating(store: Store, file: Path, bytes_per_s: int) -> Iterator[tuple[threa
             results.append(future.result())
 
 
+@pytest.mark.exhaustive
 def test_a_snapshot_is_of_one_index_while_commits_go_on(tmp_path: Path) -> None:
     store, twin = filled(tmp_path / "store", 400)
     at_start = (store.applied, twin.set_hash)
@@ -91,6 +92,7 @@ def test_a_snapshot_is_of_one_index_while_commits_go_on(tmp_path: Path) -> None:
     assert not faults_of_file(tmp_path / "store")
 
 
+@pytest.mark.exhaustive
 def test_a_snapshot_opens_as_a_database_and_continues_like_the_first(tmp_path: Path) -> None:
     store, _ = filled(tmp_path / "store", 300)
     (tmp_path / "other").mkdir()
@@ -114,6 +116,7 @@ def test_a_snapshot_keeps_its_rate(tmp_path: Path) -> None:
     assert snapshot == at_once
 
 
+@pytest.mark.exhaustive
 def test_a_stopped_snapshot_leaves_no_file(tmp_path: Path) -> None:
     store, _ = filled(tmp_path / "store", 600)
     with pytest.raises(Unavailable, match="stopped"), creating(store, tmp_path / "copy", 1) as (stop, _):
@@ -122,6 +125,7 @@ def test_a_stopped_snapshot_leaves_no_file(tmp_path: Path) -> None:
     verify_snapshot(tmp_path / "copy", create(store, tmp_path / "copy"))
 
 
+@pytest.mark.exhaustive
 def test_a_snapshot_on_a_full_disk_leaves_no_file_and_the_database_continues(tmp_path: Path) -> None:
     store, twin = filled(tmp_path / "store", 600)
     with files_of_at_most(MIB // 2), pytest.raises(OSError, match="File too large"):

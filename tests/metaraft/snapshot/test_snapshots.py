@@ -61,6 +61,7 @@ async def one_left_behind(limits: Limits = TAIL) -> AsyncIterator[tuple[Members,
             yield members, client, slot
 
 
+@pytest.mark.slow
 async def test_a_member_that_lags_more_than_the_tail_catches_up_by_a_snapshot_under_load() -> None:
     async with one_left_behind() as (members, client, slot):
         async with load_in_tasks(lambda _: write(client, 16 * KIB)):

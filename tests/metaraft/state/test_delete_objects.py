@@ -23,6 +23,7 @@ def filled(versioning: str) -> Metadata:
 
 
 @pytest.mark.parametrize("versioning", ["off", "enabled", "suspended"])
+@pytest.mark.exhaustive
 def test_results_and_versions_are_those_of_single_deletes(versioning: str) -> None:
     draw = Random(versioning)
     conditions = (Condition(), Condition(), Condition(if_match=(etag(b"1"),)))

@@ -105,6 +105,7 @@ def test_only_an_empty_bucket_can_be_deleted() -> None:
     assert [key for key, _ in metadata.facts() if key[0] != Kind.SPACE] == []
 
 
+@pytest.mark.exhaustive
 def test_the_number_of_buckets_is_limited() -> None:
     metadata = Metadata()
     for first in range(0, BUCKETS_MAX, 500):

@@ -151,6 +151,7 @@ def test_an_expired_result_does_not_count_while_its_row_waits_to_be_deleted() ->
 
 
 @pytest.mark.parametrize("level", [2, LEVEL])
+@pytest.mark.exhaustive
 def test_kept_results_do_not_depend_on_transactions_or_restarts(level: int) -> None:
     random = Random(level)
     one, many, now_ms = with_bucket(Metadata(level)), with_bucket(Metadata(level)), START_MS

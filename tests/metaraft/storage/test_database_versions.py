@@ -111,6 +111,7 @@ def entries(seed: int, twin: Twin) -> Iterator[tuple[LogEntry, list[bytes]]]:
 
 @pytest.mark.sample(every=3)
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_versions_and_uploads_are_the_same_in_lmdb_and_in_memory(tmp_path: Path, seed: int) -> None:
     store, twin = new_store(tmp_path / "s"), Twin()
     run = entries(seed, twin)

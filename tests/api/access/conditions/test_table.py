@@ -285,6 +285,7 @@ async def denies(scene: Scene, row: Row, action: str, ask: Ask, keys: Keys) -> b
 
 @pytest.mark.sample("some")
 @pytest.mark.parametrize("step", [16, 1], ids=["some", "all"])
+@pytest.mark.slow
 async def test_a_deny_on_each_key_denies_each_action_that_has_it(monkeypatch: pytest.MonkeyPatch, step: int) -> None:
     seen, deny = set(), Policy.deny
 

@@ -123,6 +123,7 @@ def test_null_asks_whether_there_is_a_value(found: object, is_null: bool) -> Non
 
 
 @given(st.sets(st.text("ab*", max_size=2), min_size=1), st.lists(st.text("ab*", min_size=1, max_size=2), max_size=3))
+@pytest.mark.slow
 def test_a_set_operator_and_the_negated_other_one_are_opposites(values: set[str], found: list[str]) -> None:
     for operator, negated in (("StringLike", "StringNotLike"), ("StringEquals", "StringNotEquals")):
         for one, other in ((operator, negated), (negated, operator)):
@@ -131,6 +132,7 @@ def test_a_set_operator_and_the_negated_other_one_are_opposites(values: set[str]
 
 
 @given(st.text(max_size=40) | st.text("0123456789-:.TZ+/", max_size=40))
+@pytest.mark.slow
 def test_a_negated_operator_is_the_opposite_for_whatever_a_client_sends(found: str) -> None:
     for operator, negated in NEGATIONS:
         key, values = next(sample for prefix, sample in SAMPLES.items() if operator.startswith(prefix))

@@ -391,6 +391,7 @@ async def corrupt_each(o: LocalOperations, key: str, blocks: Sequence[int]) -> s
     return chunk
 
 
+@pytest.mark.exhaustive
 async def test_a_chunk_with_different_corrupt_blocks_is_not_lost_and_a_repair_rebuilds_it(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         data = {key: await stored(o, key, random_bytes(5 * BLOCK_BYTES + 1)) for key in ("readable", "lost")}

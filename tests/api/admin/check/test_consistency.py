@@ -4,6 +4,7 @@ import shutil
 from pathlib import Path
 
 import msgspec
+import pytest
 import trio
 
 from api.admin.check import consistency
@@ -55,6 +56,7 @@ async def test_a_missing_chunk_of_deleted_versions_only_is_no_loss(tmp_path: Pat
         assert (found.missing, found.objects, found.whole) == (1, [], True)
 
 
+@pytest.mark.exhaustive
 async def test_parts_of_one_object_are_summed_over_pages(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         data = random_bytes(3 * 8 * 1024 * 1024)

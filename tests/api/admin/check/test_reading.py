@@ -22,6 +22,7 @@ def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replicas, "SETTLE_S", 0.01)
 
 
+@pytest.mark.exhaustive
 async def test_damaged_and_lost_objects_are_named_and_repaired(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

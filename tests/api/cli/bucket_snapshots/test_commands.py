@@ -3,6 +3,8 @@
 import json
 import re
 
+import pytest
+
 from tests.api.cli.served import commands
 from tests.api.native.bucket_snapshots.snapshot_calls import B, now
 from tests.api.operator.administrators import root_of
@@ -79,6 +81,7 @@ async def test_a_key_is_erased_only_after_a_confirmation():
         assert "nothing to erase" in (await trilith("bucket", "erase", "photos", "ann", "--yes")).stdout
 
 
+@pytest.mark.exhaustive
 async def test_a_bucket_with_a_past_is_removed_only_by_force():
     async with commands(stewards=1) as (trilith, cluster):
         await cluster.start("steward-1")

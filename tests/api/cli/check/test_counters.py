@@ -3,9 +3,12 @@
 import sys
 from types import SimpleNamespace
 
+import pytest
+
 from api.cli.check.counters import compare_counters
 
 
+@pytest.mark.exhaustive
 def test_an_error_of_the_child_is_reported(tmp_path, capfd):
     assert compare_counters(SimpleNamespace(base=str(tmp_path))) is None
     assert "cluster.toml" in capfd.readouterr().err

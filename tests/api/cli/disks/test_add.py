@@ -26,6 +26,7 @@ def run(config: Config, *arguments: str) -> Result:
     return CliRunner().invoke(main, ["node", "add", *arguments, "--dir", config.base])
 
 
+@pytest.mark.exhaustive
 def test_a_node_of_a_stopped_cluster_joins_at_its_next_start(config: Config) -> None:
     file = Path(config.base, FILE_NAME)
     before = file.read_bytes()

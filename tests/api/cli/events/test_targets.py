@@ -2,6 +2,7 @@
 
 import base64
 
+import pytest
 import trio
 
 from metaraft.protocol.queries.targets import ListTargets
@@ -27,6 +28,7 @@ REFUSED = [
 ]
 
 
+@pytest.mark.exhaustive
 async def test_credentials_reach_the_target_and_neither_the_rows_nor_a_listing(tmp_path):
     async with running_site(steward=False) as site:
         url = site.inbox.url

@@ -25,6 +25,7 @@ from tests.api.served_cluster import served
 from tests.api.whole_cluster import running_cluster
 
 
+@pytest.mark.exhaustive
 async def test_the_default_each_retention_and_each_hold_are_copied_and_never_weakened() -> None:
     async with two_clusters() as (source, target):
 
@@ -55,6 +56,7 @@ async def test_the_default_each_retention_and_each_hold_are_copied_and_never_wea
         await in_thread(test)
 
 
+@pytest.mark.exhaustive
 async def test_a_locked_copy_stays_when_its_source_is_deleted_and_the_others_go() -> None:
     async with two_clusters() as (source, target):
 
@@ -116,6 +118,7 @@ async def test_the_report_names_locks_that_the_source_hides_from_the_key() -> No
         await in_thread(test)
 
 
+@pytest.mark.exhaustive
 async def test_a_retention_that_the_key_may_not_read_in_this_cluster_is_not_shortened() -> None:
     async with running_cluster() as one, running_cluster() as other, served(one) as source, served(other) as target:
         writer = await user(other, "writer", allow("*", "*"), allow("GetObjectRetention", "*", "Deny"))

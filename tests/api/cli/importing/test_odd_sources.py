@@ -20,6 +20,7 @@ from tests.seeded import random_bytes
 
 
 @pytest.mark.parametrize("error", ["InvalidPartNumber", "InvalidRange"])
+@pytest.mark.exhaustive
 async def test_parts_that_cannot_be_read_by_number_are_read_in_ranges(error: str) -> None:
     stored = Stored(b"0123456789", f"{'e' * 32}-2", first_part_bytes=4, part_error=error)
 
@@ -66,6 +67,7 @@ async def test_headers_that_are_not_printable_ascii_keep_their_bytes() -> None:
         await trio.to_thread.run_sync(test, target)
 
 
+@pytest.mark.exhaustive
 async def test_each_object_is_verified() -> None:
     kms = {"x-amz-server-side-encryption": "aws:kms"}
     large = random_bytes(11 << 20)

@@ -60,6 +60,7 @@ def fill(client: S3Client) -> None:
     put_parts(client, "plain", "one part", b"one")
 
 
+@pytest.mark.exhaustive
 async def test_all_keys_bytes_metadata_tags_and_parts_are_equal() -> None:
     def test(source: Access, target: Access) -> None:
         with S3Client(source) as ours, S3Client(target) as theirs:
@@ -88,6 +89,7 @@ def versioned(client: S3Client) -> None:
     client.call("DELETE", "/history/never").body()
 
 
+@pytest.mark.exhaustive
 async def test_versions_and_delete_markers_keep_their_order_also_when_the_record_is_lost(tmp_path: Path) -> None:
     def test(source: Access, target: Access) -> None:
         with S3Client(source) as ours, S3Client(target) as theirs:
@@ -141,6 +143,7 @@ async def test_what_clients_have_stored_here_is_never_replaced_or_deleted() -> N
         await in_thread(test, *stores)
 
 
+@pytest.mark.exhaustive
 async def test_following_copies_what_is_stored_changed_and_deleted() -> None:
     def test(source: Access, target: Access) -> None:
         with (
@@ -212,6 +215,7 @@ async def test_following_notices_new_and_deleted_buckets(monkeypatch: pytest.Mon
         await in_thread(test, *stores)
 
 
+@pytest.mark.exhaustive
 async def test_ctrl_c_within_a_pass_keeps_the_report_and_suspended_versioning(monkeypatch: pytest.MonkeyPatch) -> None:
     def test(source: Access, target: Access) -> None:
         with S3Client(source) as ours, S3Client(target) as theirs:
@@ -244,6 +248,7 @@ async def test_the_pass_after_an_outage_copies_again() -> None:
         await in_thread(test, *stores)
 
 
+@pytest.mark.exhaustive
 async def test_settings_are_copied_and_others_are_named() -> None:
     rule = b"<AllowedMethod>GET</AllowedMethod><AllowedOrigin>*</AllowedOrigin>"
     cors = b"<CORSConfiguration><CORSRule>%b</CORSRule></CORSConfiguration>" % rule
@@ -274,6 +279,7 @@ async def test_settings_are_copied_and_others_are_named() -> None:
         await in_thread(test, *stores)
 
 
+@pytest.mark.exhaustive
 async def test_an_interrupted_object_continues_with_its_next_part() -> None:
     def test(source: Access, target: Access) -> None:
         with S3Client(source) as ours, S3Client(target) as theirs, Record("a", "b") as record:
@@ -305,6 +311,7 @@ async def test_an_interrupted_object_continues_with_its_next_part() -> None:
         await in_thread(test, *stores)
 
 
+@pytest.mark.exhaustive
 async def test_what_a_client_stores_here_during_a_copy_is_not_replaced() -> None:
     def test(source: Access, target: Access) -> None:
         with (
@@ -372,6 +379,7 @@ async def test_public_access_ends_here_when_it_ends_at_the_source_and_a_block_he
         await in_thread(test, *stores)
 
 
+@pytest.mark.exhaustive
 async def test_changed_tags_are_copied_on_request_to_copies_only() -> None:
     def tag(client: S3Client, path: str, **query: str) -> None:
         document = b"<Tagging><TagSet><Tag><Key>new</Key><Value>a b</Value></Tag></TagSet></Tagging>"

@@ -4,6 +4,8 @@ import json
 from collections.abc import Callable
 from dataclasses import dataclass
 
+import pytest
+
 from api.cli.importing.settings import set_versioning, versioning
 from api.client.s3 import S3Client
 from tests.api.cli.importing.between_clusters import _environment, in_thread, read, run, two_clusters  # noqa: F401 - a fixture
@@ -63,6 +65,7 @@ def set_acl(client: S3Client, acl: str) -> None:
 ALL = {"the policy", "CORS rules", "tags"}
 
 
+@pytest.mark.exhaustive
 async def test_settings_that_exist_here_stay_and_are_named() -> None:
     def test(stores: Stores) -> None:
         set_all(stores.source, "theirs")
@@ -80,6 +83,7 @@ async def test_settings_that_exist_here_stay_and_are_named() -> None:
     await with_stores(test)
 
 
+@pytest.mark.exhaustive
 async def test_later_runs_change_and_withdraw_what_an_import_has_set() -> None:
     def test(stores: Stores) -> None:
         put(stores.source, "box", "x", b"1")
@@ -97,6 +101,7 @@ async def test_later_runs_change_and_withdraw_what_an_import_has_set() -> None:
     await with_stores(test)
 
 
+@pytest.mark.exhaustive
 async def test_what_was_corrected_or_removed_here_is_not_reverted() -> None:
     def test(stores: Stores) -> None:
         set_all(stores.source, "theirs")

@@ -92,6 +92,7 @@ def test_objects_are_copied_and_followed_if_the_listing_has_other_etags(here, mo
 
 
 @with_cluster
+@pytest.mark.exhaustive
 def test_a_copy_is_deleted_only_when_head_says_that_the_object_is_gone(here, monkeypatch):
     objects = {key: stored(b"1") for key in ("a", "b", "c")}
     hidden, head = {"versions": {"b"}, "list-type": set()}, {}
@@ -140,6 +141,7 @@ def test_versions_that_a_listing_skips_between_pages_are_found_by_their_keys(her
 
 
 @with_cluster
+@pytest.mark.exhaustive
 def test_equal_is_said_only_if_the_final_count_shows_it(here, monkeypatch):
     objects = {"a": stored(b"1")}
     with odd_source(objects) as source:
@@ -168,6 +170,7 @@ def test_a_key_that_may_only_list_and_read_copies_the_objects(here, monkeypatch)
 
 
 @with_cluster
+@pytest.mark.exhaustive
 def test_a_deleted_object_does_not_come_back_if_versions_may_not_be_listed(here, monkeypatch):
     def instead(asked):
         if "versioning" in asked.query:
@@ -185,6 +188,7 @@ def test_a_deleted_object_does_not_come_back_if_versions_may_not_be_listed(here,
 
 
 @with_cluster
+@pytest.mark.exhaustive
 def test_an_error_for_a_setting_an_object_or_a_bucket_ends_nothing_else(here):
     answers = {
         "denied": refusal(403, "AccessDenied"),

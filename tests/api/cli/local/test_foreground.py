@@ -69,6 +69,7 @@ def test_a_new_cluster_has_api_processes_for_the_machine(
     assert options.shape_of({"apis": 3}) == Shape(apis=3)
 
 
+@pytest.mark.exhaustive
 def test_every_command_has_a_help_text() -> None:
     runner = CliRunner()
     commands = main.list_commands(click.Context(main))

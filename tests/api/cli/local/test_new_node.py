@@ -26,6 +26,7 @@ def made(tmp_path_factory: pytest.TempPathFactory):
     return lambda folder, **shape: copy_of(small(**shape), folder, tmp_path_factory)
 
 
+@pytest.mark.exhaustive
 def test_a_node_gets_a_name_a_zone_and_an_address_of_its_own(tmp_path: Path) -> None:
     config = create(tmp_path, Shape(members=1, chunkds=2))  # not a copy: the addresses depend on the folder
     node = plan_node(config)
@@ -41,6 +42,7 @@ def test_a_node_gets_a_name_a_zone_and_an_address_of_its_own(tmp_path: Path) -> 
             plan_node(config, listen=listen)
 
 
+@pytest.mark.exhaustive
 def test_a_node_is_in_the_zone_of_its_host_if_there_are_several(tmp_path: Path, made) -> None:
     config = made(tmp_path, transport="tcp")
     first, second = config.chunkd
@@ -70,6 +72,7 @@ def test_a_node_is_added_with_its_keys_and_disk_and_after_an_interruption_with_t
         add_node(config, plan_node(config, taken=[]), {first.disk_id: "chunk-9"})
 
 
+@pytest.mark.exhaustive
 def test_the_disk_of_another_node_is_refused(tmp_path: Path, made) -> None:
     config = made(tmp_path)
     with pytest.raises(Refused, match="folder of chunk-1"):

@@ -29,6 +29,7 @@ class Unsure(MetaClient):
         raise OutcomeUnknown("LeadershipLost", "it may have happened")
 
 
+@pytest.mark.slow
 async def test_after_an_unknown_outcome_the_level_is_not_raised_twice() -> None:
     with cluster_folder(members=1) as config:
         async with members_of(config) as (_, client), trio.open_nursery() as nursery:

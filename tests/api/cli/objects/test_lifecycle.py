@@ -72,6 +72,7 @@ def test_a_file_that_could_be_misread_is_refused(text, message):
     assert message in caught.value.message
 
 
+@pytest.mark.exhaustive
 async def test_rules_are_added_shown_and_removed(tmp_path):
     async with commands() as (trilith, cluster):
 

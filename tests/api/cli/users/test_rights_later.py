@@ -3,6 +3,8 @@
 import json
 from contextlib import asynccontextmanager
 
+import pytest
+
 from cluster.config import FILE_NAME, dump
 from cluster.local.endpoints import Endpoints, write_endpoints
 from tests.api.cli.served import NO_KEYS, Trilith
@@ -52,6 +54,7 @@ async def test_a_user_gets_rights_later_and_keeps_its_key(tmp_path):
         await trilith("key", "list", "nobody", code=3)
 
 
+@pytest.mark.exhaustive
 async def test_groups_give_their_rights_to_their_users(tmp_path):
     async with host(tmp_path) as (trilith, add_user):
         ann, ben = await add_user("ann"), await add_user("ben")
@@ -70,6 +73,7 @@ async def test_groups_give_their_rights_to_their_users(tmp_path):
         await ben("cat", "photos/k", code=4)
 
 
+@pytest.mark.exhaustive
 async def test_a_named_policy_is_stored_attached_replaced_and_removed(tmp_path):
     file = tmp_path / "policy.json"
     file.write_text(json.dumps(READ))

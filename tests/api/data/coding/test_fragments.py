@@ -56,6 +56,7 @@ def encoded(scheme, chunk):
 
 @pytest.mark.parametrize("scheme", SCHEMES, ids=str)
 @pytest.mark.parametrize("size", [1, BLOCK_BYTES - 1, BLOCK_BYTES, 5 * BLOCK_BYTES + 17, 24 * BLOCK_BYTES])
+@pytest.mark.exhaustive
 def test_fragments_have_the_specified_bytes_and_are_chunks(scheme, size):
     chunk, shape = blake3(b"chunk").digest(size), Shape(scheme, size)
     fragments = encoded(scheme, chunk)

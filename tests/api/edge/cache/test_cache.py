@@ -58,6 +58,7 @@ def intercept_blocks(cluster, change):
     return app
 
 
+@pytest.mark.exhaustive
 async def test_clients_that_miss_at_once_share_one_fetch_and_read_while_it_fills(tmp_path):
     may_go_on = trio.Event()
 
@@ -85,6 +86,7 @@ async def test_clients_that_miss_at_once_share_one_fetch_and_read_while_it_fills
             assert edge.counters.fetched_bytes == len(DATA)
 
 
+@pytest.mark.exhaustive
 async def test_a_range_fetches_only_its_blocks_and_a_restart_keeps_them(tmp_path):
     async with running_cluster() as cluster:
         await cluster.put("/objects/a", DATA)
@@ -102,8 +104,8 @@ async def test_a_range_fetches_only_its_blocks_and_a_restart_keeps_them(tmp_path
             await until(lambda: stored_bytes(tmp_path) <= MIB)
 
 
-@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("verified_by", ["hashes", "fingerprints", "fingerprints without a thread"])
+@pytest.mark.exhaustive
 async def test_damaged_files_give_no_wrong_byte_and_are_mended(tmp_path, monkeypatch, verified_by):
     has_page_cache = verified_by.endswith("thread")
     monkeypatch.setattr(Disk, "read_nowait", lambda _, file, view, at: has_page_cache and os.preadv(file, [view], at))
@@ -131,8 +133,8 @@ async def test_damaged_files_give_no_wrong_byte_and_are_mended(tmp_path, monkeyp
                 assert edge.counters.fetched_bytes - before == fetched
 
 
-@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("fault", ["full", "garbles"])
+@pytest.mark.exhaustive
 async def test_a_disk_that_cannot_keep_blocks_is_bypassed(tmp_path, monkeypatch, fault):
     write_blocks = fills.write_blocks
 
@@ -182,6 +184,7 @@ async def test_a_fetch_that_breaks_continues_at_its_block(tmp_path):
             assert (breaks, edge.counters.fetched_bytes) == ([], len(DATA))
 
 
+@pytest.mark.exhaustive
 async def test_a_download_outlasts_pauses_its_tickets_and_its_first_references(tmp_path, monkeypatch):
     monkeypatch.setattr(chunks, "REFERENCES_MAX", 1)
     async with running_cluster() as cluster, running_edge(cluster, tmp_path) as edge:
@@ -202,6 +205,7 @@ async def test_a_download_outlasts_pauses_its_tickets_and_its_first_references(t
                 await anext(download)
 
 
+@pytest.mark.exhaustive
 async def test_a_download_that_has_begun_outlasts_an_overwrite(tmp_path):
     async with running_cluster() as cluster, running_edge(cluster, tmp_path) as edge:
         await cluster.put("/objects/a", DATA)
@@ -212,6 +216,7 @@ async def test_a_download_that_has_begun_outlasts_an_overwrite(tmp_path):
         assert (await edge.get("/objects/a")).body == DATA[1:]
 
 
+@pytest.mark.exhaustive
 async def test_a_scan_in_ranges_leaves_the_popular_objects_cached(tmp_path):
     async with running_cluster() as cluster, running_edge(cluster, tmp_path, size=MIB) as edge:
         for number in range(12):

@@ -68,6 +68,7 @@ async def public_edge(folder):
         yield public
 
 
+@pytest.mark.exhaustive
 async def test_a_kept_response_answers_ranges_and_conditions_as_the_origin_does(tmp_path):
     async with public_edge(tmp_path) as public:
         await public.cluster.put("/objects/small", b"0123456789")
@@ -102,6 +103,7 @@ async def test_a_kept_response_answers_ranges_and_conditions_as_the_origin_does(
                         assert got.body == direct.body
 
 
+@pytest.mark.exhaustive
 async def test_each_kind_of_change_evicts_a_kept_response(tmp_path):
     async with public_edge(tmp_path) as public:
         cluster = public.cluster
@@ -133,6 +135,7 @@ async def test_each_kind_of_change_evicts_a_kept_response(tmp_path):
         assert (await public.get("/default/index.html")).status == 503
 
 
+@pytest.mark.exhaustive
 async def test_what_differs_between_clients_is_never_answered_alone(tmp_path):
     async with public_edge(tmp_path) as public:
         office = {"Effect": "Deny", "Resource": "arn:aws:s3:::default/office"}

@@ -5,6 +5,7 @@ import hashlib
 import hmac
 import re
 
+import pytest
 from aws_lambda_powertools.utilities.data_classes import S3Event
 
 from api.cli.users.cluster_key import encrypt_again
@@ -27,6 +28,7 @@ def is_signed(posted, secret):
     return headers["webhook-signature"] == f"v1,{base64.b64encode(signature).decode()}"
 
 
+@pytest.mark.exhaustive
 async def test_each_kind_of_change_arrives_signed_as_a_record_that_aws_parses():
     async with running_site() as site:
         s3, inbox, path = site.s3, site.inbox, "/default/a/b%20%C3%BC%2B"
@@ -76,6 +78,7 @@ async def test_each_kind_of_change_arrives_signed_as_a_record_that_aws_parses():
     assert sequencers == sorted(set(sequencers))
 
 
+@pytest.mark.exhaustive
 async def test_a_failing_target_delays_no_other_and_loses_nothing_when_it_moves():
     async with running_site() as site:
         dead, healthy, moved = site.inbox, await site.another_inbox(), await site.another_inbox()
@@ -102,6 +105,7 @@ async def test_a_failing_target_delays_no_other_and_loses_nothing_when_it_moves(
         assert len(healthy.keys) == 2
 
 
+@pytest.mark.exhaustive
 async def test_a_rejected_event_holds_back_only_its_key_until_it_is_skipped_and_a_replay_repeats_it():
     async with running_site() as site:
         inbox = site.inbox
@@ -130,6 +134,7 @@ async def test_a_rejected_event_holds_back_only_its_key_until_it_is_skipped_and_
         assert ids < {posted.headers["webhook-id"] for posted in inbox.taken}
 
 
+@pytest.mark.exhaustive
 async def test_at_the_cap_a_target_is_told_what_it_has_missed():
     limits = Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0, feed_bytes_max=1000)
     async with running_site(steward=False, limits=limits) as site:
@@ -147,6 +152,7 @@ async def test_at_the_cap_a_target_is_told_what_it_has_missed():
         assert sorted(site.inbox.keys) == [f"{number:02}" for number in range(gap["Changes"], 20)]
 
 
+@pytest.mark.exhaustive
 async def test_at_the_cap_a_target_that_blocks_writes_misses_nothing():
     limits = Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0, feed_bytes_max=1000)
     async with running_site(limits=limits) as site:

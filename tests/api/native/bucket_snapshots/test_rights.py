@@ -30,6 +30,7 @@ async def allowed(cluster, key):
     return found
 
 
+@pytest.mark.exhaustive
 async def test_each_route_needs_its_action():
     on_other = {"Resource": "arn:aws:s3:::other"}
     table = [

@@ -2,10 +2,13 @@
 
 from urllib.parse import quote
 
+import pytest
+
 from tests.api.native.bucket_snapshots.snapshot_calls import B, now, send, take
 from tests.api.whole_cluster import refused, running_cluster
 
 
+@pytest.mark.exhaustive
 async def test_a_snapshot_is_listed_with_what_it_holds_and_read_under_its_alias():
     async with running_cluster() as cluster:
         await cluster.put(B)

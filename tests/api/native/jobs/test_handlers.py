@@ -3,6 +3,7 @@
 import base64
 import hashlib
 
+import pytest
 import trio
 
 from cluster.limits import MIB
@@ -46,6 +47,7 @@ async def test_the_plan_of_a_restore_is_what_it_does_and_its_snapshot_undoes_it(
         assert len((await site.done("GET", "/jobs"))["jobs"]) == 3
 
 
+@pytest.mark.exhaustive
 async def test_a_clone_of_a_time_shares_encrypted_coded_and_archived_objects_and_is_private():
     secret, large = bytes(range(32)), random_bytes(MIB)
     own = {"algorithm": "AES256", "key": base64.b64encode(secret).decode()}

@@ -23,6 +23,7 @@ def skipped(job):
     return [skip["key"] for skip in job["skipped"]]
 
 
+@pytest.mark.exhaustive
 async def test_a_restore_skips_the_keys_that_its_starter_may_not_change():
     async with running_site(s3=S3Config(new_buckets="acls")) as site:
         root, s3 = await root_of(site.cluster), Client(site.cluster, ACCESS, SECRET)

@@ -4,6 +4,8 @@ import base64
 import hashlib
 import json
 
+import pytest
+
 from tests.api.native.transactions.calls import PATH, before_commit, body, contents, failure, op, transact
 from tests.api.operator.administrators import root_of, statement
 from tests.api.s3.signed_client import ANN_DATA, HOST, Client, session, two_users
@@ -68,6 +70,7 @@ NEEDS = [
 ]
 
 
+@pytest.mark.exhaustive
 async def test_each_operation_needs_exactly_the_rights_that_it_needs_alone():
     async with two_users() as on:
         own = op("check", "bobs/k")

@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 import trio
 
 from metaraft.protocol.commands.chunks import MarkGarbage
@@ -234,6 +235,7 @@ INVALID = {
 }
 
 
+@pytest.mark.exhaustive
 async def test_invalid_transactions_are_refused_with_their_operation():
     async with running_cluster() as cluster:
         first = op("put", "default/first", text="")

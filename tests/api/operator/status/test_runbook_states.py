@@ -35,6 +35,7 @@ def state(heading: str):
 
 @pytest.mark.sample(every=4)
 @pytest.mark.parametrize("heading", HEADINGS)
+@pytest.mark.slow
 async def test_the_status_shows_the_state_of_each_section(heading: str, monkeypatch: pytest.MonkeyPatch) -> None:
     await STATES[heading](monkeypatch)
 
@@ -101,6 +102,7 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
         assert "NotConnected" not in await w.shows("degraded", 0, "meta-2 does not respond: ", "meta-2     down")
 
 
+@pytest.mark.slow
 async def test_a_member_whose_replacement_was_interrupted_is_named_until_it_votes() -> None:
     async with watched(members=3) as w:
         config, successor = w.cluster.config, "ab" * 16

@@ -224,6 +224,7 @@ MECHANISMS = ("v4_header", "v4_query", "v2_header", "v2_query")
 
 @pytest.mark.sample(every=3)
 @pytest.mark.parametrize("mechanism", MECHANISMS)
+@pytest.mark.slow
 def test_requests_signed_by_botocore_are_accepted_and_changed_ones_refused(mechanism: str) -> None:
     compare(mechanism, 1, 500)
 

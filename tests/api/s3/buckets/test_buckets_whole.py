@@ -1,5 +1,7 @@
 """Buckets and listings on a whole cluster: changes are visible to the next request, also during faults."""
 
+import pytest
+
 from api.access.principal import ANONYMOUS, Principal
 from tests.api.s3.dialect_client import ALICE, Dialect
 from tests.api.s3.filled_buckets import keys, prefixes, truncated
@@ -47,6 +49,7 @@ async def test_cors_rules_apply_from_the_next_request_on() -> None:
         assert (await s3.call("OPTIONS", "/default/key", by=ANONYMOUS, **preflight)).status == 403
 
 
+@pytest.mark.exhaustive
 async def test_listings_continue_while_any_member_is_down() -> None:
     async with running_cluster(members=3) as cluster:
         s3 = dialect(cluster)

@@ -262,8 +262,8 @@ def allow_anybody(resource: str, **more: object) -> SetBucketSetting:
     return SetBucketSetting("bucket", BUCKET_POLICY, text.encode())
 
 
-@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("keys", [1, 1000])
+@pytest.mark.exhaustive
 async def test_1000_versions_take_four_commits(tmp_path: Path, keys: int) -> None:
     async with running_dialect(tmp_path, disks=False) as s3:
         await s3.versioning()
@@ -284,9 +284,9 @@ async def test_a_command_deletes_the_entries_of_one_key_in_order(tmp_path: Path)
         assert await versions_left(s3) == (["key"], ["key"])
 
 
-@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("level", [2, 3])
 @pytest.mark.parametrize("error", [Unavailable("Overloaded", "busy"), OutcomeUnknown("OutcomeUnknown", "lost")])
+@pytest.mark.exhaustive
 async def test_a_transient_error_fails_the_request_and_its_retry_deletes_each_entry_once(
     tmp_path: Path, level: int, error: Exception
 ) -> None:

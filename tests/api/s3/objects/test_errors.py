@@ -269,8 +269,8 @@ EXAMPLES: dict[str, dict[str, Example]] = {
 }  # fmt: skip
 
 
-@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("name", EXAMPLES)
+@pytest.mark.exhaustive
 async def test_each_documented_error_occurs(tmp_path: Path, name: str) -> None:
     operation: Operation = BY_NAME[name]
     examples = EXAMPLES[name]

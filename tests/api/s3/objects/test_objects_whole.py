@@ -3,6 +3,7 @@
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
+import pytest
 import trio
 
 from api.s3.protocol import xml
@@ -62,6 +63,7 @@ async def test_newer_checksums_need_a_higher_feature_level() -> None:
         assert (await s3.put("new", b"hello", new)).headers["x-amz-checksum-xxhash3"] == "lVXoVVxi3P0="
 
 
+@pytest.mark.exhaustive
 async def test_an_upload_continues_while_a_member_and_a_chunk_daemon_are_down() -> None:
     async with running_cluster(members=3) as cluster, calling(cluster) as s3:
         upload = await s3.begin("key")

@@ -48,9 +48,9 @@ async def test_a_refused_read_names_the_failed_condition(tmp_path: Path, headers
         assert (await s3.head("key", headers)).status == 412
 
 
-@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("sender", [PLAIN, BY_AN_SDK])
 @pytest.mark.parametrize(("headers", "header"), [*CONDITIONS, *OF_WRITES])
+@pytest.mark.exhaustive
 async def test_a_refused_write_names_the_failed_condition(
     tmp_path: Path, headers: dict[str, str], header: str, sender: dict[str, str]
 ) -> None:
@@ -77,6 +77,7 @@ async def test_a_refused_write_names_the_failed_condition(
         ({"if-match": "ETAG", "if-none-match": "ETAG"}, "If-None-Match"),
     ],
 )
+@pytest.mark.exhaustive
 async def test_a_refused_copy_names_the_failed_condition_on_its_source(
     tmp_path: Path, headers: dict[str, str], condition: str, sender: dict[str, str]
 ) -> None:

@@ -2,6 +2,8 @@
 
 from datetime import UTC, datetime
 
+import pytest
+
 from tests.api.iam.sdk import Sdk
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import running_cluster
@@ -10,6 +12,7 @@ PAST, FUTURE = datetime(2001, 1, 1, tzinfo=UTC), datetime(2099, 1, 1, tzinfo=UTC
 B = {"Bucket": "default"}
 
 
+@pytest.mark.slow
 async def test_a_rename_obeys_all_its_parameters():
     async with running_cluster() as cluster, served(cluster) as access:
         s3 = Sdk(cluster, access.endpoint).client("s3")

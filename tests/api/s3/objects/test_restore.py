@@ -3,6 +3,7 @@
 import json
 from dataclasses import replace
 
+import pytest
 import trio
 from aws_lambda_powertools.utilities.data_classes import S3Event
 
@@ -71,6 +72,7 @@ async def test_an_archived_object_is_readable_from_its_restore_to_the_midnight_a
         assert (await s3.call("POST", "/bucket/a?restore", request(1))).status == 202
 
 
+@pytest.mark.exhaustive
 async def test_a_rule_moves_an_object_into_an_archive_and_a_command_restores_it():
     async with running_site() as site:
         client = replace(site, operator=site.access)  # its commands reach the port of the objects

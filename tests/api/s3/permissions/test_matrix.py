@@ -182,6 +182,7 @@ def is_denied(answer: HttpResponse) -> bool:
 
 @pytest.mark.sample("policy grant")
 @pytest.mark.parametrize("setting", RIGHTS)
+@pytest.mark.slow
 async def test_each_operation_is_allowed_to_exactly_those_with_the_right(setting: str) -> None:
     wrong = []
     last = sorted(OPERATIONS, key=lambda operation: operation.method == "DELETE")  # the owner's remove the setting

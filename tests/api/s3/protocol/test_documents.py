@@ -44,6 +44,7 @@ COSTLY = (
 )
 
 
+@pytest.mark.exhaustive
 async def test_expensive_documents_are_refused() -> None:
     async with two_users() as on:
         upload = await on.begin(on.ann, "/anns/k")

@@ -40,6 +40,7 @@ def test_an_expensive_document_is_refused_early(body: bytes) -> None:
         assert caught.value.code == "MalformedXML"
 
 
+@pytest.mark.exhaustive
 def test_long_valid_documents_are_parsed() -> None:
     key = "&#38;" * 1024
     body = "<Delete>" + f"<Object><Key>{key}</Key></Object>" * 1000 + "</Delete>"

@@ -28,6 +28,7 @@ def holders(o: LocalOperations) -> dict[str, set[bytes]]:
     return {chunk_id: {*row.holders} for chunk_id, row in rows(o).items()}
 
 
+@pytest.mark.exhaustive
 async def test_the_replicas_of_an_absent_disk_are_made_elsewhere_until_it_returns(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -15,6 +15,7 @@ from tests.api.steward.local_steward import replicas, rows, steward, stored
 from tests.polling import until
 
 
+@pytest.mark.exhaustive
 async def test_a_daemon_that_hangs_is_not_called_and_its_replicas_count(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,6 +13,7 @@ from tests.api.steward.local_steward import replicas, rows, steward, stored
 
 @pytest.mark.sample(every=2)
 @pytest.mark.parametrize("interrupted", [False, True])
+@pytest.mark.slow
 async def test_single_replicas_come_first_if_they_are_too_many_to_remember(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, interrupted: bool
 ) -> None:

@@ -113,6 +113,7 @@ def test_a_disk_that_is_full_keeps_its_fragment():
 
 
 @pytest.mark.parametrize(("new", "share"), [("a3", 1 / 9), ("d1", 1 / 6)])
+@pytest.mark.exhaustive
 def test_a_seventh_disk_receives_its_share_and_nothing_else_moves(new, share):
     made, stripes = Counter(), 300
     for number in range(stripes):

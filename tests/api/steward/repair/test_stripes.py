@@ -48,6 +48,7 @@ async def test_any_two_fragments_are_decoded_from_the_others(tmp_path):
 
 
 @pytest.mark.parametrize("remembered", [pytest.param(1, marks=pytest.mark.exhaustive), 100])
+@pytest.mark.exhaustive
 async def test_the_stripes_closest_to_loss_are_restored_first(tmp_path, monkeypatch, remembered):
     monkeypatch.setattr(reconciler, "REMEMBERED_MAX", remembered)
     async with coded(tmp_path) as c:
@@ -73,6 +74,7 @@ async def test_the_stripes_closest_to_loss_are_restored_first(tmp_path, monkeypa
 
 
 @pytest.mark.parametrize("corrupt", [(4,), (0, 1, 3, 5)])
+@pytest.mark.exhaustive
 async def test_fragments_in_quarantine_are_made_again_from_all_valid_blocks(tmp_path, corrupt):
     async with coded(tmp_path) as c:
         stripe = await c.put("k")
@@ -99,6 +101,7 @@ async def test_a_source_that_turns_out_corrupt_is_restored_too(tmp_path):
         assert [c.file(stripe, index).read_bytes() for index in range(6)] == good
 
 
+@pytest.mark.exhaustive
 async def test_what_was_written_without_a_zone_takes_the_usual_space_after_its_return(tmp_path):
     async with coded(tmp_path) as c:
         for number in (2, 5):
@@ -178,6 +181,7 @@ async def test_a_fragment_is_not_dropped_for_a_corrupt_one(tmp_path):
         await c.assert_whole()
 
 
+@pytest.mark.exhaustive
 async def test_the_sweep_keeps_fragments_and_garbage_collection_leaves_nothing(tmp_path):
     async with coded(tmp_path) as c:
         stripe = await c.put("k")

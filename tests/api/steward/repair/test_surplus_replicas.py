@@ -63,6 +63,7 @@ async def test_a_surplus_replica_is_dropped(tmp_path: Path) -> None:
         assert holders(o, chunk_id) == {*order[:3]}
 
 
+@pytest.mark.exhaustive
 async def test_a_surplus_replica_stays_while_the_others_are_corrupt(tmp_path: Path) -> None:
     async with crowded(tmp_path) as (o, s, chunk_id, order, data):
         for number in order[:3]:

@@ -115,6 +115,7 @@ async def bucket(root):
         yield Bucket(o, collector), o
 
 
+@pytest.mark.exhaustive
 async def test_all_kinds_of_objects_are_encrypted_and_no_file_or_row_keeps_their_text(tmp_path, monkeypatch):
     monkeypatch.setattr(version, "staged_references_max", lambda _scheme: 1)
     text = b"what nobody else may read. "
@@ -142,6 +143,7 @@ async def test_all_kinds_of_objects_are_encrypted_and_no_file_or_row_keeps_their
         assert (b.progress.left, b.progress.done) == (0, len(contents))
 
 
+@pytest.mark.exhaustive
 async def test_an_encrypted_bucket_changes_to_a_coding_and_back_without_a_key(tmp_path):
     large, parts = random_bytes(CHUNK_BYTES + 5), (random_bytes(MIB), random_bytes(2 * KIB))
     async with bucket(tmp_path) as (b, o):
@@ -159,6 +161,7 @@ async def test_an_encrypted_bucket_changes_to_a_coding_and_back_without_a_key(tm
             assert replicas(o).total() == files
 
 
+@pytest.mark.exhaustive
 async def test_copies_and_ranges_that_share_chunks_stay_readable_and_share_their_stripes(tmp_path):
     data = random_bytes(3 * MIB)
     async with bucket(tmp_path) as (b, o):
@@ -181,6 +184,7 @@ async def test_copies_and_ranges_that_share_chunks_stay_readable_and_share_their
 @pytest.mark.parametrize(
     ("change", "is_lost"), [(ENCRYPT, False), (RECODE, True)], ids=["encrypt-intact", "recode-lost"]
 )
+@pytest.mark.exhaustive
 async def test_the_next_steward_continues_a_draft_unless_its_files_are_gone(tmp_path, change, is_lost):
     parts = [random_bytes(MIB + number) for number in range(3)]
     async with bucket(tmp_path) as (b, o):
@@ -207,6 +211,7 @@ async def test_the_next_steward_continues_a_draft_unless_its_files_are_gone(tmp_
 
 
 @pytest.mark.parametrize("command", [StagePart, Rewrite])
+@pytest.mark.exhaustive
 async def test_an_overwrite_during_a_rewrite_wins(tmp_path, command):
     async with bucket(tmp_path) as (b, o):
         await o.put("key", random_bytes(MIB))
@@ -242,6 +247,7 @@ async def test_a_download_outlasts_the_rewrite_and_the_deletion_of_the_old_files
                 pass
 
 
+@pytest.mark.exhaustive
 async def test_a_lost_chunk_fails_its_version_alone(tmp_path):
     async with bucket(tmp_path) as (b, o):
         await o.put("a-lost", random_bytes(MIB))
@@ -289,6 +295,7 @@ async def test_a_complete_draft_is_not_swapped_in_while_its_disks_are_down(tmp_p
         assert (await b.schemes("key"), await b.get("key")) == ([COPIES], content)
 
 
+@pytest.mark.exhaustive
 async def test_new_files_are_written_no_faster_than_repair_may_write(tmp_path):
     async with bucket(tmp_path) as (b, o):
         await o.upload("key", *(random_bytes(MIB + number) for number in range(3)))
@@ -300,6 +307,7 @@ async def test_new_files_are_written_no_faster_than_repair_may_write(tmp_path):
         assert b.progress.done == 1
 
 
+@pytest.mark.exhaustive
 async def test_a_version_that_would_fill_the_disks_is_left_as_it_is(tmp_path, monkeypatch):
     async with bucket(tmp_path) as (b, o):
         await o.put("fits", random_bytes(MIB))

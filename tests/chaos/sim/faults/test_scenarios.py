@@ -22,15 +22,16 @@ from tests.conftest import SIM_SEED
 SCENARIOS: tuple[type[Scenario], ...] = (FigureEight, LateAnswers, LateSnapshot, Reelection, SlowLeader, StaleReads)
 
 
-@pytest.mark.sample(every=4)
 @pytest.mark.parametrize("seeds", [1, pytest.param(20, marks=pytest.mark.exhaustive)])
 @pytest.mark.parametrize("scenario", SCENARIOS)
+@pytest.mark.exhaustive
 def test_a_scenario_succeeds_on_a_prepared_cluster_and_violates_nothing(scenario: type[Scenario], seeds: int) -> None:
     first = int(os.environ[SIM_SEED])
     for seed in range(first, first + seeds):
         assert play(scenario, seed)[scenario.succeeded] == 1, seed
 
 
+@pytest.mark.slow
 def test_a_member_that_was_away_for_long_installs_a_snapshot() -> None:
     assert play(Absence, 1)["snapshots installed"] == 1
 
