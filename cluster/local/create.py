@@ -50,7 +50,7 @@ from cluster.process import end_with_parent
 STEWARD_NAME = "steward-1"
 """The one steward of a new cluster."""
 
-FOUNDING_LEVEL = 3
+FOUNDING_LEVEL = 4
 """Feature level of a new cluster: the highest that this program knows."""
 
 _DRAFT_NAME = f".{FILE_NAME}.draft"

@@ -81,7 +81,7 @@ from metaraft.protocol.model import Coded, Part, Replicated, Scheme, Versioning
 SCHEMA = 1
 """Version of the row formats. A store with another schema is refused."""
 
-LEVEL = 3
+LEVEL = 4
 """Highest feature level that this program knows."""
 
 REVISION_MAX = (1 << 64) - 1
