@@ -1,0 +1,111 @@
+"""The setup of a host: its configuration and the files that go with it, as mirrors and backups carry them. Blocking.
+
+The configuration is plain. The root key, the certificate for clients and all other secrets are sealed under the cluster
+key. The cluster key itself and the keys of nodes are left out.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from cluster.config import FILE_NAME, Config, Identity, checked
+from cluster.errors import UNDECODABLE, Corrupt, Refused
+from cluster.identity import file_version, read_cluster_keys
+from cluster.local.hosts import local_nodes_only, own_host
+from cluster.local.public import PUBLIC_FILES
+from cluster.node_keys.host_keys import reloaded
+from cluster.sealing import Sealer
+
+_PURPOSE = "setup of a host"
+"""The associated data of the seal. No access key has a space."""
+
+
+class Secrets(msgspec.Struct, frozen=True):
+    """`files` has contents by their paths in a new cluster's folder. The URL `audit_webhook` may have a password."""
+
+    files: dict[str, bytes] = {}
+    audit_webhook: str = ""
+
+    def __repr__(self) -> str:
+        return "Secrets([hidden])"
+
+
+class Setup(msgspec.Struct, frozen=True):
+    """`values` are those of `cluster.toml`. `nodes` names the nodes of the host, whose address is `host`; that is empty
+    in a cluster on one machine. `sealed` has the `Secrets`, and is empty if the host has no cluster key."""
+
+    values: dict[str, Any]
+    host: str
+    nodes: tuple[str, ...]
+    sealed: bytes
+
+    @property
+    def config(self) -> Config:
+        """The configuration. Raises Refused (BadConfig)."""
+        return checked(self.values, Path(FILE_NAME))
+
+    def secrets(self, key_file: Path | None) -> Secrets | None:
+        """None if the cluster key in the file does not open them. Raises Refused (NoClusterKey) for an invalid file."""
+        if key_file is not None:
+            with suppress(Corrupt):
+                plain = Sealer(*read_cluster_keys(key_file).all).unseal(self.sealed, _PURPOSE)
+                return msgspec.json.decode(plain, type=Secrets)
+        return None
+
+
+def pack_setup(config: Config) -> bytes:
+    """The present setup of this host, encoded. A file that cannot be read is left out."""
+    config = _present(config)
+    files, sealed = {}, b""
+    for name, file in _files(config).items():
+        with suppress(OSError):
+            files[name] = file.read_bytes()
+    with suppress(Refused):
+        sealer = Sealer(read_cluster_keys(config.path(config.identity.cluster_key)).current)
+        sealed = sealer.seal(msgspec.json.encode(Secrets(files, config.audit.webhook)).decode(), _PURPOSE)
+    values = msgspec.to_builtins(replace(config, audit=replace(config.audit, webhook="")))
+    nodes = tuple(node.name for node in local_nodes_only(config).nodes)
+    return msgspec.msgpack.encode(Setup(values, own_host(config), nodes, sealed))
+
+
+def unpack_setup(packed: bytes) -> Setup | None:
+    """None if there is no setup, or none that this release can use."""
+    with suppress(Refused, *UNDECODABLE):
+        setup = msgspec.msgpack.decode(packed, type=Setup)
+        return setup if setup.config else None
+    return None
+
+
+def setup_stamp(config: Config) -> object:
+    """A value that changes with the files of the setup."""
+    files = (Path(config.base, FILE_NAME), config.path(config.identity.cluster_key), *_files(config).values())
+    return tuple(map(file_version, files))
+
+
+def named_files(config: Config) -> list[str]:
+    """The paths of the files that settings name, as they are written."""
+    names = [name for one in config.oidc for name in (one.ca_file, one.token_file, one.client_secret_file)]
+    names += [name for api in config.api for name in (api.tls_cert, api.tls_key)]
+    return [*dict.fromkeys(filter(None, names))]
+
+
+def is_inside(name: str) -> bool:
+    """Whether a path of the configuration stays in the cluster's folder."""
+    return not Path(name).is_absolute() and ".." not in Path(name).parts
+
+
+def _present(config: Config) -> Config:
+    with suppress(Refused, OSError):  # somebody is editing the file
+        return reloaded(config)
+    return config
+
+
+def _files(config: Config) -> dict[str, Path]:
+    usual = Identity()
+    names = {name: name for name in (config.metrics.token_file, *named_files(config)) if is_inside(name)}
+    names[usual.credentials] = config.identity.credentials
+    names |= {f"{usual.tls}/{name}": f"{config.identity.tls}/{name}" for name in PUBLIC_FILES}
+    return {name: Path(config.base, path) for name, path in names.items()}
