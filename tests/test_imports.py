@@ -35,7 +35,7 @@ metaraft.rows < metaraft.state.iam < metaraft.state
 metaraft.rows < metaraft.state.feed < metaraft.state
 metaraft.journal, metaraft.state, metaraft.query < metaraft.storage < metaraft.snapshot < metaraft.backup
 metaraft.state < metaraft.check
-metaraft.backup < metaraft.server < metaraft
+metaraft.backup < metaraft.mirror < metaraft.server < metaraft
 metaraft.query < metaraft.direct < metaraft.storage
 metaraft.storage < metaraft.members
 chunkd.protocol < chunkd.store < chunkd

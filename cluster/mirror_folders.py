@@ -1,0 +1,60 @@
+"""The folders in which members keep mirrors of the metadata on the disk of a chunk daemon. All functions block.
+
+mirrors/CLUSTER.SLOT.RANDOM/            a mirror, which `metaraft.mirror.reader` reads
+mirrors/CLUSTER.SLOT.RANDOM.partial/    a mirror that is being written or removed
+"""
+
+import os
+import re
+import secrets
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple, Self
+
+from cluster.disk import sync_directory
+
+MIRRORS = "mirrors"
+
+_NAME = re.compile(r"(.+)\.([0-9]+)\.([0-9a-f]{16})(\.partial)?")
+
+
+class MirrorFolder(NamedTuple):
+    """The folder of one mirror, on the disk in the folder `disk`."""
+
+    disk: Path
+    cluster_id: str
+    slot: int
+    random: str
+    is_partial: bool
+
+    @classmethod
+    def new(cls, disk: Path, cluster_id: str, slot: int) -> Self:
+        """A partial folder that does not exist yet."""
+        return cls(disk, cluster_id, slot, secrets.token_hex(8), is_partial=True)
+
+    @property
+    def path(self) -> Path:
+        return self.disk / MIRRORS / f"{self.cluster_id}.{self.slot}.{self.random}{'.partial' * self.is_partial}"
+
+    def rename(self, *, is_partial: bool) -> Self:
+        """Make the mirror visible to readers, or hide it, durably. Raises OSError."""
+        renamed = self._replace(is_partial=is_partial)
+        self.path.rename(renamed.path)
+        sync_directory(self.path.parent)
+        return renamed
+
+    def remove(self) -> None:
+        """Remove the mirror. An interruption leaves a partial folder. Raises OSError."""
+        with suppress(FileNotFoundError):  # another process removes it too
+            shutil.rmtree(self.rename(is_partial=True).path)
+
+
+def mirror_folders(disk: Path) -> list[MirrorFolder]:
+    """The folders of all clusters and members on a disk. Raises OSError."""
+    try:
+        names = sorted(os.listdir(disk / MIRRORS))
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+    found = filter(None, map(_NAME.fullmatch, names))
+    return [MirrorFolder(disk, one[1], int(one[2]), one[3], is_partial=bool(one[4])) for one in found]

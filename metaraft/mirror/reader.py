@@ -1,0 +1,124 @@
+"""Reads mirrors, and changes nothing. All functions block. `docs/internals/mirrors.md` describes the format.
+
+    base       a backup file
+    entries    a segment in the journal's format, with committed entries only; it may begin before the base ends
+    setup      the settings of the host (`cluster.local.setup`)
+
+Each write to `entries` ends with a MARK, or at a clean stop with a SEAL, with the index and term of the last entry.
+"""
+
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from cluster.disk import Disk
+from cluster.errors import Corrupt
+from cluster.limits import MIB
+from cluster.mirror_folders import mirror_folders
+from metaraft.backup.backup_file import read_manifest
+from metaraft.journal.records import HEADER_BYTES, Header, Read, Record, RecordKind, decode_header
+from metaraft.raft.log import Entry
+
+BASE = "base"
+ENTRIES = "entries"
+SETUP = "setup"
+
+
+class _Segment(NamedTuple):
+    file: Path
+    header: Header
+    read: Read
+    size: int
+
+    def records(self, start: int) -> Iterator[Record]:
+        codec = self.header.codec
+        for record in codec.walk(self.read, start, self.size):
+            yield record
+            start = record.end
+        if codec.find_proof(self.read, start, self.size) is not None:
+            raise _damaged(self.file, f"the record at byte {start} is invalid")
+
+    def late_write(self) -> int:
+        """The position of one of the last writes."""
+        back = MIB // 16
+        while back < self.size:
+            if (proof := self.header.codec.find_proof(self.read, self.size - back, self.size)) is not None:
+                return proof.synced
+            back *= 4
+        return HEADER_BYTES
+
+
+@dataclass(frozen=True, slots=True)
+class Mirror:
+    """The mirror that the member in `slot` of a cluster has written."""
+
+    folder: Path
+    cluster_id: str
+    slot: int
+
+    @property
+    def base(self) -> Path:
+        return self.folder / BASE
+
+    def setup(self) -> bytes:
+        """The packed settings of the member's host; empty if there are none. Raises OSError."""
+        try:
+            return (self.folder / SETUP).read_bytes()
+        except FileNotFoundError:
+            return b""
+
+    def entries(self) -> Iterator[Entry]:
+        """The committed entries after the base, up to a torn end. Raises Corrupt (MirrorDamaged) after the last entry
+        before any other damage; OSError; and as `read_manifest`."""
+        index = read_manifest(self.base).index
+        with self._segment() as segment:
+            for record in segment.records(HEADER_BYTES):
+                if record.kind == RecordKind.ENTRY and record.index > index:
+                    index += 1
+                    if record.index != index:
+                        raise _damaged(segment.file, f"entry {index} is missing")
+                    yield Entry(index, record.term, record.data)
+
+    def end(self) -> tuple[Header, Record]:
+        """The header and the last record. Reads only the last writes. Raises Corrupt (MirrorDamaged), OSError."""
+        with self._segment() as segment:
+            last = deque(segment.records(segment.late_write()), maxlen=1)
+            if not last:
+                raise _damaged(segment.file, "it has no record")
+            return segment.header, last[0]
+
+    def stopped_cleanly(self) -> bool:
+        """Whether the mirror ends with a clean stop of its member, and so has all that the member knew to be committed
+        then. The cluster may have gone on without this member or this drive. Raises OSError."""
+        try:
+            return self.end()[1].kind == RecordKind.SEAL
+        except Corrupt:
+            return False
+
+    @contextmanager
+    def _segment(self) -> Iterator[_Segment]:
+        disk, file = Disk(), self.folder / ENTRIES
+        try:
+            fd = disk.open_readonly(file)
+        except FileNotFoundError as error:
+            raise _damaged(file, "it is missing") from error
+        try:
+            header = decode_header(disk.read(fd, HEADER_BYTES, 0))
+            if not isinstance(header, Header) or header.cluster_id != self.cluster_id:
+                raise _damaged(file, "its header is invalid")
+            yield _Segment(file, header, partial(disk.read, fd), disk.size(fd))
+        finally:
+            disk.close(fd)
+
+
+def find_mirrors(disk_folder: Path) -> list[Mirror]:
+    """The complete mirrors of all clusters and members in the folder of a chunk daemon. Raises OSError."""
+    return [Mirror(one.path, one.cluster_id, one.slot) for one in mirror_folders(disk_folder) if not one.is_partial]
+
+
+def _damaged(file: Path, what: str) -> Corrupt:
+    return Corrupt("MirrorDamaged", f"{file} is damaged: {what}")
