@@ -21,6 +21,11 @@ Why no referenced chunk is deleted, even if a process is paused or restarted, or
 * `DropHolder` removes a deleted replica from the chunk's row. This command also carries z, and has no effect if the row
   was referenced since p. So a disk that has stored the chunk again is never removed from the row.
 
+A full backup reads chunks that may lose their references meanwhile. Its run starts at revision h, and saves a later
+state. A chunk that this state references has a count above 0 after h, so its `zero_since` can only be above h. While
+the run is recorded, `MarkGarbage` leaves such chunks out, whatever the horizon is. Their rows keep their holders, so
+these replicas are no orphans either. The collector ends a run that keeps garbage while a disk is nearly full.
+
 None of this depends on an epoch or a clock. Epochs only keep two stewards from doing the same work, and clocks only
 give writers and readers time to finish. A daemon refuses to delete a chunk that was put or renewed after z. The
 collector then retries under a later horizon, if the chunk is still garbage. A daemon that is down is retried when it is
@@ -42,13 +47,15 @@ from api.steward.horizon import Horizon, period_s
 from api.workers.throttle import throttled
 from api.workers.worker import Worker, note_error, note_postponed
 from chunkd.protocol.client import ChunkClient
-from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.errors import Corrupt, Refused, TrilithError, suppress_refused
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
+from metaraft.protocol.commands.backups import ReportBackup
 from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
 from metaraft.protocol.commands.uploads import AbortUpload
+from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.uploads import ListStaleUploads
@@ -122,6 +129,7 @@ class GarbageCollector:
         """
         await self._abort_abandoned(epoch, tally)
         await self._dereference(epoch, tally)
+        await self._end_holds()
         await self._delete(epoch, tally)
 
     # ---- uploads and references
@@ -163,6 +171,19 @@ class GarbageCollector:
             more = done.more
 
     # ---- chunks
+
+    async def _end_holds(self) -> None:
+        """Fail the backups that keep garbage while a disk is nearly full."""
+        if not (full := [node.name for node in self._nodes.status() if node.nearly_full]):
+            return
+        found = await self._meta.read_or(ListBackups(), BackupsFound())
+        message = f"the disk of {full[0]} is nearly full, and the backup kept deleted content; free space or add a disk"
+        for record in found.records:
+            if record.destination in found.withholding and (run := record.running) is not None:
+                end = ReportBackup(record.destination, run.revision, run.progress, True, "DiskFull", message)
+                with suppress_refused("BackupEnded"):
+                    await self._meta.commit(end)
+                    _log.warning("backup_hold_ended", destination=record.destination, node=full[0])
 
     async def _delete(self, epoch: int, tally: Tally) -> None:
         """Mark garbage, and delete all marked chunks, also those of earlier rounds.

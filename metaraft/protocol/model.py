@@ -466,7 +466,7 @@ class SpaceInfo(msgspec.Struct, frozen=True, array_like=True):
 
     `under_replicated` is None if no chunk is known to lack replicas. `repair` is None if the steward has not reported
     yet. `converting` is True if some versions or uploads may have another scheme than their bucket. `clock` is None
-    below level 3.
+    below level 3. A restored cluster is `paused` until `trilith resume`.
     """
 
     space: int
@@ -478,3 +478,4 @@ class SpaceInfo(msgspec.Struct, frozen=True, array_like=True):
     converting: bool = False
     clock: Clock | None = None
     classes: dict[str, DefinedClass] = {}
+    paused: bool = False

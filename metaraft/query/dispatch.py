@@ -24,6 +24,7 @@ from metaraft.protocol.queries.rewrites import GetQueued, ListQueued, ListRewrit
 from metaraft.protocol.queries.targets import GetTarget, ListTargets
 from metaraft.protocol.results import Failed, refused
 from metaraft.query import (
+    backups,
     chunks,
     edges,
     entities,
@@ -70,6 +71,7 @@ from metaraft.rows.lookups import (
     rows_below,
     state_of,
 )
+from metaraft.rows.pause import is_paused
 from metaraft.rows.rewrites import find_progress
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
@@ -213,6 +215,7 @@ def _get_space(rows: Reader, space: int, query: queries.chunks.GetSpace, _rows_m
             converting=rows.first(conversions, successor(conversions)) is not None,
             clock=state.clock,
             classes=all_classes(rows),
+            paused=is_paused(rows),
         ),
         version,
     )
@@ -305,6 +308,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.feeds.ListFeeds: feeds.list_feeds,
     queries.feeds.ReadChanges: feeds.read_changes,
     WatchFeeds: feeds.watch_feeds,
+    queries.backups.ListBackups: backups.list_backups,
     queries.edges.ListEdges: edges.list_edges,
     queries.edges.ReadEvictions: edges.read_evictions,
     queries.lifecycle.GetLifecycle: _or_alias(lifecycle.get_lifecycle),

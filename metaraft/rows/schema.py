@@ -49,6 +49,8 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | TARGET | name | `Target` |
 | TRUST | `r`, `s`, or `h` and a public key | the `Registry`; the `SharedFiles`; a `HostState` |
 | EDGE | name | `Edge` |
+| BACKUP | space, destination | `BackupRecord` |
+| PAUSE | | empty: the cluster was restored, and not yet resumed |
 | REPLICATION | space, `r` and bucket id, or `l` and link id | the `Rules` of a bucket; a `Link` |
 | BACKLOG | space, link id, `k`, key, `0x00`, revision | `Waiting`; and an empty row under `d`, date, revision |
 | CHANGE | space, bucket id, revision | `Change` in the feed of a bucket |
@@ -161,6 +163,8 @@ class Kind(enum.IntEnum):
     TIMELINE = 0x6F
     JOB = 0x72
     ENDED_JOB = 0x73
+    BACKUP = 0x74
+    PAUSE = 0x75
 
 
 class State(msgspec.Struct, array_like=True):

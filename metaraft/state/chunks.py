@@ -11,6 +11,7 @@ These rules decide which replicas may be deleted. The chunk daemons enforce the 
 * A count rises in the command that adds the reference, and falls later (`metaraft.state.trash`). A chunk whose count
   falls to 0 keeps its row and gets a ZERO row, which sorts by the revision of that moment. `mark_garbage` with horizon
   z marks chunks with `zero_since < z` and raises the horizon to z in the same transaction.
+* While a full backup runs, `mark_garbage` leaves out the chunks whose count has fallen to 0 since the run's start.
 * One command moves references from the row of one scheme to the row of another, together with the holders
   (`move_references`). So each disk that the new row gains was a holder before, and has not been asked to delete the
   chunk.
@@ -62,6 +63,7 @@ from metaraft.rows.schema import (
     stripe_key,
     zero_key,
 )
+from metaraft.state.backups import held_since
 from metaraft.state.counters import Counters
 from metaraft.state.references import is_durable, read_chunk, read_stripe, registered_holders, stripe_holders
 
@@ -195,7 +197,7 @@ def mark_garbage(counters: Counters, space: int, command: MarkGarbage) -> Result
     limit = min(max(command.limit, 1), ROWS_MAX)
     begin = space_key(space, Kind.ZERO)
     start = begin + command.after + b"\x00" if command.after else begin
-    stop = zero_key(space, max(command.horizon, 0), b"", b"")
+    stop = zero_key(space, min(max(command.horizon, 0), held_since(counters, space)), b"", b"")
     found = [key for key, _ in islice(counters.rows.scan(start, stop), limit + 1)]
     more = len(found) > limit
     del found[limit:]

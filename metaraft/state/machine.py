@@ -46,6 +46,7 @@ from metaraft.rows.schema import (
     space_key,
 )
 from metaraft.state import (
+    backups,
     buckets,
     chunks,
     conversion,
@@ -190,6 +191,10 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.named_keys.RotateNamedKey: named_keys.rotate_named_key,
     commands.named_keys.ResealNamedKey: named_keys.reseal_named_key,
     commands.named_keys.RemoveNamedKey: named_keys.remove_named_key,
+    commands.backups.StartBackup: backups.start_backup,
+    commands.backups.ReportBackup: backups.report_backup,
+    commands.backups.SetBackupSchedule: backups.set_backup_schedule,
+    commands.backups.ForgetBackup: backups.forget_backup,
     commands.edges.AddEdge: edges.add_edge,
     commands.edges.RemoveEdge: edges.remove_edge,
     commands.edges.ReportEdge: edges.report_edge,

@@ -34,6 +34,7 @@ from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_part_head, find_part
 from metaraft.rows.rewrites import find_queued, find_version
 from metaraft.rows.schema import Assembly, Kind, PartRows, Trash, assembly_key, part_key
+from metaraft.state.backups import note_rewritten
 from metaraft.state.counters import Counters
 from metaraft.state.key_uses import recount, unusable_key
 from metaraft.state.objects import invalid_part, parts_of
@@ -188,6 +189,7 @@ def rewrite(counters: Counters, bucket: Bucket, command: Rewrite) -> Result:
             return failed
         if isinstance(old.body, Parts):
             body = _into_row(counters, space, body)
+        note_rewritten(counters, space, old.revision)
     new = replace(old, body=body, encryption=command.encryption or old.encryption)
     counters.rows.put(row_key, encode_row(new))
     recount(counters, old, new)

@@ -12,6 +12,7 @@ The field `epoch` of a command is the epoch of the steward's lease. The command 
 steward has acquired the lease since. The epoch 0 marks a command that does not come from a steward.
 """
 
+from metaraft.protocol.commands.backups import BackupCommand
 from metaraft.protocol.commands.bucket_snapshots import SnapshotCommand
 from metaraft.protocol.commands.buckets import BucketCommand
 from metaraft.protocol.commands.chunks import ChunkCommand
@@ -45,6 +46,7 @@ type AnyCommand = (
     | StewardCommand
     | AccessCommand
     | EdgeCommand
+    | BackupCommand
     | FeedCommand
     | LifecycleCommand
     | LockCommand

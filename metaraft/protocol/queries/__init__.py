@@ -7,6 +7,7 @@ most `limit` entries, read a bounded number of rows, and say where to continue.
 import msgspec
 
 from metaraft.protocol.iam.queries import AccessQuery, AccessQueryResult
+from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.protocol.queries.bucket_snapshots import DiffBucket, DiffFound, SnapshotQuery, SnapshotResult
 from metaraft.protocol.queries.buckets import BucketQuery, BucketResult
 from metaraft.protocol.queries.chunks import ChunkQuery, ChunkResult
@@ -31,6 +32,7 @@ type AnyQuery = (
     | ObjectQuery
     | DiffBucket
     | EdgeQuery
+    | ListBackups
     | FeedQuery
     | UploadQuery
     | ChunkQuery
@@ -52,6 +54,7 @@ type QueryResult = (
     | ObjectResult
     | DiffFound
     | EdgeResult
+    | BackupsFound
     | FeedResult
     | UploadResult
     | ChunkResult

@@ -255,6 +255,15 @@ FIELDS_OF_3 = {
     "AbortUpload": ["lifecycle"],
 }
 
+FIELDS_OF_4 = {
+    "StartBackup": ["destination", "host", "full", "scheduled"],
+    "ReportBackup": ["destination", "revision", "progress", "ended", "code", "message"],
+    "BackupProgress": ["done_bytes", "total_bytes", "sent_bytes", "lost_chunks"],
+    "SetBackupSchedule": ["destination", "schedule"],
+    "BackupSchedule": ["every_s", "keep"],
+    "ForgetBackup": ["destination"],
+}
+
 CRC, NEW = {"CRC32": Checksum(b"1234")}, {"XXHASH64": Checksum(b"12345678")}
 UPLOAD = b"u" * 16
 
@@ -312,7 +321,7 @@ def test_additions_to_users_and_keys_need_version_2() -> None:
 
 def test_every_field_of_a_command_has_a_version() -> None:
     known = dict(FIELD_NAMES_OF_1)
-    for name, fields in (*FIELDS_OF_2.items(), *FIELDS_OF_3.items()):
+    for name, fields in (*FIELDS_OF_2.items(), *FIELDS_OF_3.items(), *FIELDS_OF_4.items()):
         known[name] = known.get(name, []) + fields
     assert {kind.__name__: list(kind.__struct_encode_fields__) for kind in structs_in(AnyCommand)} == known
     for kind in structs_in(AnyCommand):
@@ -370,6 +379,9 @@ def test_random_commands_need_the_level_that_the_last_release_computed() -> None
     draw = Random(1)
     for _ in range(10_000):
         command = drawn(AnyCommand, draw)
+        if type(command).__name__ in FIELDS_OF_4.keys() - FIELD_NAMES_OF_1 - FIELDS_OF_2.keys() - FIELDS_OF_3.keys():
+            assert version_needed(command) == 4, command
+            continue
         assert version_needed(command) == (3 if is_of_level_3(command) else level_in_bb3c8c7(command)), command
 
 

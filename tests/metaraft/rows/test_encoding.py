@@ -9,6 +9,7 @@ from msgspec.msgpack import decode, encode
 from msgspec.structs import astuple
 
 from metaraft.protocol.bucket_snapshots import Snapshot
+from metaraft.protocol.commands.backups import BackupRecord
 from metaraft.protocol.commands.edges import Edge
 from metaraft.protocol.feed import Change, ChangedFeeds, Feed, Subscription
 from metaraft.protocol.iam.model import AccessKey, Group, InstanceProfile, ManagedPolicy, Role, User
@@ -56,7 +57,7 @@ from metaraft.rows.schema import Assembly, Conversion, LeaseRow, Name, Space, St
 from tests.metaraft.structs import drawn, structs_in
 
 STORED = (
-    *(Change, Edge, Feed, ChangedFeeds, Subscription),
+    *(BackupRecord, Change, Edge, Feed, ChangedFeeds, Subscription),
     *(Link, Rules, Waiting),
     *(Queued, RewriteProgress),
     *(Former, Heads, Snapshot, Timeline),
@@ -83,6 +84,7 @@ BucketJob=16 JobDone=1 Scope=8 Point=3 Starter=3 Counts=8 Skip=3
 Queued=4 Goal=2 Draft=5 RewriteProgress=8
 Encryption=7 WrappedKey=4 BucketEncryption=4
 StorageClass=3 DefinedClass=4
+BackupRecord=7 BackupRun=10 BackupProgress=4 BackupSchedule=2
 """
 """How many fields each stored struct had when it was first released."""
 

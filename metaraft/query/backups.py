@@ -1,0 +1,21 @@
+"""Reads the record of backups. Pure reads."""
+
+from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+from metaraft.rows.backups import all_backups, without_abandoned
+from metaraft.rows.lookups import decode_space, state_of
+from metaraft.rows.schema import Reader, space_key, zero_key
+
+
+def list_backups(rows: Reader, space: int, _query: ListBackups, _rows_max: int) -> BackupsFound:
+    state, row = state_of(rows), rows.get(space_key(space))
+    records = tuple(without_abandoned(record, state) for record in all_backups(rows, space))
+    horizon = 0 if row is None else decode_space(row).horizon
+    withholding = tuple(
+        record.destination
+        for record in records
+        if (run := record.running) is not None
+        and run.full
+        and run.revision < horizon
+        and rows.first(zero_key(space, run.revision, b"", b""), zero_key(space, horizon, b"", b"")) is not None
+    )
+    return BackupsFound(records, state.date_ms, withholding, is_recorded=state.level >= 4)

@@ -1,0 +1,45 @@
+"""Rows of the record of backups: their keys, and what commands, queries and a restore share. Pure."""
+
+import msgspec
+from msgspec.structs import replace
+
+from metaraft.protocol.commands.backups import HOLD_MS, BackupRecord, BackupRun
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.lookups import rows_below
+from metaraft.rows.schema import Kind, Reader, Rows, State, space_key
+
+_decode = msgspec.msgpack.Decoder(BackupRecord).decode
+
+
+def backup_key(space: int, destination: str) -> bytes:
+    return space_key(space, Kind.BACKUP) + destination.encode()
+
+
+def all_backups(rows: Reader, space: int) -> list[BackupRecord]:
+    """All records, in the order of their destinations."""
+    return [_decode(value) for _, value in rows_below(rows, space_key(space, Kind.BACKUP))]
+
+
+def put_backup(rows: Rows, space: int, record: BackupRecord) -> None:
+    """Store a record. An empty record has no row."""
+    key = backup_key(space, record.destination)
+    if record != BackupRecord(record.destination):
+        rows.put(key, encode_row(record))
+    elif rows.get(key) is not None:
+        rows.delete(key)
+
+
+def with_ended(record: BackupRecord, run: BackupRun) -> BackupRecord:
+    """The record after its run has ended."""
+    if run.code:
+        return replace(record, running=None, failed=run, failures=record.failures + 1)
+    return replace(record, running=None, good=run, failed=None, failures=0)
+
+
+def without_abandoned(record: BackupRecord, state: State) -> BackupRecord:
+    """The record in which a run that was not renewed in time has failed."""
+    run = record.running
+    if run is None or (late_ms := state.state_time_ms - run.renewed_ms - HOLD_MS) < 0:
+        return record
+    message = f"the run on {run.host} has not reported for {HOLD_MS // 1000} s"
+    return with_ended(record, replace(run, ended_ms=state.date_ms - late_ms, code="BackupAbandoned", message=message))

@@ -1,0 +1,122 @@
+"""Commands on the record of backups, and the holds of full runs. Pure. Below level 4 there are no such rows."""
+
+from msgspec.structs import replace
+
+from metaraft.protocol.command_and_query import Done
+from metaraft.protocol.commands.backups import (
+    DESTINATION_BYTES_MAX,
+    DESTINATIONS_MAX,
+    TEXT_CHARACTERS_MAX,
+    BackupRecord,
+    BackupRun,
+    ForgetBackup,
+    ReportBackup,
+    SetBackupSchedule,
+    StartBackup,
+)
+from metaraft.protocol.results import Failed, Result, refused
+from metaraft.rows.backups import all_backups, backup_key, put_backup, with_ended, without_abandoned
+from metaraft.rows.pause import is_paused
+from metaraft.rows.schema import REVISION_MAX
+from metaraft.state.counters import Counters
+
+EVERY_S_MAX = 366 * 86_400
+
+
+def start_backup(counters: Counters, space: int, command: StartBackup) -> Result:
+    """Record the start of a run. Of the hosts that try to start a scheduled run, the first succeeds."""
+    record, state = _record(counters, space, command.destination), counters.state
+    is_due = record.running is None and record.due_ms is not None and record.due_ms <= state.date_ms
+    if command.scheduled and (not is_due or is_paused(counters.rows)):
+        return refused("BackupNotDue", "no scheduled run to this destination is due")
+    if failed := _make_room(counters, space, command.destination):
+        return failed
+    revision = counters.revise(space)
+    run = BackupRun(revision, command.host[:TEXT_CHARACTERS_MAX], command.full, state.date_ms, state.state_time_ms)
+    put_backup(counters.rows, space, replace(record, running=run))
+    return Done(revision)
+
+
+def report_backup(counters: Counters, space: int, command: ReportBackup) -> Result:
+    """Renew or end a run."""
+    record, state = _record(counters, space, command.destination), counters.state
+    if record.running is None or record.running.revision != command.revision:
+        if record.failed is not None and record.failed.revision == command.revision:
+            return refused("BackupEnded", f"the cluster has ended this backup: {record.failed.message}")
+        return refused("BackupEnded", "a later backup to the same destination has replaced this one")
+    run = replace(record.running, renewed_ms=state.state_time_ms, progress=command.progress)
+    if command.ended:
+        code, message = command.code[:TEXT_CHARACTERS_MAX], command.message[:TEXT_CHARACTERS_MAX]
+        record = with_ended(record, replace(run, ended_ms=state.date_ms, code=code, message=message))
+    else:
+        record = replace(record, running=run)
+    put_backup(counters.rows, space, record)
+    return Done(counters.revision(space))
+
+
+def set_backup_schedule(counters: Counters, space: int, command: SetBackupSchedule) -> Result:
+    """Set or remove a schedule."""
+    record, schedule = _record(counters, space, command.destination), command.schedule
+    if schedule is None:
+        if record.schedule is None:
+            return refused("NoSuchSchedule", f"no backups to {command.destination[:200]!r} are scheduled")
+        record = replace(record, schedule=None, scheduled_ms=0, failed=None, failures=0)
+    elif not 0 < schedule.every_s <= EVERY_S_MAX or schedule.keep < 0:
+        return refused("InvalidArgument", "a schedule has an interval of 1 second to 366 days, and no negative number")
+    elif failed := _make_room(counters, space, command.destination):
+        return failed
+    else:
+        record = replace(record, schedule=schedule, scheduled_ms=counters.state.date_ms)
+    put_backup(counters.rows, space, record)
+    return Done(counters.revise(space))
+
+
+def forget_backup(counters: Counters, space: int, command: ForgetBackup) -> Result:
+    """Forget the last good run."""
+    record = _record(counters, space, command.destination)
+    if record.good is not None:
+        put_backup(counters.rows, space, replace(record, good=None))
+    return Done(counters.revise(space))
+
+
+def held_since(counters: Counters, space: int) -> int:
+    """A chunk that has lost its last reference at this revision or later must not be marked as garbage."""
+    runs = (record.running for record in _records(counters, space))
+    return min((run.revision for run in runs if run is not None and run.full), default=REVISION_MAX)
+
+
+def note_rewritten(counters: Counters, space: int, revision: int) -> None:
+    """The version of this revision got other chunks, which outdates the backups that have only its metadata."""
+
+    def outdated(run: BackupRun | None) -> BackupRun | None:
+        if run is None or run.full or run.outdated_ms or run.revision < revision:
+            return run
+        return replace(run, outdated_ms=counters.state.date_ms)
+
+    for record in all_backups(counters.rows, space):
+        if (changed := replace(record, running=outdated(record.running), good=outdated(record.good))) != record:
+            put_backup(counters.rows, space, changed)
+
+
+def _records(counters: Counters, space: int) -> list[BackupRecord]:
+    """State time never decreases, so a run that one command finds abandoned is abandoned for all later commands."""
+    return [without_abandoned(record, counters.state) for record in all_backups(counters.rows, space)]
+
+
+def _record(counters: Counters, space: int, destination: str) -> BackupRecord:
+    return next((one for one in _records(counters, space) if one.destination == destination), BackupRecord(destination))
+
+
+def _make_room(counters: Counters, space: int, destination: str) -> Failed | None:
+    """Make room for the record of a destination, by removing the least useful one; or return the refusal."""
+    if not 0 < (size := len(destination.encode())) <= DESTINATION_BYTES_MAX:
+        return refused("InvalidArgument", f"a destination has 1 to {DESTINATION_BYTES_MAX} bytes, not {size}")
+    others = [record for record in _records(counters, space) if record.destination != destination]
+    if len(others) < DESTINATIONS_MAX:
+        return None
+    idle = [record for record in others if record.schedule is None and record.running is None]
+    if not idle:
+        return refused("TooManyDestinations", f"at most {DESTINATIONS_MAX} destinations have a schedule or a run")
+    least = min(idle, key=lambda one: (False, 0) if one.good is None else (one.good.full, one.good.revision))
+    counters.rows.delete(backup_key(space, least.destination))
+    return None
