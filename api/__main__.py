@@ -17,6 +17,7 @@ from cluster.errors import Refused
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity, read_cluster_key, read_credentials
 from cluster.log import get_logger
+from cluster.outside_proxy import set_proxy
 from cluster.process import allow_open_files, start_role
 
 FILES_KEPT = 256
@@ -33,6 +34,7 @@ def main() -> RoleExit:
     log = get_logger("api")
     try:
         config = fit_connections(load(arguments.config), allow_open_files())
+        set_proxy(config.outbound)
         node = config.role(arguments.node)
         if not isinstance(node, ApiConfig):
             raise Refused("BadConfig", f"{node.name} is no API process; see [[api]] in {arguments.config}")

@@ -26,6 +26,7 @@ from cluster.identity import load_identity
 from cluster.limits import MIB
 from cluster.local.hints import replace_disk
 from cluster.log import get_logger
+from cluster.outside_proxy import set_proxy
 from cluster.process import leaves, notify_ready, start_role
 
 _M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD = -1, -2, -3  # malloc.h
@@ -40,6 +41,7 @@ def main() -> int:
     options = start_role("chunkd", parser)
     try:
         config = load(options.config)
+        set_proxy(config.outbound)
         node = config.role(options.node)
         if not isinstance(node, ChunkdConfig):
             raise Refused("WrongRole", f"{options.node} is not a chunk daemon in {options.config}")

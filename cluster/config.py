@@ -20,6 +20,7 @@ import msgspec
 from cluster.errors import Refused
 from cluster.limits import RENAMED, UNIX_PATH_BYTES_MAX, Limits, Timings, invalid_timings
 from cluster.oidc import OidcConfig, invalid_oidc
+from cluster.outside_proxy import OutboundConfig
 from cluster.text import decode_text, parse_seconds, parse_size
 
 FORMAT = 1
@@ -206,6 +207,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     s3: S3Config = S3Config()
     oidc: tuple[OidcConfig, ...] = ()
     audit: AuditConfig = AuditConfig()
+    outbound: OutboundConfig = OutboundConfig()
     metrics: MetricsConfig = MetricsConfig()
     limits: Limits = Limits()
     timings: Timings = Timings()
@@ -305,6 +307,7 @@ def invalid(config: Config) -> str | None:
         or _invalid_s3(config.s3)
         or invalid_oidc(config.oidc)
         or _invalid_audit(config.audit)
+        or config.outbound.invalid()
     )
     if reason is not None:
         return reason
@@ -461,8 +464,8 @@ def _struct_of(hint: Any) -> type[msgspec.Struct] | None:
 
 
 def dump(config: Config) -> str:
-    """The configuration as TOML that `load` reads back. The sections `s3`, `audit`, `metrics`, `limits` and `timings`
-    omit values that equal their defaults."""
+    """The configuration as TOML that `load` reads back. The sections `s3`, `audit`, `outbound`, `metrics`, `limits`
+    and `timings` omit values that equal their defaults."""
     values = msgspec.to_builtins(config)
     del values["base"]
     lines = ["# Bootstrap configuration of a Trilith cluster, created by `trilith init`.", ""]

@@ -20,6 +20,7 @@ from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
 from cluster.log import get_logger
+from cluster.outside_proxy import set_proxy
 from cluster.process import leaves, notify_ready, start_role
 from metaraft.backup.restore import prepare_from
 from metaraft.raft.log import LostEntries
@@ -56,6 +57,7 @@ def main() -> int:
         parser.error("--snapshot needs --prepare")
     try:
         config = load(options.config)
+        set_proxy(config.outbound)
         node = config.role(options.node)
         if not isinstance(node, MemberConfig):
             raise Refused("WrongRole", f"{options.node} is not a metadata member in {options.config}")

@@ -65,7 +65,7 @@ api.s3.formats < api.s3.settings < api.s3.buckets
 api.operations, api.s3.auth < api.iam.protocol < api.iam.entities < api.iam.sts < api.iam
 api.data < api.steward.repair < api.steward
 api.operations, api.steward.repair < api.steward.rewrites < api.steward
-api.native, api.s3.auth, api.s3.formats < api.client
+api.native, api.outbound, api.s3.auth, api.s3.formats < api.client
 api.client, api.events, api.s3.formats < api.replication < api.steward, api
 api.client, api.iam, api.operator, api.server < api.console
 api.native < api.console.zips < api.console

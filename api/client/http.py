@@ -19,17 +19,18 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator
-from email.utils import parsedate_to_datetime
 from html import unescape
-from typing import NamedTuple, Protocol, Self
+from typing import Protocol, Self
 from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
 from api.client.endpoint import Access, how_to_start
 from api.native.schema import ErrorBody
+from api.outbound.retry_after import retry_after_s
 from cluster.backoff import Backoff
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
+from cluster.outside_proxy import Proxy
 from cluster.outside_tls import outside_context
 
 PIECE_BYTES = 1024 * 1024
@@ -50,14 +51,6 @@ class Source(Protocol):
         ...
 
 
-class Proxy(NamedTuple):
-    """An HTTP proxy, and the headers that authenticate to it."""
-
-    host: str
-    port: int
-    headers: dict[str, str]
-
-
 class Response:
     """Status, headers and the open body of a response."""
 
@@ -70,14 +63,8 @@ class Response:
 
     @property
     def retry_after_s(self) -> float | None:
-        """The wait that the header Retry-After asks for, as a number of seconds or as a date (RFC 9110, 10.2.3)."""
-        after = self.headers.get("Retry-After", "")
-        if after.isascii() and after.isdigit():
-            return float(after)
-        try:
-            return max(0.0, parsedate_to_datetime(after).timestamp() - time.time())
-        except (ValueError, OverflowError):
-            return None
+        """The wait that the header Retry-After asks for."""
+        return retry_after_s(self.headers.get("Retry-After", ""))
 
     def pieces(self) -> Iterator[bytes]:
         """The body in pieces. Raises Unavailable (BrokenBody) if it ends early."""
@@ -207,7 +194,8 @@ class Client:
                     raise unknown or error from None
                 self.pause(attempt, error.retry_after_s)
             except Refused as error:
-                self.close()
+                if not status_of(error):  # after a response, `_once` has decided
+                    self.close()
                 if unknown is not None:  # the refusal says nothing of the earlier attempt, which may even be its cause
                     raise OutcomeUnknown(
                         error.code,
@@ -263,6 +251,9 @@ class Client:
                 whole = _send(connection, body(), size)
             except _Lost as error:
                 whole, lost = False, error.__cause__
+            except Refused:  # of the source, which may be another server
+                self.close()
+                raise
         # A server may refuse and close before it has read the body: its response is still readable then.
         try:
             received = connection.getresponse()
@@ -273,7 +264,10 @@ class Client:
             raise OutcomeUnknown("ConnectionLost", message) from error
         response = Response(received)
         if response.status >= 300:
-            raise self.error_of(method, target, response)
+            refusal = self.error_of(method, target, response)
+            if body is not None or not received.isclosed():  # either side may have unread bytes
+                self.close()
+            raise refusal
         return response
 
     def sign(self, _method: str, _target: str, headers: dict[str, str]) -> dict[str, str]:

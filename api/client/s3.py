@@ -1,6 +1,7 @@
 """A blocking S3 client, which adds Signature Version 4 and S3's XML errors to `api.client.http.Client`.
 
-The signature covers all `x-amz-` headers. It covers the body through the body's Content-MD5 or SHA-256.
+The signature covers all `x-amz-` headers and Content-Type, as Ceph demands. It covers the body through the body's
+Content-MD5 or SHA-256.
 """
 
 import contextlib
@@ -24,6 +25,7 @@ _ERROR_BYTES_MAX = 64 * 1024
 _REGION = re.compile(r"[\w.-]{1,64}", re.ASCII)
 _TRANSIENT = frozenset({"RequestTimeout", "SlowDown", "SlowDownRead", "SlowDownWrite", "TooManyRequests"})
 """Codes of errors with a status of 4xx or 503 that are worth another attempt."""
+_SIGNED = ("host", "x-amz-", "content-md5", "content-type")
 _QUOTED = "quoted:"
 """Prefix for the name of a header whose value is percent-encoded, because `Client` accepts only ASCII. `sign` removes
 the prefix and decodes the value."""
@@ -66,7 +68,7 @@ class S3Client(Client):
         sent.setdefault("x-amz-content-sha256", "UNSIGNED-PAYLOAD")
         if self._access.session_token:
             sent["x-amz-security-token"] = self._access.session_token
-        covered = {name: value for name, value in sent.items() if name.startswith(("host", "x-amz-", "content-md5"))}
+        covered = {name: value for name, value in sent.items() if name.startswith(_SIGNED)}
         covered.setdefault("host", self.host)
         sent |= sign_headers(self._access, method, target, covered, time.time(), self._service, self._region)
         return {name: value.encode().decode("latin-1") for name, value in sent.items()}  # http.client writes Latin-1

@@ -1,7 +1,7 @@
 """HTTP calls to Vault, OpenID Connect issuers and the audit webhook. All of them keep these rules:
 
 * The authorities are those of `cluster.outside_tls`.
-* A connection is direct, unless the caller asks for the proxy of the environment.
+* The proxy is that of `cluster.outside_proxy`.
 * A redirect is never followed, because it would take secrets to another address. No cookie is kept.
 * The silence of the server, the time of the whole call and the size of the response are limited.
 * An error shows neither the URL nor a header nor the server's bytes, any of which may have a secret.
@@ -19,6 +19,7 @@ import trio
 
 from cluster import import_lazily
 from cluster.limits import KIB
+from cluster.outside_proxy import proxy_url
 from cluster.outside_tls import outside_context
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ CONNECTIONS_MAX = 32
 class Service(trio.abc.AsyncResource):
     """The connections to one server. `tls` makes their context, in a thread, at the first call.
 
-    `uses_proxy` obeys the variables http_proxy, https_proxy and no_proxy.
+    `uses_proxy` obeys the variables http_proxy, https_proxy and no_proxy, unless `[outbound]` has a proxy.
     """
 
     def __init__(
@@ -90,14 +91,15 @@ def _open_transport(url: str, tls: Callable[[], ssl.SSLContext], *, uses_proxy: 
     server = httpx2.URL(url)
     if not 0 <= (server.port or 0) <= 65535:  # the resolver would take the number modulo 65536
         raise httpx2.InvalidURL("the port is out of range")
+    proxy = proxy_url(url)
     return httpx2.AsyncHTTPTransport(
         verify=tls(),
         limits=httpx2.Limits(max_connections=CONNECTIONS_MAX),
-        proxy=_proxy(server) if uses_proxy else None,
+        proxy=_environment_proxy(server) if uses_proxy and proxy is None else proxy or None,
     )
 
 
-def _proxy(server: "httpx2.URL") -> "httpx2.Proxy | None":
+def _environment_proxy(server: "httpx2.URL") -> "httpx2.Proxy | None":
     from urllib.request import getproxies, proxy_bypass  # slow to import
 
     scheme, _, address = getproxies().get(server.scheme, "").rpartition("://")

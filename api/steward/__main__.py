@@ -14,6 +14,7 @@ from cluster.errors import Refused
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
 from cluster.log import get_logger
+from cluster.outside_proxy import set_proxy
 from cluster.process import start_role
 
 
@@ -24,6 +25,7 @@ def main() -> RoleExit:
     log = get_logger("steward")
     try:
         config = load(arguments.config)
+        set_proxy(config.outbound)
         node = config.role(arguments.node)
         if not isinstance(node, StewardConfig):
             raise Refused("BadConfig", f"{node.name} is no steward; see [[steward]] in {arguments.config}")

@@ -31,6 +31,7 @@ from opentelemetry.trace import (
 )
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
+from cluster.outside_proxy import proxy_url
 from cluster.outside_tls import outside_context
 from cluster.rpc.trace_context import SAMPLED
 
@@ -65,8 +66,17 @@ class _OutsideTls(requests.adapters.HTTPAdapter):
         return host, {**pool, "ssl_context": self._context}
 
 
+class _Session(requests.Session):
+    """Prefers the section `[outbound]` to the proxy of the environment."""
+
+    def send(self, request: requests.PreparedRequest, **options: Any) -> requests.Response:
+        if (proxy := proxy_url(request.url or "")) is not None:
+            options["proxies"] = {"all": proxy}
+        return super().send(request, **options)
+
+
 def _session() -> requests.Session:
-    session = requests.Session()
+    session = _Session()
     session.mount("https://", _OutsideTls())
     return session
 

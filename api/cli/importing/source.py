@@ -9,10 +9,10 @@ from urllib.parse import urlsplit
 
 from api.client.endpoint import Access, require_endpoint
 from api.client.http import Response, status_of
-from api.client.proxies import proxy_for
 from api.client.s3 import S3Client
 from api.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import Refused, TrilithError
+from cluster.outside_proxy import environment_proxy_for
 
 THROTTLED_ATTEMPTS = 30
 """Attempts of a request that the source throttles (chosen: more than four minutes without Retry-After)."""
@@ -38,7 +38,7 @@ class SourceClient(S3Client):
         super().__init__(access, region=region)
         self._home = self._place = Place(access.endpoint, region)
         self._places = {} if places is None else places
-        self._proxy = proxy_for(access.endpoint)
+        self._proxy = environment_proxy_for(access.endpoint)
 
     def call(self, method: str, path: str, **options: Any) -> Response:
         """Send a request to the place of its bucket. `is_from_source` is true for the errors."""
@@ -65,7 +65,7 @@ class SourceClient(S3Client):
         if place != self._place:
             self.close()
             self._access, self._url = replace(self._access, endpoint=place.endpoint), urlsplit(place.endpoint)
-            self._place, self._region, self._proxy = place, place.region, proxy_for(place.endpoint)
+            self._place, self._region, self._proxy = place, place.region, environment_proxy_for(place.endpoint)
 
     def _named_place(self, bucket: str, detail: Mapping[str, str]) -> Place:
         """The place that a refusal names. The scheme stays, and requests never leave the source's domain."""

@@ -38,8 +38,8 @@ def list_settings(with_defaults: bool, directory: str | None, as_json: bool) -> 
     config, defaults = config_of(directory), Config(format=1, cluster_id="")
     values = {key: setting_value(config, key) for key in setting_keys(config)}
     shown = {key: value for key, value in values.items() if with_defaults or value != setting_value(defaults, key)}
-    if shown.get("audit.webhook"):
-        shown["audit.webhook"] = _PASSWORD.sub(r"\1:[hidden]@", shown["audit.webhook"])
+    for key in shown.keys() & {"audit.webhook", "outbound.proxy"}:
+        shown[key] = _PASSWORD.sub(r"\1:[hidden]@", shown[key])
     if as_json:
         print_json(shown)
         return

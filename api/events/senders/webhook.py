@@ -24,8 +24,10 @@ import trio
 
 from api.events.senders import Destination, Message, Sender
 from api.outbound.tls import tls_context
+from api.outbound.tunnel import open_proxy, open_stream
 from cluster.errors import Refused, Unavailable
 from cluster.limits import KIB
+from cluster.outside_proxy import proxy_for
 
 CONNECTIONS_MAX = 32
 """Requests in progress to one webhook (chosen: 1,000 events a second if it responds within 30 ms)."""
@@ -157,9 +159,11 @@ class _Webhook:
         self._context = context
         self._place, self._host, self._port = url.netloc, url.hostname or "", url.port or (443 if context else 80)
         self._key = _signing_key(destination.signing_secret)
+        self._proxy = None if context else proxy_for(destination.url)  # many proxies open tunnels only for HTTPS
+        origin, login = (f"http://{url.netloc}", self._proxy.header_lines) if self._proxy else ("", "")
         self._head = (
-            f"POST {url.path or '/'}{'?' if url.query else ''}{url.query} HTTP/1.1\r\nHost: {url.netloc}\r\n"
-            f"User-Agent: Trilith\r\nContent-Type: application/json\r\n{_authorization(destination)}"
+            f"POST {origin}{url.path or '/'}{'?' if url.query else ''}{url.query} HTTP/1.1\r\nHost: {url.netloc}\r\n"
+            f"User-Agent: Trilith\r\nContent-Type: application/json\r\n{_authorization(destination)}{login}"
         ).encode()
         self._idle: list[_Connection] = []
         self._places = trio.Semaphore(CONNECTIONS_MAX)
@@ -195,7 +199,7 @@ class _Webhook:
         if self._idle:
             with suppress(*_FAILURES):  # the server may have closed the idle connection at this moment
                 return await self._exchange(self._idle.pop(), request)
-        plain = await trio.open_tcp_stream(self._host, self._port)
+        plain = await (open_proxy(self._proxy) if self._proxy else open_stream(self._host, self._port))
         return await self._exchange(_Connection(plain, self._context, self._host), request)
 
     async def _exchange(self, connection: _Connection, request: bytes) -> int:
