@@ -42,9 +42,12 @@ def is_open_to(target: Target, account: str) -> bool:
     return account in target.accounts or ALL_ACCOUNTS in target.accounts
 
 
-def seal_credentials(sealer: Sealer, name: str, secret: str, certificate: str = "", signing_secret: str = "") -> bytes:
-    """The field `sealed` of the target `name`."""
-    return sealer.seal(msgspec.json.encode((secret, certificate, signing_secret)).decode(), _subject(name))
+def seal_credentials(
+    sealer: Sealer, name: str, secret: str, certificate: str = "", signing_secret: str = "", session_token: str = ""
+) -> bytes:
+    """The field `sealed` of the target `name`. Programs below level 4 cannot read one with a session token."""
+    secrets = [secret, certificate, signing_secret, *filter(None, [session_token])]
+    return sealer.seal(msgspec.json.encode(secrets).decode(), _subject(name))
 
 
 def destination_of(target: Target, sealer: Sealer) -> Destination:
@@ -54,14 +57,16 @@ def destination_of(target: Target, sealer: Sealer) -> Destination:
     except Corrupt:
         message = f"this host's cluster key does not decrypt the credentials of the target {target.name!r}"
         raise Refused("NoClusterKey", message) from None
-    secret, certificate, signing_secret = msgspec.json.decode(opened, type=tuple[str, str, str])
-    return Destination(target.url, target.user, secret, target.ca, certificate, signing_secret)
+    secret, *others = msgspec.json.decode(opened, type=list[str])
+    return Destination(target.url, target.user, secret, target.ca, *others)
 
 
 def resealed(target: Target, sealer: Sealer) -> Target:
     """A target with its credentials under the current cluster key. Raises Refused (NoClusterKey)."""
     opened = destination_of(target, sealer)
-    sealed = seal_credentials(sealer, target.name, opened.secret, opened.certificate, opened.signing_secret)
+    sealed = seal_credentials(
+        sealer, target.name, opened.secret, opened.certificate, opened.signing_secret, opened.session_token
+    )
     return msgspec.structs.replace(target, sealed=sealed)
 
 

@@ -5,7 +5,6 @@ afterwards.
 """
 
 import math
-import ssl
 import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, suppress
@@ -14,14 +13,12 @@ from typing import Any
 
 import trio
 
-from api.client.endpoint import Access
 from api.client.http import PIECE_BYTES, Response, status_of
 from api.client.s3 import S3Client, path_of
 from api.events.notifications.schema import WITHOUT_VERSIONING
 from api.events.senders import Destination
 from api.http.messages import Buffer
-from api.outbound.tls import tls_context
-from api.s3.auth.signer import DEFAULT_REGION
+from api.replication.client import TargetClient
 from api.s3.formats.replication import ACCEPTS_REPLICAS
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import KIB, MIB
@@ -60,12 +57,10 @@ def checked_id(text: str) -> str:
     return text
 
 
-class _Client(S3Client):
+class _Client(TargetClient):
     def __init__(self, target: Target, destination: Destination) -> None:
-        access = Access(destination.url, destination.user, destination.secret)
-        super().__init__(access, region=target.region or DEFAULT_REGION)
+        super().__init__(target, destination)
         self._timeout_s, self._attempts = SILENCE_S, 1
-        self._destination = destination
         self.abandoned = threading.Event()
 
     def call(self, method: str, path: str, **options: Any) -> Response:
@@ -73,9 +68,6 @@ class _Client(S3Client):
         response.body_bytes_max = RESPONSE_BYTES_MAX
         checked_id(response.headers.get("x-amz-version-id", "null"))
         return response
-
-    def tls_context(self) -> ssl.SSLContext:
-        return tls_context(self._destination.ca, self._destination.certificate)
 
     def sign(self, method: str, target: str, headers: dict[str, str]) -> dict[str, str]:
         if self.abandoned.is_set():  # `interrupt` cannot stop a client that is still connecting
@@ -170,6 +162,9 @@ class Remote:
 
         try:
             result = await trio.to_thread.run_sync(in_thread, abandon_on_cancel=True, limiter=self._threads)
+        except Refused:  # such as the 404 for each new key
+            self._idle.append((trio.current_time(), client))
+            raise
         except BaseException:
             client.abandoned.set()
             client.interrupt()

@@ -3,7 +3,7 @@
 Members below level 3 lack them. A target's credentials are sealed by an API process, so members cannot read them.
 """
 
-from typing import Literal
+from typing import ClassVar, Literal
 
 import msgspec
 
@@ -21,6 +21,9 @@ ALL_ACCOUNTS = "*"
 
 type TargetKind = Literal["webhook", "kafka", "nats", "amqp", "s3"]
 
+LOSSES = ("encryption", "tags", "lock", "headers")
+"""What an operator may allow the replicas at a target to lack."""
+
 
 class Target(msgspec.Struct, frozen=True, array_like=True):
     """A receiver of notifications, or (`s3`) of the replicas of objects.
@@ -31,7 +34,8 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     subscriptions, and never changes.
 
     Only for `s3`: `url` is the endpoint, which has the `bucket` in a `region`. `bytes_per_s` limits the bandwidth,
-    unless it is 0.
+    unless it is 0. With `virtual_host`, requests name the bucket in the host instead of the path. `losses` are those of
+    `LOSSES` that the operator allows.
     """
 
     name: str
@@ -47,3 +51,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     created_ms: int = 0
     revision: int = 0
     blocks: bool = False
+    virtual_host: bool = False
+    losses: tuple[str, ...] = ()
+
+    added: ClassVar = {"virtual_host": 4, "losses": 4}

@@ -22,6 +22,7 @@ from api.operations.replication.states import LinkState
 from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, human_seconds, plural
+from metaraft.protocol.targets import LOSSES
 
 _SECRET_VARIABLE = "TRILITH_TARGET_SECRET"  # noqa: S105 - a name
 
@@ -56,14 +57,30 @@ def credentials_body(
     body = {"user": user, "secret": os.environ.get(_SECRET_VARIABLE) or None}
     for name, file in files.items():
         if file is not None:
-            body[name] = file and read_document(file, name.replace("_", " ")).decode(errors="replace").rstrip("\r\n")
+            body[name] = file and _read_text(file, name.replace("_", " "))
     return {name: value for name, value in body.items() if value is not None}
+
+
+def _read_text(file: str, what: str) -> str:
+    return read_document(file, what).decode(errors="replace").rstrip("\r\n")
 
 
 def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     for option in (
         click.option(
             "--bandwidth", type=Size(), help="Another store: most bytes a second, such as 10MiB; 0: no limit."
+        ),
+        click.option(
+            "--allow-loss",
+            type=TEXT,
+            metavar="LIST",
+            help=f"Another store: what its replicas may lack, of {','.join(LOSSES)}.",
+        ),
+        click.option("--session-token-file", metavar="FILE", help="Another store: the token of a temporary key."),
+        click.option(
+            "--addressing",
+            type=click.Choice(["path", "virtual"]),
+            help="Another store: whether requests name the bucket in the path (default) or in the host.",
         ),
         click.option("--region", type=TEXT, help="Another store: the region of its bucket."),
         click.option(
@@ -78,8 +95,23 @@ def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     return takes_credentials(function)
 
 
-def _body(allow: tuple[str, ...], region: str | None, bandwidth: int | None, **credentials: Any) -> dict[str, Any]:
-    body = {"allow": allow or None, "region": region, "bytes_per_s": bandwidth}
+def _body(
+    allow: tuple[str, ...],
+    region: str | None,
+    bandwidth: int | None,
+    allow_loss: str | None,
+    session_token_file: str | None,
+    addressing: str | None,
+    **credentials: Any,
+) -> dict[str, Any]:
+    body = {
+        "allow": allow or None,
+        "region": region,
+        "bytes_per_s": bandwidth,
+        "losses": None if allow_loss is None else allow_loss.replace(",", " ").split(),
+        "session_token": session_token_file and _read_text(session_token_file, "session token"),
+        "virtual_host": addressing and addressing == "virtual",
+    }
     return credentials_body(**credentials) | {name: value for name, value in body.items() if value is not None}
 
 
@@ -149,6 +181,8 @@ def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
     for one in found.targets:
         notes = [f"for {', '.join(one.allow)}", *(["blocks writes at the cap"] if one.blocks else [])]
         notes += [f"at most {human_bytes(one.bytes_per_s)}/s"] if one.bytes_per_s else []
+        notes += ["virtual host"] if one.virtual_host else []
+        notes += [f"replicas may lack {', '.join(one.losses)}"] if one.losses else []
         click.echo(shown(f"{one.name}  {one.arn}  {one.url}  ({'; '.join(notes)})"))
         for delivery in one.buckets:
             click.echo(shown(f"  {delivery.bucket}: {describe_delivery(delivery)}"))

@@ -16,7 +16,7 @@ from api.events.targets import destination_of, seal_credentials
 from api.outbound.tls import tls_context
 from cluster.errors import Refused
 from cluster.sealing import Sealer
-from metaraft.protocol.targets import Target, TargetKind
+from metaraft.protocol.targets import LOSSES, Target, TargetKind
 
 URL_CHARACTERS_MAX = 2048
 
@@ -25,6 +25,9 @@ _SCHEMES = KINDS | {f"{_S3}http": "s3", f"{_S3}https": "s3"}
 _BUCKET = re.compile(r"/([A-Za-z0-9._-]{1,255})/?")
 _REGION = re.compile(r"[A-Za-z0-9._-]{0,63}")
 _ACCESS_KEY = re.compile(r"[!-~]+")
+_ADDRESS = re.compile(r"[0-9.]+|.*:.*")
+_OF_STORES = ("bucket", "region", "bytes_per_s", "virtual_host", "losses")
+_KIND_OF_FIELD = dict.fromkeys((*_OF_STORES, "session_token"), "s3") | {"signing_secret": "webhook"}
 
 
 def kind_of(url: str) -> TargetKind:
@@ -48,9 +51,11 @@ def changed(target: Target, change: TargetChange, sealer: Sealer) -> Target:
     given = {name: value for name, value in msgspec.structs.asdict(change).items() if value is not UNSET}
     if "url" in given:
         given = _from_url(given.pop("url"), target.kind) | given
-    for name, kind in (("region", "s3"), ("bytes_per_s", "s3"), ("signing_secret", "webhook")):
+    for name, kind in _KIND_OF_FIELD.items():
         if name in given and target.kind != kind:
             raise _invalid(f"only a target of the kind {kind} has {name}; this one is of the kind {target.kind}")
+    if given.get("user", target.user) != target.user:
+        given.setdefault("session_token", "")  # a token belongs to one access key
     secret_fields = {name: value for name, value in given.items() if name in Destination.__dataclass_fields__}
     destination = replace(_opened(target, sealer, is_replaced="secret" in given), **secret_fields)
     if target.kind == "webhook" and not destination.signing_secret:
@@ -59,15 +64,26 @@ def changed(target: Target, change: TargetChange, sealer: Sealer) -> Target:
         load(target.kind).check(destination)
     elif not (_ACCESS_KEY.fullmatch(destination.user) and _ACCESS_KEY.fullmatch(destination.secret)):
         raise _invalid("another store needs an access key as the user, and its secret key")
+    if destination.session_token and not _ACCESS_KEY.fullmatch(destination.session_token):
+        raise _invalid("a session token is printable ASCII without spaces")
     if destination.ca or destination.certificate:
         tls_context(destination.ca, destination.certificate)
-    public = {name: given[name] for name in ("url", "user", "ca", "bucket", "region", "bytes_per_s") if name in given}
+    public = {name: given[name] for name in ("url", "user", "ca", *_OF_STORES) if name in given}
     sealed = seal_credentials(
-        sealer, target.name, destination.secret, destination.certificate, destination.signing_secret
+        sealer,
+        target.name,
+        destination.secret,
+        destination.certificate,
+        destination.signing_secret,
+        destination.session_token,
     )
     target = msgspec.structs.replace(target, **public, sealed=sealed)
     if not _REGION.fullmatch(target.region) or not 0 <= target.bytes_per_s < 1 << 63:
         raise _invalid("a region has up to 63 letters, digits and hyphens, and a bandwidth is a number of bytes")
+    if not set(target.losses) <= set(LOSSES):
+        raise _invalid(f"the losses that a target can allow are {', '.join(LOSSES)}")
+    if target.virtual_host and _ADDRESS.fullmatch(urlsplit(target.url).hostname or ""):
+        raise _invalid("a virtual host needs a URL with a name instead of an address")
     return target
 
 

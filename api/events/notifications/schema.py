@@ -14,6 +14,7 @@ class TargetChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     """The body of a request that changes a target. An absent field keeps its value, and an empty one removes it.
 
     `url` may contain `USER:SECRET@`. `allow` has names of users, or `*`. An empty `signing_secret` is generated.
+    `losses` names what the replicas in another store may lack: `encryption`, `tags`, `lock` or `headers`.
     """
 
     url: str | UnsetType = UNSET
@@ -25,6 +26,9 @@ class TargetChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     allow: tuple[str, ...] | UnsetType = UNSET
     region: str | UnsetType = UNSET
     bytes_per_s: int | UnsetType = UNSET
+    session_token: str | UnsetType = UNSET
+    virtual_host: bool | UnsetType = UNSET
+    losses: tuple[str, ...] | UnsetType = UNSET
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}([hidden])"
@@ -69,6 +73,8 @@ class TargetEntry(msgspec.Struct, kw_only=True):
     created: str
     region: str | UnsetType = UNSET
     bytes_per_s: int | UnsetType = UNSET
+    virtual_host: bool | UnsetType = UNSET
+    losses: tuple[str, ...] | UnsetType = UNSET
     buckets: list[Delivery] = []
     signing_secret: str | UnsetType = UNSET
 

@@ -136,6 +136,8 @@ class Targets:
 
     async def _store(self, before: Target, change: TargetChange, call: Call) -> TargetEntry:
         await self._meta.require_level(3, "a target")
+        if change.session_token or change.virtual_host or change.losses:
+            await self._meta.require_level(4, "a session token, a virtual host or an allowed loss")
         began = trio.current_time()
         target = await trio.to_thread.run_sync(definitions.changed, before, change, self._sealer)
         call.note_answered(began)
@@ -189,4 +191,6 @@ class Targets:
             created=iso_time(target.created_ms),
             region=target.region if target.kind == "s3" else UNSET,
             bytes_per_s=target.bytes_per_s if target.kind == "s3" else UNSET,
+            virtual_host=target.virtual_host or UNSET,
+            losses=target.losses or UNSET,
         )

@@ -32,7 +32,8 @@ class Destination:
     """Where messages go. `url` has no credentials. `secret` is a password if there is a `user`, and otherwise a token.
 
     `ca` has the authorities to trust instead of the system's. `certificate` is a client's certificate followed by its
-    key. Both are PEM text. A webhook signs each message with `signing_secret`.
+    key. Both are PEM text. A webhook signs each message with `signing_secret`. A temporary key of another store has a
+    `session_token`.
     """
 
     url: str
@@ -41,6 +42,7 @@ class Destination:
     ca: str = ""
     certificate: str = field(default="", repr=False)
     signing_secret: str = field(default="", repr=False)
+    session_token: str = field(default="", repr=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
 from metaraft.protocol.commands.objects import CopyObject, PutObject, SetAcl
 from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair, Touch
+from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart, CreateUpload, PutPart
 from metaraft.protocol.iam.commands import (
     AccessCommand,
@@ -245,7 +246,7 @@ FIELDS_OF_3 = {
     "NoteLinkError": ["link", "error", "epoch"],
     "RecheckKey": ["link", "key"],
     "VersionOrigin": ["source", "revision", "order_ms"],
-    "Target": [*Target.__struct_fields__],
+    "Target": [*Target.__struct_fields__[:13]],
     "ConfirmClock": ["wall_ms"],
     "SetLifecycle": ["bucket", "rules", "replaces", "classes"],
     "RestoreObject": ["bucket", "key", "days", "day_ms", "which"],
@@ -256,6 +257,7 @@ FIELDS_OF_3 = {
 }
 
 FIELDS_OF_4 = {
+    "Target": ["virtual_host", "losses"],
     "StartBackup": ["destination", "host", "full", "scheduled"],
     "ReportBackup": ["destination", "revision", "progress", "ended", "code", "message"],
     "BackupProgress": ["done_bytes", "total_bytes", "sent_bytes", "lost_chunks"],
@@ -380,6 +382,9 @@ def test_random_commands_need_the_level_that_the_last_release_computed() -> None
     for _ in range(10_000):
         command = drawn(AnyCommand, draw)
         if type(command).__name__ in FIELDS_OF_4.keys() - FIELD_NAMES_OF_1 - FIELDS_OF_2.keys() - FIELDS_OF_3.keys():
+            assert version_needed(command) == 4, command
+            continue
+        if isinstance(command, SetTarget) and (command.target.virtual_host or command.target.losses):
             assert version_needed(command) == 4, command
             continue
         assert version_needed(command) == (3 if is_of_level_3(command) else level_in_bb3c8c7(command)), command
