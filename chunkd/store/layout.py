@@ -15,6 +15,7 @@ from the network is ever part of one.
 """
 
 import os
+import re
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from pathlib import Path
@@ -37,6 +38,7 @@ DEFAULT_SPACE = 1
 SCRUB = "scrub"
 
 _SPACE_PREFIX = "space-"
+_MEMBER = re.compile(r"meta-\d+($|\.)")  # `--member-dir` may name the folder of a disk
 _PREFIXES = [f"{number:02x}" for number in range(256)]
 
 
@@ -154,7 +156,7 @@ def require_empty(directory: Path, disk: Disk | None = None) -> None:
         return
     own = {"temp", "quarantine", "trash", f"{_SPACE_PREFIX}{DEFAULT_SPACE}", SCRUB, f"{SCRUB}.new"}
     own.add("lost+found")  # made by mkfs.ext4
-    foreign = set(disk.names(directory)) - own
+    foreign = {name for name in disk.names(directory) if not _MEMBER.match(name)} - own
     if layout.format.name in foreign:
         found = read_format(directory)
         raise Refused(

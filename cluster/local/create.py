@@ -21,6 +21,8 @@ from itertools import batched
 from pathlib import Path
 from typing import Literal
 
+import msgspec
+
 from cluster import identity
 from cluster.config import (
     FILE_NAME,
@@ -40,9 +42,13 @@ from cluster.config import (
 from cluster.disk import sync_directory, write_file
 from cluster.errors import Refused
 from cluster.limits import UNIX_PATH_BYTES_MAX
-from cluster.local.public import PublicAccess, provide
+from cluster.local.hints import recover
+from cluster.local.hosts import is_this_host
+from cluster.local.public import CERTIFICATE, PublicAccess, has_authority, provide
 from cluster.local.restored import RESTORED_FILE, Restored, write_restored
 from cluster.local.role_logs import reason_in
+from cluster.local.settings import SHARED
+from cluster.local.setup import Secrets, Setup, is_inside
 from cluster.local.supervisor import RUN_NAME, role_command
 from cluster.ports import all_addresses, check_exposure, free_ports, host_ports, join_listen
 from cluster.process import end_with_parent
@@ -81,7 +87,8 @@ def default_apis() -> int:
 @dataclass(frozen=True)
 class Shape:
     """Processes and addresses of a new cluster. `address` is this host's address, and is set if other hosts will
-    join. `disks` has the absolute folders of the chunk daemons, unless they are in the cluster's folder."""
+    join. `disks` has the absolute folders of the chunk daemons, unless they are in the cluster's folder. The
+    members' folders are spread over the absolute folders in `member_dir`."""
 
     members: int = 3
     chunkds: int = 3
@@ -94,6 +101,7 @@ class Shape:
     insecure_listen: bool = False
     address: str = ""
     disks: tuple[str, ...] = ()
+    member_dir: tuple[str, ...] = ()
     public: PublicAccess | None = None
     root_key: identity.Credentials | None = None
 
@@ -101,12 +109,18 @@ class Shape:
 @dataclass(frozen=True)
 class Origin:
     """What a restored cluster starts from: a verified backup of the old cluster's metadata, and facts about the old
-    cluster. The old key files are set only if the new cluster is to use them."""
+    cluster. The old key files are set only if the new cluster is to use them. The settings come from `setup`."""
 
     snapshot: Path
     facts: Restored
     cluster_key: Path | None = None
     credentials: Path | None = None
+    setup: Setup | None = None
+
+    @property
+    def secrets(self) -> Secrets:
+        """Those of the setup, if the cluster key opens them."""
+        return (self.setup and self.setup.secrets(self.cluster_key)) or Secrets()
 
 
 def create(directory: Path, shape: Shape, origin: Origin | None = None) -> Config:
@@ -122,11 +136,8 @@ def create(directory: Path, shape: Shape, origin: Origin | None = None) -> Confi
     directory.mkdir(parents=True, exist_ok=True)
     draft = directory / _DRAFT_NAME
     _clear_interrupted(draft)
-    for name in _node_folders(shape):
-        if (directory / name).exists():  # never overwrite data whose configuration is missing
-            message = f"{directory / name} exists but {FILE_NAME} does not; restore that file, or move the folder away"
-            raise Refused("FolderNotEmpty", message)
-    config = _plan(directory, shape, origin)
+    _refuse_remains(directory, shape)
+    config = _with_old_settings(_plan(directory, shape, origin), shape, origin)
     for api in config.api:
         check_exposure(api, api.object_listen)
         check_exposure(api, api.operator_listen)
@@ -156,6 +167,25 @@ def require_utf8_path(directory: Path) -> None:
         raise Refused("BadFolder", f"the path {os.fsencode(directory)!r} is not UTF-8; name another folder") from None
 
 
+def _refuse_remains(directory: Path, shape: Shape) -> None:
+    """Never overwrite data whose configuration is missing. Raises Refused (FolderNotEmpty, PrepareFailed)."""
+    used = [disk for disk in shape.disks if Path(disk, "format").exists()]
+    command = recover(str(directory), used, shape.member_dir)
+    members = (member_folder(shape.member_dir, f"meta-{n + 1}", n) for n in range(shape.members))
+    for name in (*_node_folders(shape), *members):
+        if (directory / name).exists() and not (shape.member_dir and os.path.ismount(directory / name)):
+            advice = f"restore that file, or move the folder away. If the file is lost, run {command}"
+            raise Refused("FolderNotEmpty", f"{directory / name} exists but {FILE_NAME} does not; {advice}")
+    if used:
+        found = f"{used[0]} is a disk of a cluster, and {directory} has no {FILE_NAME}"
+        raise Refused("PrepareFailed", f"{found}. Nothing was created. If that cluster's folder is lost, run {command}")
+
+
+def member_folder(member_dir: tuple[str, ...], name: str, position: int) -> str:
+    """The folder of the member at this position among those of its host, counted from 0."""
+    return str(Path(member_dir[position % len(member_dir)], name)) if member_dir else name
+
+
 def _clear_interrupted(draft: Path) -> None:
     """Remove what an interrupted `create` left: folders, facts of a restored cluster, and last the draft."""
     if not draft.exists():
@@ -165,6 +195,11 @@ def _clear_interrupted(draft: Path) -> None:
     for folder in [node.directory for node in config.member] + [node.directory for node in config.chunkd]:
         if not Path(folder).is_absolute():
             shutil.rmtree(draft.parent / folder, ignore_errors=True)
+            continue
+        if any(folder == node.directory for node in config.member):
+            # A drive with the member of another cluster may have been mounted since.
+            if all(config.cluster_id.encode() in file.read_bytes() for file in Path(folder).glob("journal/*.segment")):
+                shutil.rmtree(folder, ignore_errors=True)
             continue
         with suppress(OSError):  # the operator's folder may have anything; without this file it can be prepared again
             if config.cluster_id.encode() in Path(folder, "format").read_bytes():
@@ -195,7 +230,13 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
         founding_level=FOUNDING_LEVEL if origin is None else 1,  # a restored cluster has the level of its rows
         copies=_COPIES if shape.address else max(1, min(_COPIES, shape.chunkds + old_disks)),
         member=tuple(
-            MemberConfig(name=name, slot=slot, incarnation=secrets.token_hex(16), listen=listens[name], directory=name)
+            MemberConfig(
+                name=name,
+                slot=slot,
+                incarnation=secrets.token_hex(16),
+                listen=listens[name],
+                directory=member_folder(shape.member_dir, name, slot - 1),
+            )
             for slot, name in enumerate(members, 1)
         ),
         chunkd=tuple(  # on one host, each daemon is its own zone, so that replicas go to different daemons
@@ -223,6 +264,33 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
         else S3Config(public_url=shape.public.url, public_listen=all_addresses(shape.address)),
         base=str(directory),
     )
+
+
+def _with_old_settings(config: Config, shape: Shape, origin: Origin | None) -> Config:
+    """Add the settings of the cluster that is restored. Options of the new cluster win."""
+    if origin is None or origin.setup is None:
+        return config
+    old, change = origin.setup.config, msgspec.structs.replace
+    settings = {name: getattr(old, name) for name in SHARED}
+    settings["audit"] = change(old.audit, webhook=origin.secrets.audit_webhook)
+    if not shape.address and shape.chunkds + len(origin.facts.disks) < old.copies:
+        settings["copies"] = config.copies
+    if shape.public is not None:
+        settings["s3"] = change(old.s3, public_url=config.s3.public_url, public_listen=config.s3.public_listen)
+    elif old.s3.public_listen and not is_this_host(old.s3.public_listen):
+        settings["s3"] = change(old.s3, public_listen=all_addresses(shape.address))
+    return change(config, **settings)
+
+
+def _write_old_files(config: Config, shape: Shape, origin: Origin) -> None:
+    """Write the files of the old setup that are missing. Without the old certificate, clients get a new one."""
+    for name, content in origin.secrets.files.items():
+        if is_inside(name) and not (file := Path(config.base, name)).exists():
+            file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            write_file(file, content, 0o600)
+    tls = config.path(config.identity.tls)
+    if config.s3.public_listen and shape.public is None and (has_authority(tls) or not (tls / CERTIFICATE).exists()):
+        provide(tls, PublicAccess(config.s3.public_url or "https://localhost"), filter(None, [shape.address]))
 
 
 def socket_folder(directory: Path, cluster_id: str) -> str:
@@ -253,6 +321,8 @@ def _create_keys(config: Config, shape: Shape, origin: Origin | None) -> None:
         identity.import_credentials(origin.credentials, credentials)
     if origin is not None and origin.cluster_key is not None:
         identity.import_cluster_key(origin.cluster_key, cluster_key)
+    if origin is not None:
+        _write_old_files(config, shape, origin)
     if shape.root_key is not None:
         identity.write_credentials(credentials, shape.root_key)
     if shape.public is not None:

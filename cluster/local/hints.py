@@ -3,6 +3,7 @@
 import shlex
 import shutil
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 
 
@@ -39,3 +40,10 @@ def status(folder: str) -> str:
 def make_copies(folder: str) -> str:
     """The command that restores missing replicas."""
     return check(folder, "--repair")
+
+
+def recover(folder: str, disks: Iterable[str] = (), member_dirs: Iterable[str] = ()) -> str:
+    """The command that makes a cluster from what is left of one."""
+    options = [word for disk in disks for word in ("--disk", disk)]
+    options += [word for one in member_dirs for word in ("--member-dir", one)]
+    return f"`{program()} recover {shlex.join((folder, *options))}`"

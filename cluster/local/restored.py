@@ -1,17 +1,19 @@
 """`restored.json`, beside the configuration of a restored cluster: facts about the cluster that made the backup.
 
-Only the disks that this file lists can be adopted, because the restored objects refer to no other disks.
+The file decides which disks can be adopted. Hosts that join get a copy.
 """
 
+from itertools import count
 from pathlib import Path
 
 import msgspec
 
-from cluster.config import ChunkdConfig, Config, UnixAddress, address, invalid
+from cluster.config import ChunkdConfig, Config, TcpAddress, UnixAddress, address, invalid
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
+from cluster.local.hosts import local_nodes_only, own_host
 from cluster.local.sections import Document, edit_config
-from cluster.ports import free_ports
+from cluster.ports import free_ports, host_ports
 
 RESTORED_FILE = "restored.json"
 
@@ -42,13 +44,19 @@ class Restored(msgspec.Struct, frozen=True):
     snapshot: Snapshot
     disks: tuple[OldDisk, ...]
 
-    def disk(self, disk_id: str) -> OldDisk:
-        """A disk by its id. Raises Refused (UnknownDisk)."""
-        for disk in self.disks:
-            if disk.disk_id == disk_id:
-                return disk
-        known = ", ".join(f"{disk.disk_id} ({disk.node})" for disk in self.disks) or "none"
-        raise Refused("UnknownDisk", f"the restored metadata knows no disk {disk_id}; it knows {known}")
+    def find(self, disk_id: str) -> OldDisk | None:
+        """A disk by its id. The old cluster may have got further disks after the backup."""
+        return next((disk for disk in self.disks if disk.disk_id == disk_id), None)
+
+    def disk(self, disk_id: str, config: Config) -> OldDisk:
+        """A disk by its id. One that the backup lacks gets a free name, and the usual zone of a new disk."""
+        if known := self.find(disk_id):
+            return known
+        taken = {*(disk.node for disk in self.disks), *(node.name for node in config.nodes)}
+        number = next(number for number in count(1) if f"chunk-{number}" not in taken)
+        host = own_host(config)
+        zone = next((node.zone for node in local_nodes_only(config).chunkd), host) if host else f"zone-{number}"
+        return OldDisk(disk_id, f"chunk-{number}", zone, 100, "active")
 
 
 def write_restored(folder: Path, facts: Restored) -> None:
@@ -81,6 +89,10 @@ def place_disk(config: Config, disk: OldDisk, folder: Path, name: str | None, so
         name = name or disk.node
         if isinstance(address(config.member[0].listen, config.base), UnixAddress):
             listen = f"unix:{sockets}/{name}.sock"
+        elif host := own_host(config):
+            places = [address(one.listen, config.base) for nodes in (config.member, config.chunkd) for one in nodes]
+            taken = [place.port for place in places if isinstance(place, TcpAddress) and place.host == host]
+            listen = str(TcpAddress(host, *host_ports(host, 1, taken)))
         else:
             listen = f"tcp:127.0.0.1:{free_ports(1)[0]}"
         node = ChunkdConfig(

@@ -11,12 +11,11 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from cluster.config import FILE_NAME, Config, Identity, checked
+from cluster.config import FILE_NAME, Config, Identity, checked, load
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.identity import file_version, read_cluster_keys
 from cluster.local.hosts import local_nodes_only, own_host
 from cluster.local.public import PUBLIC_FILES
-from cluster.node_keys.host_keys import reloaded
 from cluster.sealing import Sealer
 
 _PURPOSE = "setup of a host"
@@ -99,7 +98,7 @@ def is_inside(name: str) -> bool:
 
 def _present(config: Config) -> Config:
     with suppress(Refused, OSError):  # somebody is editing the file
-        return reloaded(config)
+        return load(Path(config.base, FILE_NAME))
     return config
 
 

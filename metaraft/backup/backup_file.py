@@ -1,11 +1,13 @@
 """The backup file: the metadata of a cluster at one index of its log. The file has all that is needed to verify it.
 
-    the database, as LMDB copied it | footer of 4,096 bytes
+    the database, as LMDB copied it | setup, if any | footer of 4,096 bytes
 
+    setup  = zeros up to a multiple of 4,096 | `cluster.local.setup` | its length u32 | "TRILSETU"
     footer = "TRILSNAP" | format u32 | length u32 | that many bytes of JSON (`Manifest`) | zeros | BLAKE3 of all this
 
 All numbers are big-endian. The manifest is at the end, so that LMDB can open the database in place, without space for a
-second copy.
+second copy. LMDB ignores what follows its pages, so the setup counts as part of the database, and earlier releases read
+the file too.
 
 A file is used only after every byte was verified: the footer against its own BLAKE3, the database against the BLAKE3 in
 the manifest, each row against its checksum, and all rows against the set hash.
@@ -39,6 +41,8 @@ FOOTER_BYTES = 4096
 
 _MAGIC = b"TRILSNAP"
 _HEAD = struct.Struct(">8sII")
+_SETUP_MAGIC = b"TRILSETU"
+_SETUP_END = struct.Struct(">I8s")
 _HASH_BYTES = 32
 _TEXT_BYTES_MAX = FOOTER_BYTES - _HEAD.size - _HASH_BYTES
 _PIECE_BYTES = 4 * MIB
@@ -117,6 +121,20 @@ def read_manifest(file: Path) -> Manifest:
     if manifest.level > LEVEL:
         raise Refused("SnapshotFormat", f"{file} is of level {manifest.level}; this program knows up to {LEVEL}")
     return manifest
+
+
+def encode_setup(packed: bytes) -> bytes:
+    """What follows the database in a file with this setup."""
+    data = packed + _SETUP_END.pack(len(packed), _SETUP_MAGIC)
+    return bytes(-len(data) % FOOTER_BYTES) + data
+
+
+def read_setup(file: Path) -> bytes:
+    """The packed setup in a file, or no bytes. Raises as `read_manifest`."""
+    end = read_manifest(file).size - _SETUP_END.size
+    with file.open("rb") as source:
+        length, magic = _SETUP_END.unpack(os.pread(source.fileno(), _SETUP_END.size, end))
+        return os.pread(source.fileno(), length, end - length) if magic == _SETUP_MAGIC and length < end else b""
 
 
 def check_bytes(file: Path, manifest: Manifest, on_bytes: OnBytes, sink: Callable[[memoryview], object]) -> None:

@@ -13,6 +13,7 @@
   clock, if that clock is ahead.
 * Each subscription of a change feed keeps its cursor, and gets a gap.
 * The registry of keys and the shared files are removed. The new hosts register their own keys.
+* The disks lose their addresses, so that the new cluster never connects to a host of the old one.
 * The slots belong to the new members. The steward's lease is removed, so that the next steward need not wait for the
   lease to expire. The stored results of commands stay, so a client that repeats a command gets the original result.
 """
@@ -31,8 +32,9 @@ from metaraft.backup.backup_file import check_bytes, read_manifest
 from metaraft.protocol.feed import Gap
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.feeds import feeds_from, put_subscription, subscriptions_of
+from metaraft.rows.lookups import disks_of
 from metaraft.rows.node_keys import forget_hosts
-from metaraft.rows.schema import LEASE_KEY, STATE_KEY, Kind, Rows, Space, State, prefix, successor
+from metaraft.rows.schema import LEASE_KEY, STATE_KEY, Kind, Rows, Space, State, disk_key, prefix, successor
 from metaraft.storage.database import ORIGIN_INDEX, Origin
 from metaraft.storage.member_folder import open_journal, prepare
 
@@ -73,6 +75,8 @@ def reset(rows: Rows) -> None:
         rows.put(key, encode_row(space))
         note_restored(rows, int.from_bytes(key[1:]), 0 if state is None else _decode_state(state).date_ms)
     forget_hosts(rows)
+    for disk in list(disks_of(rows)):
+        rows.put(disk_key(disk.disk_id), encode_row(replace(disk, address="", down_since_ms=None)))
     if rows.get(LEASE_KEY) is not None:
         rows.delete(LEASE_KEY)
 

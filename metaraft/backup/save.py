@@ -24,8 +24,9 @@ from cluster.disk import is_named, lock_file, sync_directory
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import MIB
+from cluster.local.setup import pack_setup
 from cluster.rpc.server import TransferPool, TransferStream
-from metaraft.backup.backup_file import FOOTER_BYTES, Manifest, check_bytes, finish, read_manifest
+from metaraft.backup.backup_file import FOOTER_BYTES, Manifest, check_bytes, encode_setup, finish, read_manifest
 from metaraft.backup.backup_stream import COPIED, RECORD
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import SERVICE, BackupRequest, Method, encode
@@ -113,6 +114,7 @@ class _Save:
     async def run(self) -> Manifest:
         """Try one member after the other, and lagging ones again. Raises the last member's error."""
         last: TrilithError = Unavailable("NoQuorum", "no member responded")
+        setup = encode_setup(await trio.to_thread.run_sync(pack_setup, self.config))
         begun = trio.current_time()
         at_least = await self.client.index(deadline=begun + self.config.timings.metadata_deadline_s)
         patience = begun + CATCH_UP_S
@@ -123,7 +125,7 @@ class _Save:
             for member in members:
                 try:
                     pool = self._transfers(member)
-                    snapshot = await fetch(pool, member.name, at_least, self.descriptor, self.watcher)
+                    snapshot = await fetch(pool, member.name, at_least, self.descriptor, self.watcher, setup)
                     return await trio.to_thread.run_sync(self._finish, snapshot, at_least)
                 except NoSpaceHere:
                     raise
@@ -163,17 +165,19 @@ class _Save:
         return manifest
 
 
-async def fetch(pool: TransferPool, name: str, at_least: int, descriptor: int, watcher: Watcher) -> SnapshotInfo:
-    """Receive a member's snapshot, which contains entry `at_least`, and write it to the start of a file, synced. Raises
-    NoSpaceHere, the member's error, OutcomeUnknown, Corrupt (CopyDamaged), OSError."""
+async def fetch(
+    pool: TransferPool, name: str, at_least: int, descriptor: int, watcher: Watcher, setup: bytes = b""
+) -> SnapshotInfo:
+    """Receive a member's snapshot, which contains entry `at_least`, and write it and the `setup` to the start of a
+    file. Raises NoSpaceHere, the member's error, OutcomeUnknown, Corrupt (CopyDamaged), OSError."""
     try:
         async with pool.open() as stream:
             await stream.send_request(Method.BACKUP, encode(BackupRequest(at_least)), remaining_s=float("inf"))
             await stream.receive_response()
             watcher.step(f"snapshot on {name}", None)
             snapshot = await _receive_info(stream, name, watcher.moved)
-            _require_room(descriptor, snapshot.size)
-            watcher.step(f"from {name}", snapshot.size)
+            _require_room(descriptor, snapshot.size + len(setup))
+            watcher.step(f"from {name}", snapshot.size + len(setup))
             os.ftruncate(descriptor, 0)
             sink = FileSink(descriptor)
             await _receive_bytes(stream, snapshot, sink, watcher.moved)
@@ -181,7 +185,9 @@ async def fetch(pool: TransferPool, name: str, at_least: int, descriptor: int, w
         pool.close()
     if sink.blake3 != snapshot.blake3:
         raise Corrupt("CopyDamaged", f"{name} sent a snapshot with BLAKE3 {sink.blake3}, not {snapshot.blake3}")
-    return snapshot
+    await trio.to_thread.run_sync(sink.write, setup)
+    watcher.moved(len(setup))
+    return msgspec.structs.replace(snapshot, size=sink.size, blake3=sink.blake3)
 
 
 async def _receive_info(stream: TransferStream, name: str, moved: Callable[[int], object]) -> SnapshotInfo:

@@ -24,13 +24,26 @@ _ACCESS_KEY = re.compile(r"[A-Za-z0-9._@+-]{3,128}")
 _SECRET_KEY = re.compile(r"[!-~]{8,128}")
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
+
+def absolute_folders(_context: click.Context, _option: click.Parameter, folders: tuple[str, ...]) -> tuple[str, ...]:
+    """The callback of an option that names folders."""
+    return tuple(dict.fromkeys(map(os.path.abspath, folders)))
+
+
 disk_option = click.option(
     "--disk",
     "disks",
     multiple=True,
     metavar="FOLDER",
-    callback=lambda _context, _option, folders: tuple(dict.fromkeys(map(os.path.abspath, folders))),
+    callback=absolute_folders,
     help="An empty folder on a drive for objects; once for each drive (default: in DIRECTORY).",
+)
+member_dir_option = click.option(
+    "--member-dir",
+    multiple=True,
+    metavar="FOLDER",
+    callback=absolute_folders,
+    help="A folder for metadata members; once for each drive (default: DIRECTORY).",
 )
 root_key_option = click.option(
     "--root-key-file",

@@ -20,6 +20,7 @@ from api.cli.local import foreground, readiness
 from api.cli.local.first_start import (
     advice_for_clients,
     disk_option,
+    member_dir_option,
     public_options,
     root_key,
     root_key_option,
@@ -52,6 +53,7 @@ _address_option = click.option("--address", help="Where other hosts reach this o
 @_address_option
 @click.option("--listen", "former_listen", hidden=True)
 @disk_option
+@member_dir_option
 @root_key_option
 @public_options
 @shape_options(has_own_listen=True)
@@ -129,6 +131,7 @@ def _say_advice(config: Config) -> None:
 @click.option("--detach", is_flag=True, help="Run in the background; return when it is ready, or say what is missing.")
 @_address_option
 @disk_option
+@member_dir_option
 @root_key_option
 @public_options
 @shape_options()
@@ -230,6 +233,10 @@ def _config(folder: Path, shape: dict[str, Any]) -> Config:
         return create(folder, _new_shape(shape))
     config = _with_chunkds(load(folder / FILE_NAME), shape["chunkds"])
     _check_first_start(config, shape)
+    if shape.get("member_dir"):
+        from api.cli.local.member_dirs import spread_members  # the supervisor would keep megabytes of modules
+
+        config = spread_members(config, shape["member_dir"])
     counts = {"members": len(config.member), "apis": len(config.api)}
     for name, count in counts.items():
         made = len(config.first_incarnations) if name == "members" else count  # a service keeps its options

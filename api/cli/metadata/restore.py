@@ -19,7 +19,9 @@ from cluster.config import FILE_NAME, Config, Identity, TcpAddress, address, loa
 from cluster.errors import Refused
 from cluster.local.create import Origin, create, require_utf8_path, socket_folder
 from cluster.local.restored import Restored, Snapshot, place_disk, read_restored, write_disk
+from cluster.local.setup import unpack_setup
 from cluster.local.supervisor import RUN_NAME, locked
+from metaraft.backup.backup_file import read_setup
 
 
 @click.command()
@@ -58,7 +60,9 @@ def restore(
         found = verify_backup(file, key_file)
         _check_named_keys(found, key_file, may_lose=lose_encrypted)
         snapshot = msgspec.convert(found.snapshot, Snapshot, from_attributes=True)
-        origin = Origin(file, Restored(snapshot, found.disks), cluster_key_file, credentials_file)
+        origin = Origin(
+            file, Restored(snapshot, found.disks), key_file, credentials_file, unpack_setup(read_setup(file))
+        )
         made = create(folder, shape_of(shape, chunkds=0), origin)
     lost = [key for key in found.access_keys if not key.opens]
     if as_json:
@@ -113,8 +117,10 @@ def adopt(folder: Path, directory: str | None, name: str | None, owner: str | No
         config = load(base / FILE_NAME)
         found = look(folder)
         restored = read_restored(Path(config.base))
-        disk = restored.disk(found.disk_id)
+        disk = restored.disk(found.disk_id, config)
         owners = (owner or restored.snapshot.cluster_id, config.cluster_id)
+        if found.cluster_id not in owners and restored.find(found.disk_id) is None:
+            raise Refused("UnknownDisk", f"the restored metadata knows neither the disk in {folder} nor its cluster")
         if found.cluster_id not in owners:
             raise Refused(
                 "OtherCluster",

@@ -153,12 +153,15 @@ def test_adopting_a_moved_disk_again_updates_its_path(old: Path, tmp_path: Path)
     assert (node.name, node.directory) == ("n", str(tmp_path / "there"))
 
 
-def test_a_disk_unknown_to_the_metadata_is_not_adopted(old: Path, tmp_path: Path) -> None:
+def test_a_disk_unknown_to_the_metadata_is_adopted_only_from_the_old_cluster(old: Path, tmp_path: Path) -> None:
     restore(old, tmp_path / "new")
-    prepare(tmp_path / "unknown", OLD, disk_id(77).hex())
+    prepare(tmp_path / "unknown", "f" * 16, disk_id(77).hex())
     refused = as_json("adopt", tmp_path / "unknown", "--dir", tmp_path / "new", code=CommandExit.REFUSED)
     assert refused["error"]["code"] == "UnknownDisk"
-    assert read_format(tmp_path / "unknown").cluster_id == OLD
+    assert read_format(tmp_path / "unknown").cluster_id == "f" * 16
+    prepare(tmp_path / "added", OLD, disk_id(78).hex())
+    assert as_json("adopt", tmp_path / "added", "--dir", tmp_path / "new")["name"] == "chunk-1"
+    assert read_format(tmp_path / "added").cluster_id == load(tmp_path / "new" / FILE_NAME).cluster_id
 
 
 def test_a_disk_of_another_cluster_is_adopted_only_if_that_cluster_is_named(old: Path, tmp_path: Path) -> None:

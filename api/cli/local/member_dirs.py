@@ -1,0 +1,61 @@
+"""`trilith up --member-dir` for a cluster that exists: moves stopped members out of the cluster's folder.
+
+A copy counts only once `cluster.toml` names it. So after an interruption the member runs from its former folder, and
+the next attempt copies it anew. A member that is in one of the given folders stays there.
+"""
+
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+from api.cli.output import say
+from cluster.config import Config, MemberConfig
+from cluster.disk import Disk, sync_directory
+from cluster.errors import Refused
+from cluster.local.hosts import local_nodes_only
+from cluster.local.sections import Document, edit_config
+from metaraft.members.folders import incarnation_of, lock_journal
+from metaraft.storage.filesystem import write_in_place
+
+
+def spread_members(config: Config, folders: tuple[str, ...]) -> Config:
+    """Move this host's members into these folders, each into the one with the fewest. Returns the new configuration.
+    Raises Refused (AlreadyRunning, FolderNotEmpty), OSError."""
+    places = [Path(folder).resolve() for folder in folders]
+    for node in local_nodes_only(config).member:
+        old = config.path(node.directory)
+        if old.parent not in places and incarnation_of(old):
+            used = [config.path(other.directory).parent for other in config.member]
+            config = _move(config, node, min(places, key=used.count) / node.name)
+    return config
+
+
+def _move(config: Config, node: MemberConfig, new: Path) -> Config:
+    def change(document: Document) -> None:
+        next(section for section in document["member"] if section["name"] == node.name)["directory"] = str(new)
+
+    old, partial = config.path(node.directory), new.with_name(f"{new.name}.moving")
+    if new.exists() and incarnation_of(new) != incarnation_of(old):
+        raise Refused("FolderNotEmpty", f"{new} exists, and is not the member {node.name} of this cluster")
+    if (lock := lock_journal(old)) is None:
+        raise Refused("AlreadyRunning", f"a process uses {old}; stop it")
+    with lock:
+        say(f"moving {node.name} to {new}")
+        if new.exists():
+            new.rename(partial)
+        shutil.rmtree(partial, ignore_errors=True)
+        partial.mkdir(mode=0o700, parents=True)
+        with suppress(OSError):  # the member warns of the consequence at each start
+            write_in_place(partial)
+        own = [path for path in old.iterdir() if path.is_file() or path.name in ("journal", "store")]
+        for path in own:
+            (shutil.copytree if path.is_dir() else shutil.copy2)(path, partial / path.name)
+        Disk().sync_filesystem(partial)
+        partial.rename(new)
+        sync_directory(new.parent)
+        config = edit_config(config.base, change)
+        for path in own:
+            (shutil.rmtree if path.is_dir() else Path.unlink)(path)
+        with suppress(OSError):  # a mount point, or the operator keeps something else there
+            old.rmdir()
+    return config
