@@ -190,7 +190,9 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     accounts, has_acls = Accounts(meta, keyring.root), config.s3.new_buckets == "acls"
     access = BucketAccess(operations.buckets, data.authorizer, accounts, has_acls)
     signed = SignedCalls(SignatureAuthentication(keyring, v2=False), limits.transaction_bytes_max)
-    jobs = JobHandlers(Jobs(meta, access, keyring, ObjectKeys(meta, data.keys)), operations.snapshots, cursors)
+    jobs = JobHandlers(
+        Jobs(meta, access, keyring, ObjectKeys(meta, data.keys), data.reader.readability), operations.snapshots, cursors
+    )
     native = compose_native(config, operations, access, Authenticator(keyring), cursors, signed, jobs.routes())
     s3 = compose_s3(config, name, operations, keyring, access, Notifications(meta, sealer))
     iam = compose_iam(meta, keyring, sealer, config.issuers(), region=Regions(config.s3.region).of(None))

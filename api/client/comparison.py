@@ -30,7 +30,7 @@ def finder(client: Client, target: Name) -> Callable[[Name], ObjectEntry | None]
     request, because the bucket may have far more objects than the caller looks up.
     """
     try:
-        page = next(listings.objects(client, Name(target.bucket, as_folder(target.key))))
+        page = next(listings.objects(client, Name(target.bucket, as_folder(target.key)), checked=True))
     except Refused as error:
         if error.code != "AccessDenied":
             raise
@@ -41,7 +41,7 @@ def finder(client: Client, target: Name) -> Callable[[Name], ObjectEntry | None]
         if not page.cursor:
             return there.get(name.key)
         with suppress_refused("NoSuchKey", "AccessDenied", *_OTHER_KEY):
-            return msgspec.convert(objects.stat(client, name), ObjectEntry)
+            return msgspec.convert(objects.stat(client, name, checked=True), ObjectEntry)
         return None
 
     return find
@@ -49,8 +49,8 @@ def finder(client: Client, target: Name) -> Callable[[Name], ObjectEntry | None]
 
 def has_bytes_of(client: Client, bucket: str, entry: ObjectEntry, file: Path) -> bool:
     """Whether an object has the bytes of a file. Reads the whole file if it has the object's size. False if the object
-    has no checksum to compare, was replaced since it was listed, or lacks the client's encryption or class."""
-    if file.stat().st_size != entry.size:
+    is unreadable, has no checksum, was replaced since it was listed, or lacks the client's encryption or class."""
+    if entry.unreadable is True or file.stat().st_size != entry.size:
         return False
     if any(name != (entry.storage_class or "STANDARD") for name in client.storage_class.values()):
         return False

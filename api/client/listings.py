@@ -6,6 +6,7 @@ from typing import Protocol
 from api.client.http import Client, decode
 from api.client.names import Name
 from api.client.paths import bucket_path, uploads_path
+from api.http.content_check import CHECK_CONTENT
 from api.native.schema import BucketEntry, BucketPage, ObjectEntry, ObjectPage, UploadEntry, UploadPage, VersionPage
 
 LIST_PAGE = 1000
@@ -17,14 +18,15 @@ def buckets(client: Client) -> Iterator[BucketEntry]:
         yield from page.buckets
 
 
-def objects(client: Client, name: Name, delimiter: str = "") -> Iterator[ObjectPage]:
-    """All pages of the objects whose key begins with the name's key."""
-    return pages(client, bucket_path(name.bucket) + "/objects", ObjectPage, _query(name, delimiter))
+def objects(client: Client, name: Name, delimiter: str = "", *, checked: bool = False) -> Iterator[ObjectPage]:
+    """All pages of the objects whose key begins with the name's key. If `checked`, they say what is unreadable."""
+    headers = CHECK_CONTENT if checked else None
+    return pages(client, bucket_path(name.bucket) + "/objects", ObjectPage, _query(name, delimiter), headers)
 
 
-def keys(client: Client, name: Name) -> Iterator[ObjectEntry]:
+def keys(client: Client, name: Name, *, checked: bool = False) -> Iterator[ObjectEntry]:
     """All objects whose key begins with the name's key."""
-    for page in objects(client, name):
+    for page in objects(client, name, checked=checked):
         yield from page.objects
 
 
@@ -51,12 +53,14 @@ class Paged(Protocol):
     cursor: str | None
 
 
-def pages[P: Paged](client: Client, path: str, shape: type[P], query: dict[str, str]) -> Iterator[P]:
+def pages[P: Paged](
+    client: Client, path: str, shape: type[P], query: dict[str, str], headers: dict[str, str] | None = None
+) -> Iterator[P]:
     """All pages of a listing; empty parameters are omitted."""
     cursor: str | None = ""
     while cursor is not None:
         given = {name: value for name, value in {**query, "cursor": cursor}.items() if value}
-        page = decode(client.call("GET", path, query=given), shape)
+        page = decode(client.call("GET", path, query=given, headers=headers), shape)
         yield page
         cursor = page.cursor
 

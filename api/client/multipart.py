@@ -57,8 +57,18 @@ def put_file(
 ) -> dict[str, Any]:
     """Store a file: in parts if it is larger than LARGE_BYTES, else by one request of `client`."""
     if file.is_file() and file.stat().st_size > LARGE_BYTES:
-        return put_parts(access, file, target, meter, headers, options, note)
+        stored = put_parts(access, file, target, meter, headers, options, note)
+        if stored["resumed_parts"] and _is_unreadable(access, target):
+            note(f"the cluster has lost parts that were stored before, so {file} was stored again")
+            return put_parts(access, file, target, meter, headers, options, note)
+        return stored
     return objects.put_file(client, file, target, meter, headers)
+
+
+def _is_unreadable(access: Access, target: Name) -> bool:
+    with Client(access) as client, contextlib.suppress(Refused):  # a writer may lack the right to read
+        return "unreadable" in objects.stat(client, target, checked=True)
+    return False
 
 
 def put_parts(

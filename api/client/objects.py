@@ -20,6 +20,7 @@ from api.client.http import ATTEMPTS, Client, Response, decode
 from api.client.names import Name
 from api.client.paths import bucket_path, copy_headers, object_path, version_query
 from api.client.progress import Meter
+from api.http.content_check import CHECK_CONTENT
 from cluster.errors import Corrupt, Refused, Unavailable
 
 
@@ -192,9 +193,10 @@ def remove(client: Client, name: Name, *, bypass: bool = False) -> None:
     client.call("DELETE", object_path(name), query=version_query(name) | ({"bypass": "true"} if bypass else {})).body()
 
 
-def stat(client: Client, name: Name) -> dict[str, Any]:
-    """An object's metadata, or its bucket's if there is no key."""
+def stat(client: Client, name: Name, *, checked: bool = False) -> dict[str, Any]:
+    """An object's metadata, or its bucket's if there is no key. `checked` is as for a listing."""
     if not name.key:
         return decode(client.call("GET", bucket_path(name.bucket)), dict[str, Any])
     query = {"metadata": "", **version_query(name)}
-    return decode(client.call("GET", object_path(name), query=query), dict[str, Any])
+    headers = CHECK_CONTENT if checked else None
+    return decode(client.call("GET", object_path(name), query=query, headers=headers), dict[str, Any])

@@ -183,6 +183,11 @@ class Nodes:
         """
         return [node for node in self.up() if not self._is_silent(node)]
 
+    def is_settled(self) -> bool:
+        """Whether each daemon is either connected or silent, so that none is merely starting."""
+        is_known = all(node.connected or self._is_silent(node) for node in self._nodes.values())
+        return is_known and self._discovered.is_set()
+
     def node(self, disk_id: bytes) -> ChunkClient | None:
         """The node with that disk, up or not."""
         return self._nodes.get(disk_id)

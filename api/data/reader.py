@@ -21,6 +21,7 @@ from api.data.locations import Location, Locations
 from api.data.nodes import Nodes
 from api.data.pipe import filled
 from api.data.read_notes import ReadNotes
+from api.data.readability import Readability
 from api.data.replica_reader import Fault, ReadContext, ReplicaReader, Sink, read_hashes
 from api.data.segments import Pages, Segment
 from api.data.stripe_reader import StripeReader
@@ -51,6 +52,7 @@ class Reader:
 
     def __init__(self, nodes: Nodes, meta: Metadata, buffers: BufferPool, config: Config) -> None:
         self.notes = ReadNotes(nodes, config.timings)
+        self.readability = Readability(nodes, meta, config.limits.inline_bytes)
         self._nodes = nodes
         self._meta = meta
         self._buffers = buffers

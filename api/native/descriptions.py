@@ -109,7 +109,7 @@ def stored(written: Written) -> ObjectStored:
     )
 
 
-def entry(listed: ListedObject) -> ObjectEntry:
+def entry(listed: ListedObject, *, is_unreadable: bool) -> ObjectEntry:
     """An object in a listing."""
     return ObjectEntry(
         key=listed.key,
@@ -120,6 +120,7 @@ def entry(listed: ListedObject) -> ObjectEntry:
         created=iso_time(listed.created_ms),
         revision=listed.revision,
         storage_class=_unless_standard(listed.storage_class),
+        unreadable=is_unreadable or msgspec.UNSET,
     )
 
 

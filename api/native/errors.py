@@ -32,6 +32,7 @@ STATUS: dict[str, int] = {
     "InvalidRange": 416,
     "JobConflict": 409,
     "KeyExists": 409,
+    "ContentLost": 409,
     "KeyInUse": 409,
     "KeyTooLong": 400,
     "LevelTooLow": 501,

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from api.http.content_check import CHECK_CONTENT, checks_content
 from api.http.messages import Response
 from api.native import descriptions, schema
 from api.native.bodies import json_response
@@ -37,17 +38,19 @@ class ListingHandlers:
         self._listing = listing
         self._cursors = cursors
 
-    @described("list_objects", returns=schema.ObjectPage)
+    @described("list_objects", returns=schema.ObjectPage, headers=(*CHECK_CONTENT,))
     async def objects(self, request: NativeRequest) -> Response:
         """Current versions of objects."""
         page = self._page(request, "objects")
         found = await self._listing.page(
             request.bucket, page.prefix, page.delimiter, page.marker, page.limit, request.call
         )
+        unreadable: set[int] = set()
+        if checks_content(request.headers):
+            found, unreadable = await self._listing.checked_page(request.bucket, found, request.call)
         cursor = None if found.next_after is None else self._cursors.seal(page.scope, found.next_after)
-        return json_response(
-            200, schema.ObjectPage(list(map(descriptions.entry, found.objects)), found.prefixes, cursor)
-        )
+        entries = [descriptions.entry(one, is_unreadable=one.revision in unreadable) for one in found.objects]
+        return json_response(200, schema.ObjectPage(entries, found.prefixes, cursor))
 
     @described("list_versions", returns=schema.VersionPage)
     async def versions(self, request: NativeRequest) -> Response:

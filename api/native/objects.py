@@ -15,6 +15,7 @@ from api.http.conditions import (
     precondition_failed,
     range_applies,
 )
+from api.http.content_check import CHECK_CONTENT, checks_content
 from api.http.messages import Response
 from api.http.ranges import Span, begins_at, content_range, parse_range
 from api.http.storage_classes import class_headers, requested_class
@@ -106,7 +107,10 @@ class ObjectHandlers:
         return written_response(written)
 
     @described(
-        "get_object", returns=(bytes, schema.ObjectMetadata), status=(200, 206, 304), headers=("Range", *CONDITIONS)
+        "get_object",
+        returns=(bytes, schema.ObjectMetadata),
+        status=(200, 206, 304),
+        headers=("Range", *CONDITIONS, *CHECK_CONTENT),
     )
     async def get(self, request: NativeRequest) -> Response:
         """The bytes, or a range of them; with `?metadata` the metadata as JSON. Of the current version, or of
@@ -172,6 +176,8 @@ class ObjectHandlers:
         if is_hidden:
             lock = await visible_lock(self._authorizer, name, lock, call, context)
         described = descriptions.metadata(name.key, found, lock, is_hidden=is_hidden)
+        if checks_content(request.headers) and await self._objects.is_unreadable(found, name.key, call):
+            described.unreadable = True
         return json_response(200, described, ("etag", f'"{found.version.etag}"'), *_version_headers(found))
 
     @described("delete_object", headers=CONDITIONS)

@@ -31,6 +31,7 @@ class ObjectEntry(msgspec.Struct, kw_only=True):
     created: str
     revision: int | None = None
     storage_class: str | msgspec.UnsetType = msgspec.UNSET
+    unreadable: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class ObjectPage(msgspec.Struct):
@@ -82,6 +83,7 @@ class ObjectMetadata(msgspec.Struct):
     encryption: ObjectEncryption | msgspec.UnsetType = msgspec.UNSET
     replication: str | msgspec.UnsetType = msgspec.UNSET
     storage_class: str | msgspec.UnsetType = msgspec.UNSET
+    unreadable: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class VersionEntry(msgspec.Struct, kw_only=True):

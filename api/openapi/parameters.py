@@ -44,6 +44,7 @@ PARAMETERS: dict[str, tuple[str, str]] = {
     "X-Copy-Source": ("string", "`BUCKET/KEY` of an object to copy, in place of a body."),
     "X-Copy-Source-Range": ("string", "The range of the source to copy, such as `bytes=0-1023`."),
     "X-Copy-Source-Version": ("string", "The version of the source to copy."),
+    "trilith-check-content": ("boolean", "Mark the objects that the disks cannot serve now as `unreadable`."),
     "x-amz-confirm-remove-self-bucket-access": ("boolean", "Accept a policy that locks the caller out."),
     "x-amz-server-side-encryption": ("string", "`AES256` or `aws:kms`."),
     "x-amz-server-side-encryption-aws-kms-key-id": ("string", "The named key for `aws:kms`."),

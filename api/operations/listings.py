@@ -6,19 +6,28 @@ A page that ends early may be empty, as in Amazon S3.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from itertools import chain
+from itertools import chain, compress
 from typing import Any
 
 import msgspec
 
 from api.access.call import Call
+from api.data.readability import Readability
 from api.operations.commits import read
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Query
+from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Which
 from metaraft.protocol.queries.bucket_snapshots import DiffBucket, DiffFound
 from metaraft.protocol.queries.chunks import GetSpace
-from metaraft.protocol.queries.objects import ListObjects, ListVersions, ObjectsFound, VersionsFound
+from metaraft.protocol.queries.objects import (
+    ListedObject,
+    ListedVersion,
+    ListObjects,
+    ListVersions,
+    ObjectsFound,
+    VersionsFound,
+)
 from metaraft.protocol.queries.uploads import ListUploads, UploadsFound
 
 type _Found = ObjectsFound | VersionsFound | UploadsFound | DiffFound
@@ -39,7 +48,8 @@ def listing_until(now: float, call: Call) -> float:
 class Listing:
     """Operations that list objects, versions and multipart uploads."""
 
-    def __init__(self, meta: Metadata, clock: Callable[[], float]) -> None:
+    def __init__(self, meta: Metadata, clock: Callable[[], float], readability: Readability | None = None) -> None:
+        self._readability = readability
         self._meta = meta
         self._clock = clock
 
@@ -75,6 +85,37 @@ class Listing:
             call,
         )
         return VersionsFound(last.bucket, versions, prefixes, last.next_after)
+
+    async def checked_page(self, bucket: str, page: ObjectsFound, call: Call) -> tuple[ObjectsFound, set[int]]:
+        """As much of a page as could be checked in time, and the revisions of its objects that cannot be read."""
+        objects, unreadable = await self._check(bucket, page.objects, call)
+        if len(objects) < len(page.objects):
+            last = objects[-1].key
+            page = ObjectsFound(objects, tuple(one for one in page.prefixes if one < last), last, page.bucket)
+        return page, unreadable
+
+    async def checked_versions(self, bucket: str, page: VersionsFound, call: Call) -> tuple[VersionsFound, set[int]]:
+        """As `checked_page`."""
+        versions, unreadable = await self._check(bucket, page.versions, call)
+        if len(versions) < len(page.versions):
+            last = versions[-1]
+            prefixes = tuple(one for one in page.prefixes if one < last.key)
+            page = VersionsFound(page.bucket, versions, prefixes, (last.key, last.revision))
+        return page, unreadable
+
+    async def _check[E: ListedObject | ListedVersion](
+        self, bucket: str, entries: tuple[E, ...], call: Call
+    ) -> tuple[tuple[E, ...], set[int]]:
+        """Callers without a key get no check, because one request can cause thousands of seeks."""
+        if (readability := self._readability) is None or call.principal.kind == "anonymous":
+            return entries, set()
+
+        def name(one: ListedObject | ListedVersion) -> ObjectName | None:
+            which = Which(None if one.null else one.revision) if isinstance(one, ListedVersion) else None
+            return ObjectName(bucket, one.key, which) if readability.needs_disks(one.size, one.etag) else None
+
+        verdicts = await readability.unreadable([*map(name, entries)], call.deadline)
+        return entries[: len(verdicts)], {one.revision for one in compress(entries, verdicts)}
 
     async def uploads(
         self, bucket: str, prefix: str, delimiter: str, after_key: str, after_id: bytes, limit: int, call: Call

@@ -31,6 +31,7 @@ from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.classes import class_name
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.objects import Condition
+from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Assembled, ChecksumAlgorithm, DeleteMarker, Inline, PartHead, Version, Which
 from metaraft.protocol.queries.objects import GetObject, GetParts, ObjectFound
 
@@ -119,6 +120,12 @@ class Reads:
             if customer_key is not None:
                 raise
             return Unlocked(found, None, self._keys.shown(found.version.encryption))
+
+    async def is_unreadable(self, found: ObjectFound, key: str, call: Call) -> bool:
+        """Whether the disks cannot serve the version of `key` now."""
+        which = Which(None if found.version.null else found.version.revision)
+        name = ObjectName(found.alias or found.bucket.name, key, which)
+        return any(await self._reader.readability.unreadable([name], call.deadline))
 
     def content(self, found: ObjectFound, span: Span, call: Call, key: ObjectKey | None = None) -> bytes | Stream:
         """The bytes of a span, if the metadata has them inline; else a stream that verifies each block. An encrypted

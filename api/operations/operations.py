@@ -79,7 +79,7 @@ class Operations:
             Uploads(reads, objects, buckets, commits, keys, limits),
             UploadParts(meta, reads, objects, writer, commits, keys, limits),
             reads,
-            Listing(meta, clock),
+            Listing(meta, clock, reader.readability),
             Quotas(meta, buckets),
             Lifecycles(meta, buckets, day_s),
             Replications(meta, buckets),

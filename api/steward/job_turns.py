@@ -8,6 +8,7 @@ import time
 from contextlib import suppress
 
 from api.access.keyring import Keyring
+from api.data.readability import Readability
 from api.kms.object_keys import ObjectKeys
 from api.operations.access_control import build_access_control
 from api.operations.commits import maybe_commit
@@ -36,7 +37,8 @@ _log = get_logger("steward")
 class JobTurns:
     """Takes turns for a while. It does not notice that the root key is replaced."""
 
-    def __init__(self, config: Config, meta: AccessMetadata, sealer: Sealer) -> None:
+    def __init__(self, config: Config, meta: AccessMetadata, sealer: Sealer, readability: Readability) -> None:
+        self._readability = readability
         self._config = config
         self._meta = MetaCalls(meta, config.timings)
         self._sealer = sealer
@@ -107,5 +109,5 @@ class JobTurns:
             except Refused:  # a host without an API; only temporary credentials that root has made need its secret
                 root_key = Credentials(root, random_credentials().secret_key)
             keyring, keys, authorizer = build_access_control(meta, self._sealer, root_key, Regions(config.s3.region).of)
-            self._deciders[root] = keyring, Batches(meta, authorizer, ObjectKeys(meta, keys))
+            self._deciders[root] = keyring, Batches(meta, authorizer, ObjectKeys(meta, keys), self._readability)
         return self._deciders[root]

@@ -4,6 +4,7 @@ from functools import partial
 
 import trio
 
+from api.data.readability import Readability
 from api.operations.jobs.running import running_jobs
 from api.workers.worker import Worker
 from cluster.config import Config
@@ -15,17 +16,17 @@ POLL_S = 1.0
 """How often the steward looks for new jobs, and tries those that wait (chosen: a person waits for the job)."""
 
 
-def jobs_worker(config: Config, meta: AccessMetadata, sealer: Sealer, epoch: int) -> Worker:
-    return Worker("bucket_jobs", partial(_step, config, meta, sealer, epoch), POLL_S)
+def jobs_worker(config: Config, meta: AccessMetadata, sealer: Sealer, readability: Readability, epoch: int) -> Worker:
+    return Worker("bucket_jobs", partial(_step, config, meta, sealer, readability, epoch), POLL_S)
 
 
-async def _step(config: Config, meta: AccessMetadata, sealer: Sealer, epoch: int) -> float:
+async def _step(config: Config, meta: AccessMetadata, sealer: Sealer, readability: Readability, epoch: int) -> float:
     until = trio.current_time() + POLL_S
     jobs = [*await running_jobs(MetaCalls(meta, config.timings))]
     if jobs:
         from api.steward.job_turns import JobTurns  # imported late: most stewards never need access control
 
-        turns = JobTurns(config, meta, sealer)
+        turns = JobTurns(config, meta, sealer, readability)
         while jobs := [job for job in jobs if await turns.turn(job, epoch)]:
             if trio.current_time() >= until:
                 break

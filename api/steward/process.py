@@ -89,7 +89,7 @@ async def run_steward(
     replication = partial(replication_worker, config, meta, Reads(meta, reader, object_keys), keys.sealer)
     content = StoredContent(reader, writer, buffers, object_keys, config.timings)
     rewriting = partial(rewriting_worker, meta, nodes, content, config)
-    for_clients = partial(jobs_worker, config, meta, keys.sealer)
+    for_clients = partial(jobs_worker, config, meta, keys.sealer, reader.readability)
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
         await nursery.start(HostSync(config, meta, me).run, nodes.workers)

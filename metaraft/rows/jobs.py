@@ -80,8 +80,9 @@ def page_of(scope: Scope, source: View, target: View, after: str) -> Page:
         unchanged, after = unchanged + is_equal, key
         if pair is not None:
             pieces += _pieces(pair.source)
-            pairs.append(Pair(key, _bare(pair.source), _bare(pair.target)))
-            if (size := size + len(_encode(pairs[-1]))) > PAGE_BYTES_MAX:
+            fields = key, _bare(pair.source), _bare(pair.target)
+            pairs.append(Pair(*fields, unchanged))
+            if (size := size + len(_encode(fields))) > PAGE_BYTES_MAX:
                 return Page(tuple(pairs), unchanged, after)
     return Page(tuple(pairs), unchanged, None)
 

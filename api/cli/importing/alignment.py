@@ -4,7 +4,7 @@ After an import, a key has the source's versions in the source's order. An impor
 that came from elsewhere. It owns only the versions that are recorded as its copies (`copied`).
 
 The record may be missing after a kill or on another host. A version then counts as a copy if it has the same size, ETag
-and position as the source's version.
+and position as the source's version. A version that this cluster cannot read never counts as a copy.
 """
 
 from collections.abc import Mapping
@@ -57,22 +57,24 @@ def compare(source: Versions, target: Versions, copied: Mapping[str, str], *, ve
     stale: list[Version] = []
     foreign: list[Version] = []
     found: list[tuple[str, str]] = []
-    is_last_foreign = False
+    is_last_foreign = follows_loss = False
     for version in target:
         mark = mark_of_copy(version.version_id, version.etag)
         known = copied.get(mark)
         wanted = source[matched] if matched < len(source) else None
         is_last_foreign = False
-        if wanted is not None and known == mark_of_source(wanted) and wanted.size == version.size:
+        counts, follows_loss = not version.unreadable, follows_loss or version.unreadable
+        if counts and wanted is not None and known == mark_of_source(wanted) and wanted.size == version.size:
             matched += 1
-        elif wanted is not None and known is None and _is_copy(wanted, version, versioned=versioned):
+        elif counts and wanted is not None and known is None and _is_copy(wanted, version, versioned=versioned):
             found.append((mark, mark_of_source(wanted)))
             matched += 1
         elif known is not None:
             stale.append(version)
         else:
             foreign.append(version)
-            is_last_foreign = not _has_same_content(wanted, version)
+            expected = source[matched:] if follows_loss else source[matched : matched + 1]
+            is_last_foreign = not any(_has_same_content(one, version) for one in expected)
     missing = source[matched:]
     return Difference(missing, tuple(stale), tuple(foreign), tuple(found), is_last_foreign and bool(missing))
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from api.cli.importing.alignment import Difference, compare, mark_of_copy, mark_of_source, version_id_in
 from api.cli.importing.inventory import UNLISTED, Inventory
-from api.cli.importing.listing import NULL, Version, Versions, versions_of
+from api.cli.importing.listing import NULL, Version, Versions, list_copies, versions_of
 from api.cli.importing.locks import copy_lock
 from api.cli.importing.metadata import copy_tags
 from api.cli.importing.record import Record
@@ -67,7 +67,7 @@ class KeyCopier:
         is_unlisted = any(version.version_id == UNLISTED for version in source)
 
         def attempt(is_repeated: bool) -> None:
-            here = versions_of(stores.target, bucket, key) if is_repeated else target
+            here = versions_of(stores.target, bucket, key, list_copies) if is_repeated else target
             copies = self.record.copies(bucket, key) if here else {}
             difference = compare(source, here, copies, versioned=self.inventory.versioned)
             there = source
@@ -162,6 +162,8 @@ class KeyCopier:
             if original not in listed and self.inventory.head(stores.source, key, original) is not None:
                 raise Corrupt("BadListing", f"the source has the version {original}, but does not list it")
             is_replaced = bool(difference.missing) and not self.inventory.versioned
+            if is_replaced and version.unreadable:
+                continue  # the new copy may have the same record
             if not self.deletes:
                 if not is_replaced:
                     self.report.add_outdated()

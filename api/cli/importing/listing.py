@@ -10,6 +10,7 @@ from xml.etree import ElementTree
 
 from api.client.http import ATTEMPTS, status_of
 from api.client.s3 import S3Client, path_of
+from api.http.content_check import CHECK_CONTENT
 from api.http.timestamps import parse_iso_ms
 from cluster.errors import Corrupt, Refused, Unavailable
 
@@ -23,7 +24,8 @@ PAGE_KEYS = 1000
 class Version:
     """A version of an object, or a delete marker, which has neither size nor ETag.
 
-    `listed_etag` is the ETag of the listing, and is set when HEAD has replaced `etag`.
+    `listed_etag` is the ETag of the listing, and is set when HEAD has replaced `etag`. Only `list_copies` finds
+    that a version is `unreadable`.
     """
 
     key: str
@@ -33,6 +35,7 @@ class Version:
     size: int = 0
     marker: bool = False
     listed_etag: str | None = None
+    unreadable: bool = False
 
     @property
     def modified_s(self) -> float:
@@ -49,6 +52,11 @@ def list_versions(client: S3Client, bucket: str, prefix: str = "") -> Iterator[V
     return _pages(client, bucket, {"versions": ""}, prefix)
 
 
+def list_copies(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Version]:
+    """As `list_versions`, for this cluster, which also says what it cannot read."""
+    return _pages(client, bucket, {"versions": ""}, prefix, CHECK_CONTENT)
+
+
 def list_objects(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Version]:
     """ListObjectsV2, in the store's order. Raises Corrupt (BadListing) and the errors of the store."""
     return _pages(client, bucket, {"list-type": "2"}, prefix)
@@ -58,7 +66,7 @@ def keys(client: S3Client, bucket: str, prefix: str = "") -> Iterator[tuple[str,
     """Yield each key with its versions, sorted by UTF-8 bytes. Raises Corrupt (BadListing) if the store lists keys in
     another order, because keys would then seem to be missing."""
     last: str | None = None
-    for key, found in groupby(list_versions(client, bucket, prefix), lambda version: version.key):
+    for key, found in groupby(list_copies(client, bucket, prefix), lambda version: version.key):
         if last is not None and key <= last:
             raise Corrupt("BadListing", f"{bucket} lists the key {key!r} after {last!r}")
         last = key
@@ -98,11 +106,13 @@ def head(client: S3Client, bucket: str, key: str, version_id: str | None = None)
     return Version(key, version_id or header("x-amz-version-id") or NULL, modified, etag, int(size))
 
 
-def _pages(client: S3Client, bucket: str, kind: dict[str, str], prefix: str) -> Iterator[Version]:
+def _pages(
+    client: S3Client, bucket: str, kind: dict[str, str], prefix: str, headers: dict[str, str] | None = None
+) -> Iterator[Version]:
     query = {"encoding-type": "url", "max-keys": str(PAGE_KEYS), **kind} | ({"prefix": prefix} if prefix else {})
     markers: dict[str, str] = {}
     while True:
-        page = _parse(_read_page(client, bucket, query | markers))
+        page = _parse(_read_page(client, bucket, query | markers, headers))
         namespace = page.tag[: page.tag.rfind("}") + 1]
         decode = unquote_plus if page.findtext(f"{namespace}EncodingType") == "url" else str
         kinds = {f"{namespace}{name}" for name in ("Version", "DeleteMarker", "Contents")}
@@ -139,15 +149,15 @@ def _interleaved(entries: list[Version], latest: set[Version]) -> Iterator[Versi
         yield from heapq.merge(*kinds, key=lambda entry: (entry in latest, entry.modified_s), reverse=True)
 
 
-def _read_page(client: S3Client, bucket: str, query: dict[str, str]) -> bytes:
+def _read_page(client: S3Client, bucket: str, query: dict[str, str], headers: dict[str, str] | None) -> bytes:
     """The client repeats a request that fails, but not one whose body breaks."""
     for _ in range(ATTEMPTS - 1):
-        response = client.call("GET", path_of(bucket), query=query)
+        response = client.call("GET", path_of(bucket), query=query, headers=headers)
         try:
             return response.body()
         except Unavailable:
             client.close()
-    return client.call("GET", path_of(bucket), query=query).body()
+    return client.call("GET", path_of(bucket), query=query, headers=headers).body()
 
 
 def _parse(raw: bytes) -> ElementTree.Element:
@@ -172,4 +182,5 @@ def _version(node: ElementTree.Element, namespace: str, decode: Callable[[str], 
         (text(f"{namespace}ETag") or "").strip('"'),
         int(size),
         node.tag.endswith("DeleteMarker"),
+        unreadable=text(f"{namespace}Unreadable") == "true",
     )

@@ -269,10 +269,11 @@ def _require_folder(folder: Path, *, exists: bool = False) -> None:
             raise Refused("NotAFolder", f"{path} is neither a folder nor a link to one; move it, or mount its disk")
 
 
-def keys_of_files(client: Client, name: names.Name) -> Iterator[ObjectEntry]:
+def keys_of_files(client: Client, name: names.Name, *, checked: bool = False) -> Iterator[ObjectEntry]:
     """Yield the objects that can be files. This skips the empty objects whose keys end with a slash, which some
     programs store for folders."""
-    return (entry for entry in listings.keys(client, name) if entry.size or not entry.key.endswith("/"))
+    entries = listings.keys(client, name, checked=checked)
+    return (entry for entry in entries if entry.size or not entry.key.endswith("/"))
 
 
 def require_objects_below(client: Client, prefix: names.Name) -> None:

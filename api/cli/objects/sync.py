@@ -9,6 +9,8 @@ A file and an object of the same size count as equal, without being read, in two
 Otherwise, and always with --checksum, the checksums are compared. A file that is older than its object may still differ
 from the object: a file restored from a backup is an example. Nothing is deleted until all transfers have succeeded.
 
+An upload also stores each file whose object the cluster cannot read.
+
 A path that is neither a file nor a folder, such as a link to a folder or a broken link, has unknown content. So
 --delete keeps that path, and all objects at and below its name.
 """
@@ -145,7 +147,7 @@ def upload(
     access: Access, client: Client, folder: Path, target: Name, options: Options, result: Result, progress: Meter
 ) -> None:
     """Store the new and changed files of a folder, and note them in `result`."""
-    there = _objects_below(client, target)
+    there = _objects_below(client, target, checked=True)
     files, left_out = files_below(folder, target, result.skipped)
     if options.delete and not files and not result.skipped.errors and there:
         raise Refused(
@@ -194,7 +196,7 @@ def _is_uploaded(
     client: Client, bucket: str, entry: ObjectEntry, file: Path, options: Options, equal: EqualFiles
 ) -> bool:
     facts = file.stat()
-    if facts.st_size != entry.size:
+    if entry.unreadable is True or facts.st_size != entry.size:
         return False
     if not options.checksum and _has_time(facts, _created_s(entry)):
         return True
@@ -261,9 +263,9 @@ def _delete_files(folder: Path, kept: list[Path], options: Options, result: Resu
             root.rmdir()
 
 
-def _objects_below(client: Client, target: Name) -> dict[str, ObjectEntry]:
+def _objects_below(client: Client, target: Name, *, checked: bool = False) -> dict[str, ObjectEntry]:
     below = Name(target.bucket, names.as_folder(target.key))
-    return {entry.key: entry for entry in keys_of_files(client, below)}
+    return {entry.key: entry for entry in keys_of_files(client, below, checked=checked)}
 
 
 def _created_s(entry: ObjectEntry) -> float:

@@ -6,6 +6,9 @@ delete. The plan of a job and the job itself both come from here, so they agree.
 
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import compress
+
+from msgspec.structs import replace
 
 from api.access.authorizer import Authorizer
 from api.access.encryption import upload_facts
@@ -13,23 +16,35 @@ from api.access.policies.acl import acl_facts, canned_acl
 from api.access.policies.decision import Bucket as Rules
 from api.access.policies.public_access import blocks_acl
 from api.access.principal import Context, Facts, denied, tag_facts
+from api.data.readability import Readability
 from api.kms.object_keys import ObjectKeys
 from api.operations.commits import read
 from api.operations.jobs.actors import Acting
 from api.operations.names import decode_key
-from cluster.errors import Refused, suppress_refused
+from cluster.errors import Refused, Unavailable, suppress_refused
 from metaraft.protocol.bucket_snapshots import Point
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.jobs import Scope, Skip, Step
 from metaraft.protocol.model import Version
-from metaraft.protocol.queries.jobs import ListPairs, Pair
+from metaraft.protocol.queries.jobs import ListPairs, Pair, PairsFound
 
 _OF_ONE_KEY = frozenset(
-    {"AccessDenied", "InvalidKey", "KeyTooLong", "KeyExists", "NamedKeyDisabled", "NoSuchNamedKey", "NoSuchKey"}
+    {
+        "AccessDenied",
+        "InvalidKey",
+        "KeyTooLong",
+        "KeyExists",
+        "NamedKeyDisabled",
+        "NoSuchNamedKey",
+        "NoSuchKey",
+        "ContentLost",
+    }
 )
 """Refusals after which a job goes on with the next key."""
+
+_LOST = "the disks that respond do not have the content, so nothing was changed; `trilith check` names what is lost"
 
 
 @dataclass(slots=True)
@@ -52,7 +67,8 @@ class Batch:
 class Batches:
     """Decides batches. Methods raise Unavailable, and Refused if the whole job cannot go on."""
 
-    def __init__(self, meta: Metadata, authorizer: Authorizer, keys: ObjectKeys) -> None:
+    def __init__(self, meta: Metadata, authorizer: Authorizer, keys: ObjectKeys, readability: Readability) -> None:
+        self._readability = readability
         self._meta = meta
         self._authorizer = authorizer
         self._keys = keys
@@ -80,8 +96,10 @@ class Batches:
         """The batch behind the key `after`. A commit by the same call has no effect if access rules have changed, and
         its steps have none if their versions have. Without `has_target`, only the source is authorized."""
         call = acting.call
-        found = await read(self._meta, ListPairs(scope, base, after), call)
+        query = ListPairs(scope, base, after)
+        found = await read(self._meta, query, call)
         await self.require_listing(found.source, scope.prefix, acting)
+        found, unreadable = await self._examined(scope, found, acting)
         batch = Batch(found.until, found.unchanged)
         for pair in found.pairs:
             if pair.source is None and scope.keeps_new:
@@ -92,6 +110,8 @@ class Batches:
                     await self._require_source(scope, ObjectName(found.source, pair.key), pair.source, acting)
                 if has_target:
                     await self._require_target(scope, pair, acting)
+                if pair.key in unreadable:
+                    raise Refused("ContentLost", _LOST)
             except Refused as error:
                 if error.code not in _OF_ONE_KEY:
                     raise
@@ -101,6 +121,27 @@ class Batches:
                 batch.plain += scope.leaves_plain(pair.source, found.target)
         call.authority.forget_objects()
         return batch
+
+    async def _examined(self, scope: Scope, found: PairsFound, acting: Acting) -> tuple[PairsFound, set[str]]:
+        """As much of a page as could be examined in time, and its keys whose sources cannot be read. A clone, and a
+        rename to a free name, leave each object as readable as it is, so their sources are not examined."""
+        readability = self._readability
+
+        def name(pair: Pair) -> ObjectName | None:
+            if pair.source is None or (pair.target is None and scope.kind != "restore"):
+                return None
+            needs_disks = readability.needs_disks(pair.source.size, pair.source.etag)
+            return ObjectName(found.source, pair.key) if needs_disks else None
+
+        was_settled = readability.nodes.is_settled()
+        verdicts = await readability.unreadable([*map(name, found.pairs)], acting.call.deadline)
+        if any(verdicts) and not (was_settled and readability.nodes.is_settled()):
+            raise Unavailable("NoCopyReached", "the disks that have some of the objects do not respond yet")
+        unreadable = {pair.key for pair in compress(found.pairs, verdicts)}
+        if len(verdicts) < len(found.pairs):
+            pairs = found.pairs[: len(verdicts)]
+            found = replace(found, pairs=pairs, unchanged=pairs[-1].unchanged, until=pairs[-1].key)
+        return found, unreadable
 
     async def _require_source(self, scope: Scope, name: ObjectName, version: Version, acting: Acting) -> None:
         call, context = acting

@@ -6,6 +6,7 @@ from api.access.call import Call
 from api.access.keyring import Keyring
 from api.access.policies.actions import READ_SNAPSHOTS
 from api.access.principal import denied
+from api.data.readability import Readability
 from api.http.messages import Notes
 from api.kms.object_keys import ObjectKeys
 from api.operations.commits import commit, read
@@ -28,12 +29,14 @@ _ATOMIC_ATTEMPTS = 3
 class Jobs:
     """Operations on jobs. Each authorizes its caller, and raises Refused (AccessDenied, NoSuchBucket, LevelTooLow)."""
 
-    def __init__(self, meta: AccessMetadata, access: BucketAccess, keyring: Keyring, keys: ObjectKeys) -> None:
+    def __init__(
+        self, meta: AccessMetadata, access: BucketAccess, keyring: Keyring, keys: ObjectKeys, readability: Readability
+    ) -> None:
         self._meta = meta
         self._access = access
         self._authorizer = access.authorizer
         self._keyring = keyring
-        self._batches = Batches(meta, access.authorizer, keys)
+        self._batches = Batches(meta, access.authorizer, keys, readability)
 
     async def require_source(self, bucket: str, prefix: str, acting: Acting, *, reads_snapshots: bool) -> None:
         """Raises Refused unless the caller may learn which keys and points a job could read."""

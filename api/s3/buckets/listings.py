@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from api.access.call import Call
+from api.http.content_check import checks_content
 from api.http.messages import Response
 from api.http.version_ids import parse_version
 from api.operations.buckets import Buckets
@@ -85,12 +86,14 @@ class ListingHandlers:
         if parameters.limit == 0:
             found = VersionsFound((await self.buckets.find(request.bucket, call)).bucket, (), (), None)
         else:
-            found = _without_last_null(
-                await self.listing.versions(
-                    request.bucket, parameters.prefix, parameters.delimiter, key_marker, which, parameters.limit, call
-                )
+            found = await self.listing.versions(
+                request.bucket, parameters.prefix, parameters.delimiter, key_marker, which, parameters.limit, call
             )
-        return xml_response(listing_xml.versions(request, parameters, key_marker, version_marker, found))
+        unreadable: set[int] = set()
+        if checks_content(request.headers):
+            found, unreadable = await self.listing.checked_versions(request.bucket, found, call)
+        found = _without_last_null(found)
+        return xml_response(listing_xml.versions(request, parameters, key_marker, version_marker, found, unreadable))
 
     async def uploads(self, request: S3Request) -> Response:
         """ListMultipartUploads: uploads after one upload of a key, or after all uploads of it."""

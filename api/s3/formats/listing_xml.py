@@ -63,9 +63,14 @@ def objects_v2(request: S3Request, parameters: ListParameters, page: ObjectsFoun
 
 
 def versions(
-    request: S3Request, parameters: ListParameters, key_marker: str, version_marker: str, found: VersionsFound
+    request: S3Request,
+    parameters: ListParameters,
+    key_marker: str,
+    version_marker: str,
+    found: VersionsFound,
+    unreadable: set[int],
 ) -> bytes:
-    """`ListVersionsResult`."""
+    """`ListVersionsResult`. The versions with the `unreadable` revisions get an element that S3 lacks."""
     owner = _owner_cache(request.call.principal)
     restore = _restores(request)
     next_markers = ""
@@ -82,7 +87,7 @@ def versions(
         xml.element("VersionIdMarker", version_marker),
         next_markers,
         _bounds(parameters, "MaxKeys", truncated=found.next_after is not None),
-        *[_version(parameters, listed, owner(listed.owner), restore) for listed in found.versions],
+        *[_version(parameters, listed, owner(listed.owner), restore, unreadable) for listed in found.versions],
         _common_prefixes(parameters, found.prefixes),
     ]
     return xml.document("ListVersionsResult", inner)
@@ -187,7 +192,9 @@ def _objects(
     )
 
 
-def _version(parameters: ListParameters, listed: ListedVersion, owner: str, restore: Callable[[int], str]) -> str:
+def _version(
+    parameters: ListParameters, listed: ListedVersion, owner: str, restore: Callable[[int], str], unreadable: set[int]
+) -> str:
     """Its time has milliseconds: rclone names versions by it, and confuses those with the same."""
     common = (
         f"<Key>{parameters.text(listed.key)}</Key><VersionId>{version_id(listed.revision, listed.null)}</VersionId>"
@@ -195,10 +202,11 @@ def _version(parameters: ListParameters, listed: ListedVersion, owner: str, rest
     )
     if listed.delete_marker:
         return f"<DeleteMarker>{common}{owner}</DeleteMarker>"
+    verdict = "<Unreadable>true</Unreadable>" if listed.revision in unreadable else ""
     return (
         f"<Version>{common}<ETag>&quot;{listed.etag}&quot;</ETag>{_checksum(listed.checksums)}"
         f"<Size>{listed.size}</Size>{owner}{_CLASSES[listed.storage_class]}"
-        f"{restore(listed.restored_until_ms)}</Version>"
+        f"{restore(listed.restored_until_ms)}{verdict}</Version>"
     )
 
 

@@ -20,6 +20,7 @@ from api.http.conditions import (
     precondition_failed,
     range_applies,
 )
+from api.http.content_check import UNREADABLE, checks_content
 from api.http.messages import Response
 from api.http.ranges import Span, begins_at, content_range, parse_range
 from api.http.storage_classes import class_headers
@@ -100,6 +101,8 @@ class DownloadHandlers:
             status, length = 206, span.stop - span.start
             headers.append(("content-range", content_range(span, size)))
         if head:
+            if checks_content(request.headers) and await self.objects.is_unreadable(found, request.key, request.call):
+                headers.append((UNREADABLE, "true"))
             return Response(status, tuple(headers), b"", None, length)
         content = self.objects.content(found, span or Span(0, size), request.call, unlocked.key)
         if isinstance(content, bytes):

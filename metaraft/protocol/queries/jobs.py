@@ -23,11 +23,13 @@ class ListJobs(Query[JobsFound], frozen=True, tag="list_jobs"):
 
 
 class Pair(msgspec.Struct, frozen=True, array_like=True):
-    """A key of the source whose target differs. The versions lack their content and metadata; None is no object."""
+    """A key of the source whose target differs. The versions lack their content and metadata; None is no object.
+    `unchanged` counts the equal keys of its page before it."""
 
     key: str
     source: Version | None
     target: Version | None
+    unchanged: int = 0
 
     @property
     def size(self) -> int:

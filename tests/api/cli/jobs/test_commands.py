@@ -2,35 +2,8 @@
 
 import json
 import shlex
-from contextlib import asynccontextmanager
 
-import trio
-
-from api.cli.jobs import following
-from metaraft.rows import jobs
-from tests.api.cli.served import commands
-from tests.api.native.jobs.site import Site
-
-
-@asynccontextmanager
-async def with_steward(monkeypatch):
-    """The command and the site, with batches of two keys."""
-    monkeypatch.setattr(jobs, "STEPS_MAX", 2)
-    monkeypatch.setattr(following, "POLL_S", 0.01)
-    async with commands() as (trilith, cluster), trio.open_nursery() as nursery:
-        site = Site(cluster)
-        site.steward = trio.Lock()
-
-        async def steward():
-            while True:
-                async with site.steward:
-                    await site.turn()
-                await trio.sleep(0.02)
-
-        nursery.start_soon(steward)
-        await trilith("bucket", "add", "photos")
-        yield trilith, site
-        nursery.cancel_scope.cancel()
+from tests.api.cli.jobs.running import with_steward
 
 
 async def test_a_restore_shows_its_plan_asks_and_prints_how_to_undo_it(monkeypatch):

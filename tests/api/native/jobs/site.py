@@ -46,7 +46,8 @@ class Site:
         return {key: (await self.cluster.get(f"{bucket}/objects/{key}")).body for key in keys}
 
     def new_steward(self):
-        return JobTurns(self.cluster.config, self.cluster.apps.meta, self.cluster.apps.sealer)
+        apps = self.cluster.apps
+        return JobTurns(self.cluster.config, apps.meta, apps.sealer, apps.reader.readability)
 
     async def turn(self, turns=None):
         """One batch of each job, by default by a new steward. Returns whether any can go on."""

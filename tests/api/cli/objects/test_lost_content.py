@@ -1,0 +1,120 @@
+"""No command takes an object that the cluster cannot read for a good one."""
+
+import json
+
+import pytest
+
+from api.client import multipart
+from api.client.s3 import S3Client
+from api.data import readability
+from api.http.content_check import CHECK_CONTENT, UNREADABLE
+from tests.api.cli.importing.between_clusters import _environment, in_thread, run  # noqa: F401 - a fixture
+from tests.api.cli.jobs.running import with_steward
+from tests.api.cli.served import commands
+from tests.api.served_cluster import served
+from tests.api.whole_cluster import running_cluster
+from tests.polling import until
+from tests.seeded import random_bytes
+
+OLD, NEW = random_bytes(5000), random_bytes(6000)
+
+
+def files_of(cluster, disk="*"):
+    return sorted(file for file in cluster.config.path(".").glob(f"chunk-{disk}/**/*") if len(file.name) >= 60)
+
+
+async def lose(cluster, count):
+    """Delete all chunk files, when there are so many."""
+    for file in await until(lambda: files_of(cluster), lambda files: len(files) == count):
+        file.unlink()
+
+
+async def unreadable(cluster):
+    found, query = [], ""
+    while True:
+        page = (await cluster.call("GET", f"/objects{query}", headers=CHECK_CONTENT)).json
+        found += [one["key"] for one in page["objects"] if one.get("unreadable")]
+        if page["cursor"] is None:
+            return found
+        query = f"?cursor={page['cursor']}"
+
+
+@pytest.mark.parametrize("command", [("sync",), ("put", "-r")])
+@pytest.mark.parametrize("in_parts", [False, True])
+async def test_an_upload_heals_what_is_lost(command, in_parts, tmp_path, monkeypatch):
+    monkeypatch.setattr(multipart, "LARGE_BYTES", 0 if in_parts else 1 << 20)
+    folder = tmp_path / "copy"
+    folder.mkdir()
+    (folder / "a").write_bytes(OLD)
+    async with commands() as (trilith, cluster):
+
+        async def is_unchanged():
+            return bool(json.loads((await trilith(*command, str(folder), "default", "--json")).stdout)["unchanged"])
+
+        assert not await is_unchanged()
+        (folder / "a").unlink()
+        await trilith("sync", "s3://default", str(folder))  # gives the file the object's time
+        await lose(cluster, 3)
+        assert not await is_unchanged()
+        assert (await cluster.get("/objects/a")).body == OLD
+        assert await is_unchanged()
+
+
+@pytest.mark.parametrize(("scheme", "spare"), [({"copies": 3}, 2), ({"coded": "2+1"}, 1)])
+async def test_an_object_is_unreadable_when_too_few_of_its_disks_respond(scheme, spare):
+    async with running_cluster() as cluster:
+        await cluster.put("/buckets/default/copies", json.dumps(scheme).encode())
+        await cluster.put("/objects/a", random_bytes(1 << 20))
+        await cluster.wait_for_copies("a", 3)
+        for number in range(1, spare + 2):
+            assert await unreadable(cluster) == []
+            await cluster.stop(f"chunk-{number}")
+        assert await unreadable(cluster) == ["a"]
+        assert (await cluster.call("GET", "/objects/a?metadata", headers=CHECK_CONTENT)).json["unreadable"]
+
+
+@pytest.fixture
+def _slow_disks(monkeypatch):
+    monkeypatch.setattr(readability, "_AT_ONCE", 1)
+    monkeypatch.setattr(readability, "_BEGIN_SHARE", -1)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("_slow_disks")
+async def test_no_job_replaces_a_readable_object_by_a_lost_one(monkeypatch):
+    async with with_steward(monkeypatch) as (trilith, site):
+        cluster = site.cluster
+        for key, data in {"a": OLD, "b": b"equal", "c": b"then", "from/x": OLD}.items():
+            await cluster.put(f"/objects/{key}", data)
+            await cluster.wait_for_copies(key, 3)
+        await cluster.call("POST", "/buckets/default/snapshots", b'{"label": "good"}')
+        await lose(cluster, 3)
+        assert await unreadable(cluster) == ["a", "from/x"]
+        for key in ("a", "c", "to/x"):
+            await cluster.put(f"/objects/{key}", NEW)
+        restore = ("bucket", "restore", "default", "--to", "good", "--keep-new")
+        assert "a: ContentLost" in (await trilith(*restore, "--plan")).stdout
+        done = await trilith(*restore, "--yes", code=8)
+        assert "a: ContentLost" in done.stderr
+        assert "1 replaced (4 B), 1 kept, 2 unchanged, 1 skipped" in done.stdout
+        assert "ContentLost" in (await trilith("mv", "-r", "--overwrite", "default/from", "default/to", code=1)).stderr
+        assert [(await cluster.get(f"/objects/{key}")).body for key in ("a", "c", "to/x")] == [NEW, b"then", NEW]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("_slow_disks")
+@pytest.mark.parametrize(("versioned", "options"), [(False, ["--delete"]), (True, [])])
+async def test_an_import_copies_again_what_is_lost(versioned, options):
+    async with running_cluster() as one, running_cluster() as other, served(one) as source, served(other) as target:
+        if versioned:
+            await one.put("/buckets/default/versioning", b'{"versioning": "enabled"}')
+        for key, data in {"a": OLD, "b": NEW}.items():
+            await one.put(f"/objects/{key}", data)
+        assert (await in_thread(run, source, target, "default")).exit_code == 0
+        await lose(other, 6)
+        with S3Client(target) as client:
+            head = await in_thread(lambda: client.call("HEAD", "/default/a", headers=CHECK_CONTENT))
+        assert head.headers[UNREADABLE] == "true"
+        done = await in_thread(run, source, target, "default", *options)
+        assert done.exit_code == 0, done.output
+        assert [(await other.get(f"/objects/{key}")).body for key in "ab"] == [OLD, NEW]
