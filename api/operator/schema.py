@@ -362,6 +362,7 @@ class StatusFacts(msgspec.Struct):
     `crowded` counts the chunks that are known to have several replicas on one host or drive. `wrong_zones` names the
     disks whose zones allow that. `capacity` is that of the disks that respond.
     `usable_bytes` estimates how many more bytes of objects fit with the default number of `copies`; None means unknown.
+    `bucket_copies` has each number of replicas that a bucket keeps, also of the small objects of coded buckets.
     `protection` is None while the metadata is unavailable.
 
     `notes` say what an operator should know although it does not affect the state. `clock_unconfirmed_s` is
@@ -397,6 +398,7 @@ class StatusFacts(msgspec.Struct):
     usable_bytes: int | None = None
     notifications: list[NotificationFacts] = []
     codings: list[CodingFacts] = []
+    bucket_copies: list[int] = []
     classes: list[ClassFacts] = []
     rewrites: list[RewriteFacts] | None = None
     past: PastFacts | None = None

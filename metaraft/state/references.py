@@ -26,7 +26,7 @@ from metaraft.rows.schema import (
 from metaraft.state.counters import Counters
 
 SHARED_CHECKED_MAX = 4096
-"""References of a copy whose holders are checked (chosen): 32 GiB in full chunks. S3 copies at most 5 GiB at once."""
+"""References of a copy whose holders are checked at level 3: 32 GiB in full chunks."""
 
 _STRIPE_COST = 6
 """A stripe counts as so many of these references, so that 5 GiB of full stripes are still checked."""
@@ -157,7 +157,7 @@ def check_shared(counters: Counters, bucket: Bucket, parts: Iterable[Part]) -> F
     """The refusal NotDurable if a copy in `bucket` must not share the chunks of these parts, because the loss of one
     zone would destroy it. The caller then stores the bytes anew.
 
-    Only the first `SHARED_CHECKED_MAX` references are checked, which bounds the time to apply the command.
+    From level 4 on all references are checked, so the time grows with the size of the object.
     """
     if counters.state.level < ZONES_LEVEL or bucket.scheme.disks == 1:
         return None
@@ -175,7 +175,7 @@ def check_shared(counters: Counters, bucket: Bucket, parts: Iterable[Part]) -> F
             survives = counters.zones.survives(chunk.holders)
         if not survives:
             return refused("NotDurable", f"chunk {chunk_id.hex()} of the source would not survive the loss of a zone")
-        if left <= 0:
+        if left <= 0 and counters.state.level < 4:
             break
     return None
 

@@ -14,10 +14,11 @@ from cluster.node_keys.registry import Registry
 from cluster.ports import host_of
 from metaraft.protocol.addresses import dial_address, with_members
 from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.classes import shortage
 from metaraft.protocol.client import MetaClient, Metadata
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.messages import Method, decode_members
-from metaraft.protocol.model import SpaceInfo
+from metaraft.protocol.model import Disk, Scheme, SpaceInfo
 
 _MEMBERSHIP_S = 5.0
 """Timeout of a request for the membership (chosen)."""
@@ -115,6 +116,19 @@ def find_lost(host: str, members: Collection[MemberPlace], info: SpaceInfo, stat
             f"{', '.join(responding)} of {host} still respond; a host is replaced after `trilith down` or its loss",
         )
     return lost
+
+
+def weakened_by(
+    lost: LostHost, zone: str, count: int, disks: Collection[Disk], buckets: Mapping[Scheme, list[str]]
+) -> str | None:
+    """Why a bucket would lose its protection if `count` disks in `zone` replaced those of a lost host, or None."""
+    after = [disk for disk in disks if disk.node not in lost.chunkds]
+    after += [Disk(number.to_bytes(2), "", zone, 1) for number in range(count)]
+    for scheme, names in buckets.items():
+        if (reason := shortage(scheme, after)) and not shortage(scheme, disks):
+            subject = f"the bucket {names[0]}" if names else "objects that await their rewrite"
+            return f"{subject} would lose protection: {reason}"
+    return None
 
 
 def require_own_keys(register: Registry, members: Collection[MemberPlace], leaving: Collection[str]) -> None:

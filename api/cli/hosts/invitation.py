@@ -17,8 +17,9 @@ from itertools import count, islice
 import msgspec
 import trio
 
-from api.admin.hosts.places import LostHost, MemberPlace, hosts_of_disks, member_to_move, read_members
+from api.admin.hosts.places import LostHost, MemberPlace, hosts_of_disks, member_to_move, read_members, weakened_by
 from api.cli.hosts.protocol import DISKS_MAX, PORTS, ROLES, Grant, Join, Joined, Noted, Request, Response
+from api.data.coding.bucket_schemes import schemes_in_use
 from api.data.nodes import Nodes
 from api.host_sync.items import CERTIFICATE, read_item
 from api.host_sync.registration import own_gate, read_sync_state, register_keys, withdraw_host
@@ -33,7 +34,9 @@ from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import HOST_PORT, HOST_PORTS, is_loopback, join_listen, parse_listen
 from metaraft.members.resize import next_name
 from metaraft.protocol.addresses import remembered, with_members
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
+from metaraft.protocol.model import SpaceInfo
 
 _REACH_S = 5.0
 """Timeout of a connection to a joining host (chosen)."""
@@ -58,7 +61,7 @@ def names_of(number: int) -> tuple[str, str, str]:
 
 class Invitation:
     """An open invitation for a number of `hosts`, or for one host that replaces the `lost` host. The cluster grows to
-    the number of `members`, if it has fewer.
+    the number of `members`, if it has fewer. Without `force`, a replacement needs enough disks for all buckets.
 
     `report` is called with a line of text for each event. `complete` is set when all hosts have joined.
     """
@@ -73,12 +76,14 @@ class Invitation:
         lost: LostHost | None,
         report: Callable[[str], object],
         members: int = 0,
+        force: bool = False,
     ) -> None:
         self._config = config
         self._meta = meta
         self._nodes = nodes
         self._hosts = hosts
         self._lost = lost
+        self._force = force
         self._members = members
         self._report = report
         self._places: dict[str, Place] = {}
@@ -136,6 +141,7 @@ class Invitation:
             )
         if place is None:
             if (lost := self._lost) is not None:  # before the new host is registered, which may have the same address
+                await self._require_disks(lost, join, info)
                 await withdraw_host(self._config, self._meta, {*lost.addresses, *lost.members}, lost.chunkds)
             place = self._choose(join, members, [disk.node for disk in info.disks])
             self._places[join.address] = place
@@ -145,6 +151,14 @@ class Invitation:
         certificates = map(str.encode, grant.certificates.values())
         files[REGISTRY_FILE] = await register_keys(self._config, self._meta, join.address, certificates)
         return msgspec.structs.replace(grant, tls_files=files)
+
+    async def _require_disks(self, lost: LostHost, join: Join, info: SpaceInfo) -> None:
+        buckets = await schemes_in_use(MetaCalls(self._meta, self._config.timings))
+        if reason := weakened_by(lost, join.zone, join.disks, info.disks, buckets):
+            self._report(f"with the disks of {join.address}, {reason}")
+            if not self._force:
+                advice = "Join with more disks, in a zone of their own, or invite with `trilith host replace --force`"
+                raise Refused("HostNeeded", f"with the disks of this host, {reason}. {advice}")
 
     def _choose(self, join: Join, members: Collection[MemberPlace], chunkds: Iterable[str]) -> Place:
         issued = self._config.path(self._config.identity.tls).glob("*.pem")

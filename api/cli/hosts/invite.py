@@ -115,7 +115,14 @@ def invite(
 
 @contextmanager
 def prepared_invitation(
-    config: Config, hosts: int, expires: int, secret_file: Path | None, replace: str | None = None, members: int = 0
+    config: Config,
+    hosts: int,
+    expires: int,
+    secret_file: Path | None,
+    replace: str | None = None,
+    members: int = 0,
+    *,
+    force: bool = False,
 ) -> Iterator[Callable[[MetaClient, Nodes], Awaitable[str]]]:
     """Check that this host can invite others, and lock out other invitations. Yields the function that serves the
     invitation. The cluster grows to the number of `members`; 0 means three, where the feature level allows it.
@@ -128,7 +135,7 @@ def prepared_invitation(
     require_authority(config)
     with _only_one(Path(config.base, RUN_NAME)):
         make = partial(_make_token, config, host, hosts, expires) if secret is None else partial(_share, secret, host)
-        yield partial(_invite, config, make, hosts=hosts, expires=expires, replace=replace, wanted=members)
+        yield partial(_invite, config, make, hosts=hosts, expires=expires, replace=replace, wanted=members, force=force)
 
 
 @contextmanager
@@ -176,6 +183,7 @@ async def _invite(
     expires: int,
     replace: str | None,
     wanted: int,
+    force: bool,
 ) -> str:
     """Serve the invitation. Returns a text that says whether the cluster survives the loss of a host. Raises
     Unavailable (InvitationExpired), Refused."""
@@ -187,7 +195,7 @@ async def _invite(
     lost = None if replace is None else find_lost(replace, members, info, nodes.status())
     if lost is not None:
         require_own_keys(await read_registry(config, meta), members, lost.addresses)
-    invitation = Invitation(config, meta, nodes, hosts=hosts, lost=lost, report=say, members=wanted)
+    invitation = Invitation(config, meta, nodes, hosts=hosts, lost=lost, report=say, members=wanted, force=force)
     token, context = make()
     _, _, _, place = listen_address(token.host, token.port)
     [listener] = await trio.open_tcp_listeners(token.port, host=place[0])

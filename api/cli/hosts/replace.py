@@ -18,12 +18,13 @@ from api.cli.session import operate
     type=click.Path(dir_okay=False, path_type=Path),
     help="Print no token; the new host runs `trilith autojoin` with the secret in this file.",
 )
+@click.option("--force", is_flag=True, help="Even if the new host has too few disks for a bucket's copies or coding.")
 @dir_option()
-def replace(host: str, expires: int, secret_file: Path | None, directory: str | None) -> None:
+def replace(host: str, expires: int, secret_file: Path | None, force: bool, directory: str | None) -> None:
     """Print the command that makes a new host take the place of HOST, which is lost, and wait until it has joined.
 
     Run it on any other host. The printed token is a secret. If it was interrupted, run it again.
     """
     config = config_of(directory)
-    with prepared_invitation(config, 1, expires, secret_file, host) as serve:
+    with prepared_invitation(config, 1, expires, secret_file, host, force=force) as serve:
         say(operate(config, serve))

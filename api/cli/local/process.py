@@ -188,7 +188,7 @@ def _status(config: Config) -> StatusFacts:
 
 
 def _outage(config: Config, name: str, facts: StatusFacts) -> str | None:
-    """Why writes, or reads of coded objects, would stop without a node, or None."""
+    """Why writes or reads would stop without a node, or None."""
 
     def stays(node: MemberFacts | ChunkdFacts) -> bool:
         return node.up and node.name != name and not _file(config, node.name, STOPPED_SUFFIX).exists()
@@ -203,9 +203,17 @@ def _outage(config: Config, name: str, facts: StatusFacts) -> str | None:
         return None
     zones = Zones({chunkd.name.encode(): chunkd.zone for chunkd in facts.chunkds})
     away = [one.name for one in facts.chunkds if not stays(one) or not _serves(one)]
-    if _serves(own) and (why := _unreadable(facts, zones, away)):
-        return why
-    others, verb = list(filter(stays, facts.chunkds)), "be up"
+    unwritable = _unwritable(config, facts, zones, own, list(filter(stays, facts.chunkds)))
+    if not _serves(own):
+        return unwritable
+    return _unreadable(facts, zones, away) or unwritable or _without_replica(facts, name, away)
+
+
+def _unwritable(
+    config: Config, facts: StatusFacts, zones: Zones, own: ChunkdFacts, others: list[ChunkdFacts]
+) -> str | None:
+    """Why some bucket or class could not be written with only the `others`, or None."""
+    name, verb = own.name, "be up"
     if _takes_chunks(own):  # otherwise the node could not be restarted while all disks are full
         others, verb = list(filter(_takes_chunks, others)), "take new chunks"
     for one in facts.classes[1:]:
@@ -215,7 +223,8 @@ def _outage(config: Config, name: str, facts: StatusFacts) -> str | None:
     if facts.classes and name not in facts.classes[0].disks:
         return None
     others = [chunkd for chunkd in others if not facts.classes or chunkd.name in facts.classes[0].disks]
-    scheme = Replicated(config.copies)
+    real = facts.bucket_copies if _serves(own) else ()
+    scheme = Replicated(max(real, default=config.copies))
     if zones.is_durable(scheme, [chunkd.name.encode() for chunkd in others]):
         return None
     if len(others) >= scheme.write_quorum:
@@ -235,6 +244,19 @@ def _unreadable(facts: StatusFacts, zones: Zones, away: list[str]) -> str | None
             return f"without {', '.join(away)}, some objects coded {coding.k}+{coding.m} could not be read"
     if facts.repair is not None and facts.repair.fragile:
         return f"{plural(facts.repair.fragile, 'coded chunk')} may need this disk until the steward's repair has ended"
+    return None
+
+
+def _without_replica(facts: StatusFacts, name: str, away: list[str]) -> str | None:
+    """Why the daemons that are `away` may have all replicas of a chunk of the daemon `name`, or None."""
+    zone_of = {one.name: one.zone for one in facts.chunkds}
+    standard = facts.classes[0].disks if facts.classes else [*zone_of]
+    schemes = [(copies, standard) for copies in facts.bucket_copies]
+    for copies, disks in schemes + [(one.copies, one.disks) for one in facts.classes[1:] if one.objects]:
+        gone = [one for one in away if one in disks]
+        spread = min(copies, len({*map(zone_of.get, disks)}))
+        if name in gone and len(gone) >= copies and len({*map(zone_of.get, gone)}) >= spread:
+            return f"without {', '.join(gone)}, some objects with {plural(copies, 'copy', 'copies')} could not be read"
     return None
 
 

@@ -9,7 +9,7 @@ from api.http.counters import Row
 from api.operator.schema import CodingFacts
 from api.operator.status.report import Report, Survey, listed
 from cluster.text import plural
-from metaraft.protocol.model import Coded, Scheme, SpaceInfo
+from metaraft.protocol.model import Coded, Scheme, SpaceInfo, scheme_for
 
 FRESH_S_PER_BUCKET = 0.01
 """How long the list of buckets is reused, for each bucket in it. Reading the list then takes a fixed share of the time,
@@ -27,6 +27,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     if space.repair is not None and space.repair.fragile:
         chunks = plural(space.repair.fragile, "coded chunk")
         report.add("degraded", f"{chunks} would not survive the loss of a further zone", "check", "--repair")
+    survey.facts.bucket_copies = sorted({scheme_for(scheme, 0).disks for scheme in await survey.shared(read_schemes)})
     reserve, codings = survey.config.limits.disk_reserve_bytes, survey.facts.codings
     for scheme, names in (await read_codings(survey)).items():
         if reason := not_carried(scheme, space.disks):

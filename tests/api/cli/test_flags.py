@@ -32,7 +32,7 @@ MEANINGS = """
 --encrypt             | encrypt new objects                             | bucket cp put
 --endpoint            | the URL to which the command sends requests     | *
 --expires             | how long a key, link or token is valid          | host key share user
---force               | do what is otherwise refused                    | backup bucket disk policy process target
+--force               | do what is otherwise refused                    | backup bucket disk host policy process target
 --insecure-listen     | allow plain HTTP beyond loopback                | autojoin backup edge init up
 --jobs                | the number of transfers at a time               | import put
 --json                | print JSON                                      | *

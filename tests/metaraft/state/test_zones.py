@@ -9,6 +9,7 @@ from metaraft.protocol.commands.objects import CopyObject
 from metaraft.protocol.commands.uploads import CreateUpload, PutPart
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.results import Failed, ObjectDone
+from metaraft.state import references
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, put_chunks, with_bucket
 from tests.metaraft.state.chunk_rows import holders
 
@@ -68,3 +69,14 @@ def test_the_last_replica_outside_a_zone_is_not_surplus(level, checked):
 
     assert drop(5, 1, 2, 4) == {1, 2, 3, 4}
     assert drop(4, 1, 2, 3) == ({1, 2, 3, 4} if checked else {1, 2, 3})
+
+
+@pytest.mark.parametrize(("level", "refusal"), [(3, None), (4, "NotDurable")])
+def test_a_copy_checks_its_last_reference_too(level, refusal, monkeypatch):
+    monkeypatch.setattr(references, "SHARED_CHECKED_MAX", 1)
+    metadata = cluster(level)
+    metadata.do(put_chunks("k", ["x", "y"], acks(1, 4)))
+    metadata.do(put_chunks("other", ["x"], acks(1, 5)))
+    metadata.do(ChangeDisk(disk_id(3), zone="zone3"))
+    metadata.do(ChangeDisk(disk_id(4), zone="zone1"))
+    assert code(metadata.do(CopyObject("b", "k", "b", "copy"))) == refusal

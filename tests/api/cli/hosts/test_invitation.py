@@ -20,7 +20,7 @@ from cluster.identity import load_identity, make_ca, make_cluster_key, make_cred
 from cluster.local import public
 from cluster.local.create import Shape, _plan
 from cluster.ports import host_ports
-from metaraft.protocol.model import Disk, SpaceInfo
+from metaraft.protocol.model import Coded, Disk, Replicated, SpaceInfo
 from tests.ports import own_address
 
 HOST, SECOND, THIRD = map(own_address, (1, 2, 3))  # they join a cluster whose other nodes these tests do not reach
@@ -50,6 +50,7 @@ class World:
         hosts: int = 1,
         lost: LostHost | None = None,
         members: int = 0,
+        force: bool = False,
     ):
         self.members = [MemberPlace(f"meta-{slot}", TcpAddress("10.0.0.1", 9009 + slot)) for slot in (1, 2, 3)]
         self.disks = [Disk(b"1" * 16, "chunk-1", "10.0.0.1", 100, address="tcp:10.0.0.1:9013")]
@@ -64,11 +65,16 @@ class World:
         async def read(**_: object) -> SpaceInfo:
             return SpaceInfo(1, 1, 0, tuple(self.disks))
 
+        async def schemes_in_use(_):
+            return self.schemes
+
+        self.schemes = {}
+        monkeypatch.setattr(module, "schemes_in_use", schemes_in_use)
         monkeypatch.setattr(module, "read_members", read_members)
         nodes = SimpleNamespace(space=SimpleNamespace(read=read))
         meta = SimpleNamespace(read=read_sync_state)
         self.invitation = Invitation(
-            config, meta, nodes, hosts=hosts, lost=lost, report=self.reports.append, members=members
+            config, meta, nodes, hosts=hosts, lost=lost, report=self.reports.append, members=members, force=force
         )
 
     async def refusal(self, request: Join) -> str:
@@ -201,3 +207,19 @@ async def test_a_host_gets_the_certificate_for_clients_with_its_address(
     assert public.names_of(tmp_path / "tls") == ["s3.example.com", HOST]
     assert public.key_pin(tmp_path / "tls") == public.key_pin(config.path("tls"))
     assert (tmp_path / "tls" / public.AUTHORITY_KEY).stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize(
+    ("scheme", "force", "is_refused"),
+    [(Coded(4, 2), False, True), (Replicated(6), False, True), (Coded(4, 2), True, False), (Coded(3, 2), False, False)],
+)
+async def test_a_replacement_needs_the_disks_that_all_buckets_need(scheme, force, is_refused, config, monkeypatch):
+    world = World(config, monkeypatch, lost=LostHost(frozenset({"10.0.0.3"}), (), ("chunk-3", "chunk-6")), force=force)
+    world.disks = [Disk(bytes([number]) * 16, f"chunk-{number}", f"z{number % 3}", 100) for number in range(1, 7)]
+    world.schemes = {Replicated(3): ["default"], Replicated(7): ["short-before"], scheme: ["wide"]}
+    async with host() as (_, request):
+        if is_refused:
+            assert await world.refusal(request) == "HostNeeded"
+        else:
+            assert isinstance(await world.invitation.respond(request), Grant)
+    assert ("the bucket wide would lose protection" in world.reports[0]) == (is_refused or force)

@@ -135,3 +135,20 @@ def test_up_is_advised_only_if_no_supervisor_runs(tmp_path: Path) -> None:
     (tmp_path / "run" / "api-1.stopped").touch()
     assert f"`trilith process start api-1 --dir {tmp_path}` starts it" in how_to_start(tmp_path)
     assert "`trilith process start api-1 " in CliRunner().invoke(main, ["ls", "--dir", str(tmp_path)]).stderr
+
+
+@pytest.mark.parametrize(
+    ("copies", "down", "why"),
+    [
+        ([3], (2,), None),
+        ([2, 3], (4,), None),
+        ([1, 3], (), "without chunk-1, some objects with 1 copy could not be read"),
+        ([2, 3], (2,), "without chunk-1, chunk-2, some objects with 2 copies could not be read"),
+        ([3], (2, 3), "without chunk-1, chunk-2, chunk-3, some objects with 3 copies could not be read"),
+        ([3, 6], (2, 4), "without chunk-1, 3 of 6 chunkds would take new chunks, and writes need 4"),
+    ],
+)
+def test_a_stop_is_judged_by_the_copies_of_all_buckets(copies, down, why, tmp_path):
+    facts = three_hosts(*down)
+    facts.bucket_copies = copies
+    assert nodes._outage(config(tmp_path), "chunk-1", facts) == why

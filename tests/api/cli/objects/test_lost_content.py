@@ -103,8 +103,8 @@ async def test_no_job_replaces_a_readable_object_by_a_lost_one(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("_slow_disks")
-@pytest.mark.parametrize(("versioned", "options"), [(False, ["--delete"]), (True, [])])
-async def test_an_import_copies_again_what_is_lost(versioned, options):
+@pytest.mark.parametrize("versioned", [False, True])
+async def test_an_import_copies_again_what_is_lost(versioned):
     async with running_cluster() as one, running_cluster() as other, served(one) as source, served(other) as target:
         if versioned:
             await one.put("/buckets/default/versioning", b'{"versioning": "enabled"}')
@@ -115,6 +115,6 @@ async def test_an_import_copies_again_what_is_lost(versioned, options):
         with S3Client(target) as client:
             head = await in_thread(lambda: client.call("HEAD", "/default/a", headers=CHECK_CONTENT))
         assert head.headers[UNREADABLE] == "true"
-        done = await in_thread(run, source, target, "default", *options)
+        done = await in_thread(run, source, target, "default")
         assert done.exit_code == 0, done.output
         assert [(await other.get(f"/objects/{key}")).body for key in "ab"] == [OLD, NEW]
