@@ -70,7 +70,7 @@ from api.origin.chunks import Chunks
 from api.origin.gate import EdgeGate
 from api.origin.registry import Registry
 from api.origin.tickets import Tickets
-from api.replication.target import probe_target
+from api.replication.examination import examine
 from api.router import Router
 from api.s3.auth.authentication import SignatureAuthentication
 from api.s3.composition import S3, compose_s3
@@ -269,7 +269,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         openapi_blueprint(),
         quotas_blueprint(parts.operations.quotas, config.limits),
         status_blueprint(status),
-        targets_blueprint(Targets(meta, parts.sealer, probe_target), config.limits),
+        targets_blueprint(Targets(meta, parts.sealer, examine), config.limits),
         notifications_blueprint(Notifications(meta, parts.sealer), config.limits),
         users_blueprint(Users(meta, keyring, parts.authorizer, parts.sealer), meta, config.limits),
     ]

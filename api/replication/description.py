@@ -1,5 +1,6 @@
 """The headers and parts with which a version is sent, so that its replica equals it. Pure."""
 
+import math
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -14,8 +15,20 @@ from api.http.ranges import Span
 from api.s3.formats.headers import METADATA, object_headers
 from api.s3.formats.locks import lock_headers
 from api.s3.protocol.checksums import HEADERS
+from cluster.limits import KIB, MIB, UPLOAD_PARTS_MAX
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, PartHead, Version
 from metaraft.protocol.replication import Route
+
+ORIGIN = f"{METADATA}trilith-origin"
+"""Has the origin of a replica in another store."""
+
+EQUAL_PART_BYTES = 64 * MIB
+"""The least size of the parts of an object that is cut anew (chosen)."""
+
+_METADATA_BYTES_MAX = 2 * KIB
+"""S3's limit for user metadata. MinIO also counts the prefix of each name."""
+
+_ORIGIN_BYTES_MAX = 67
 
 _MD5 = re.compile(r"[0-9a-f]{32}")
 
@@ -45,8 +58,35 @@ def pieces_of(version: Version, heads: Sequence[PartHead]) -> list[Piece]:
     sizes = [head.size for head in heads]
     if sizes and min(sizes[:-1], default=PART_BYTES_MIN) >= PART_BYTES_MIN and max(sizes) <= SINGLE_BYTES_MAX:
         return pieces
-    starts = enumerate(range(0, max(version.size, 1), LARGE_PART_BYTES), 1)
-    return [Piece(number, Span(start, min(start + LARGE_PART_BYTES, version.size))) for number, start in starts]
+    return _cut(version.size, LARGE_PART_BYTES)
+
+
+def equal_pieces(pieces: list[Piece]) -> list[Piece]:
+    """Parts as every store accepts them: numbered without a gap, and of one size except for a smaller last one. These
+    are the given ones if possible."""
+    size = pieces[-1].span.stop
+    like_first = _cut(size, max(pieces[0].span.stop, PART_BYTES_MIN))
+    if [(one.number, one.span) for one in pieces] == [(one.number, one.span) for one in like_first]:
+        return pieces
+    return _cut(size, max(EQUAL_PART_BYTES, math.ceil(size / UPLOAD_PARTS_MAX)))
+
+
+def _cut(size: int, part_bytes: int) -> list[Piece]:
+    starts = enumerate(range(0, max(size, 1), part_bytes), 1)
+    return [Piece(number, Span(start, min(start + part_bytes, size))) for number, start in starts]
+
+
+def has_room_for_origin(version: Version) -> bool:
+    """Whether the user metadata of a version stays within the limit of other stores if it gets `ORIGIN`."""
+    sizes = {name: len(value) for name, value in object_headers(version) if name.startswith(METADATA)}
+    return sum(len(name) + size for name, size in (sizes | {ORIGIN: _ORIGIN_BYTES_MAX}).items()) <= _METADATA_BYTES_MAX
+
+
+def plain_description(key: str, version: Version) -> tuple[str, ...] | None:
+    """The content type and the names of the user metadata of a version that has nothing else that a store could drop.
+    Some stores make a folder of a key that ends in a slash."""
+    is_plain = not (version.headers or version.tags or version.lock or version.encryption or key.endswith("/"))
+    return (version.content_type, *version.user_metadata) if is_plain and key.isprintable() else None
 
 
 def algorithm_of(version: Version, pieces: Sequence[Piece]) -> ChecksumAlgorithm | None:
@@ -65,6 +105,7 @@ def object_description(version: Version, route: Route, now_ms: float, *, raw: bo
     shown.pop("x-amz-tagging-count", None)
     if raw:
         shown |= {METADATA + name: value for name, value in version.user_metadata.items()}
+    shown.pop(ORIGIN, None)
     headers = dict(forwarded_header(name, value.encode().decode("latin-1")) for name, value in shown.items())
     if version.tags:
         headers["x-amz-tagging"] = tagging_header(version.tags)

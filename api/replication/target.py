@@ -4,10 +4,13 @@ Requests go through the blocking `S3Client`, each in a thread. A cancelled reque
 afterwards.
 """
 
+import io
 import math
 import threading
-from collections.abc import AsyncIterator, Callable
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import dataclass, field
 from email.message import Message
 from typing import Any
 
@@ -15,7 +18,6 @@ import trio
 
 from api.client.http import PIECE_BYTES, Response, status_of
 from api.client.s3 import S3Client, path_of
-from api.events.notifications.schema import WITHOUT_VERSIONING
 from api.events.senders import Destination
 from api.http.messages import Buffer
 from api.replication.client import TargetClient
@@ -27,6 +29,12 @@ from metaraft.protocol.targets import Target
 
 PARALLEL = 16
 """Keys that are sent to one target at once (chosen: 300 small objects a second across 50 ms)."""
+
+PARTS_PARALLEL = 8
+"""Parts that are sent to one target at once, besides one for each key (chosen)."""
+
+RETRY_AFTER_S_MAX = 600.0
+"""The longest pause that a target can ask for (chosen)."""
 
 SILENCE_S = 30.0
 """The longest silence on a connection (chosen)."""
@@ -40,10 +48,15 @@ ID_CHARACTERS_MAX = 1024
 _IDLE_S = 4.0
 """An older idle connection is not used, because many servers close theirs after 5 s."""
 
+_WHOLE_BYTES_MAX = 256 * KIB
+"""A body up to this size is read before its request, which saves the pipe to the client's thread."""
+
+_THROTTLED = ("SlowDown", "Http503", "ServiceUnavailable")
+
 _REASONS = {
     "301": "it is in another region",
-    "400": "the region may be wrong",
-    "403": "the key is wrong, or lacks the right s3:ListBucket",
+    "400": "the region may be wrong, or the session token may have expired",
+    "403": "the key is wrong or has expired, or lacks the right s3:ListBucket",
     "404": "it does not exist",
 }
 
@@ -89,17 +102,36 @@ class _Pipe:
             raise self.error from None
 
 
+@dataclass(slots=True)
+class Trial:
+    """The result of a trial of `api.replication.abilities`, which is valid `until` a time."""
+
+    lock: trio.Lock = field(default_factory=trio.Lock)
+    lack: str = ""
+    until: float = -math.inf
+
+
 class Remote:
     """One target. Its methods raise the errors of `S3Client`.
 
-    `is_trilith` is known after `probe`. `lacks` has the optional features of S3 that the target has refused.
+    `is_trilith` is known after `probe`. `lacks` has the optional features of S3 that the target has refused, and
+    `confirmed` the descriptions of objects that it was seen to keep. `has_litter` tells that a trial could not clean
+    up.
+
+    If the target throttles a request and names a time by Retry-After, all later requests wait for that time.
     """
 
     def __init__(self, target: Target, destination: Destination) -> None:
         self.target = target
         self.slots = trio.Semaphore(PARALLEL)
         self.is_trilith = False
-        self.lacks: set[str] = set()
+        self.part_slots = trio.Semaphore(PARTS_PARALLEL)
+        self.lacks: set[Hashable] = set()
+        self.confirmed: set[Hashable] = set()
+        self.trials: defaultdict[Hashable, Trial] = defaultdict(Trial)
+        self.has_litter = False
+        self._is_reached = False
+        self._resume_at = -math.inf
         self._destination = destination
         self._idle: list[tuple[float, _Client]] = []
         self._threads = trio.CapacityLimiter(math.inf)  # `slots` limits them, for each target alone
@@ -112,6 +144,9 @@ class Remote:
 
     async def probe(self) -> None:
         """Check that the bucket can be reached with the key."""
+        if self._is_reached and trio.current_time() < self._resume_at:  # it has responded, and wants no request
+            return
+        self._is_reached = False
         try:
             response = await self.request("HEAD", path_of(self.target.bucket))
         except Refused as error:
@@ -120,7 +155,7 @@ class Remote:
                 reason = f"it is in the region {region}"
             message = f"the bucket {self.target.bucket!r} at {self.target.url} cannot be used: {reason}"
             raise Refused("BadTarget", message) from error
-        self.is_trilith = ACCEPTS_REPLICAS in response
+        self._is_reached, self.is_trilith = True, ACCEPTS_REPLICAS in response
 
     async def request(
         self,
@@ -133,18 +168,24 @@ class Remote:
     ) -> Message:
         """Send one request, with a `body` of `size` bytes within the bandwidth limit. Returns the headers of the
         response. Also raises the errors of the body."""
+        options = {"query": query, "headers": headers, "size": size}
+        if body is None:
+            return await self.run(lambda client: client.headers(method, path, **options))
+        await self._wait_while_throttled()  # before the body takes memory
+        if size is not None and size <= _WHOLE_BYTES_MAX and not self.target.bytes_per_s:
+            async with body as pieces:
+                whole = b"".join([bytes(piece) async for piece in pieces])
+            return await self.run(lambda one: one.headers(method, path, body=lambda: io.BytesIO(whole), **options))
         pipe = _Pipe()
-        source = None if body is None else lambda: pipe
-        options = {"query": query, "headers": headers, "body": source, "size": size}
         async with open_tasks() as nursery:
-            if body is not None:
-                nursery.start_soon(self._fill, pipe, body)
-            received = await self.run(lambda client: client.headers(method, path, **options))
+            nursery.start_soon(self._fill, pipe, body)
+            received = await self.run(lambda client: client.headers(method, path, body=lambda: pipe, **options))
             nursery.cancel_scope.cancel()
         return received
 
     async def run[T](self, call: Callable[[S3Client], T]) -> T:
         """Call a function with a client, in a thread."""
+        await self._wait_while_throttled()
         if self._idle and self._idle[-1][0] < trio.current_time() - _IDLE_S:
             self.close()
         client = self._idle.pop()[1] if self._idle else _Client(self.target, self._destination)
@@ -165,7 +206,10 @@ class Remote:
         except Refused:  # such as the 404 for each new key
             self._idle.append((trio.current_time(), client))
             raise
-        except BaseException:
+        except BaseException as error:
+            if isinstance(error, Unavailable) and (status_of(error) == "429" or error.code.startswith(_THROTTLED)):
+                pause_s = min(error.retry_after_s or 0, RETRY_AFTER_S_MAX) if status_of(error) else 0
+                self._resume_at = max(self._resume_at, trio.current_time() + pause_s)
             client.abandoned.set()
             client.interrupt()
             with suppress(Exception):  # the thread may be closing it too
@@ -173,6 +217,10 @@ class Remote:
             raise
         self._idle.append((trio.current_time(), client))
         return result
+
+    async def _wait_while_throttled(self) -> None:
+        while trio.current_time() < self._resume_at:  # noqa: ASYNC110 - the time may move
+            await trio.sleep_until(self._resume_at)
 
     async def _fill(self, pipe: _Pipe, body: Body) -> None:
         rate = self.target.bytes_per_s or math.inf
@@ -189,22 +237,3 @@ class Remote:
                             await pipe.writer.send(some)
             except TrilithError as error:
                 pipe.error = error
-
-
-async def probe_target(target: Target, destination: Destination) -> str:
-    """A warning unless the target's bucket is known to have versioning, which some stores lack; else nothing.
-
-    Raises Refused or Unavailable unless the bucket can be reached with its key.
-    """
-    remote = Remote(target, destination)
-    try:
-        await remote.probe()
-        try:
-            found = await remote.run(lambda client: client.document(path_of(target.bucket), {"versioning": ""}))
-            if found.value("Status") == "Enabled":
-                return ""
-        except TrilithError as error:
-            return f"the versioning of the target's bucket cannot be read ({error.message}). {WITHOUT_VERSIONING}"
-        return f"the target's bucket does not have versioning enabled. {WITHOUT_VERSIONING}"
-    finally:
-        remote.close()

@@ -25,6 +25,7 @@ from cluster.text import human_bytes, human_seconds, plural
 from metaraft.protocol.targets import LOSSES
 
 _SECRET_VARIABLE = "TRILITH_TARGET_SECRET"  # noqa: S105 - a name
+_WORKS = {True: "yes", False: "no", None: "unknown"}
 
 
 def takes_credentials[**P, R](function: Callable[P, R]) -> Callable[P, R]:
@@ -203,13 +204,15 @@ def _links(client: Client) -> list[LinkState]:
 @click.argument("name", type=TEXT)
 @reaches_operator
 def try_out(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
-    """Send a test event to a target, or try out another store."""
+    """Send a test event to a target, or find out what another store can do."""
     with operator_client(directory, endpoint) as client:
         result = try_target(client, name)
     if as_json:
         print_json(result)
     elif result.ok:
         click.echo(f"{shown(name)} passed the test in {1000 * result.seconds:.0f} ms")
+        for one in result.abilities or ():
+            click.echo(shown(f"  {one.name:<11} {_WORKS[one.works]}{one.note and f': {one.note}'}"))
     if result.warning:
         say(f"warning: {shown(result.warning)}")
     if not result.ok:

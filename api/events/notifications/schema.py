@@ -86,6 +86,21 @@ class TargetList(msgspec.Struct):
     targets: list[TargetEntry]
 
 
+class Ability(msgspec.Struct):
+    """Whether a feature `works` at another store; null if the test cannot tell. `note` says why not."""
+
+    name: str
+    works: bool | None
+    note: str = ""
+
+
+class Examined(msgspec.Struct):
+    """What another store can do, and a warning about its bucket."""
+
+    abilities: list[Ability] = []
+    warning: str = ""
+
+
 class Tested(msgspec.Struct):
     """The result of a test. A failure is no error of the request, which a client would repeat."""
 
@@ -93,6 +108,7 @@ class Tested(msgspec.Struct):
     seconds: float
     error: str = ""
     warning: str | UnsetType = UNSET
+    abilities: list[Ability] | UnsetType = UNSET
 
 
 class Replay(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

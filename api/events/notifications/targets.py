@@ -11,7 +11,7 @@ from api.access.call import Call
 from api.events.notifications import definitions
 from api.events.notifications.lag import deliveries, subscriptions_by_target
 from api.events.notifications.messages import send_test
-from api.events.notifications.schema import Moved, NewTarget, Skip, TargetChange, TargetEntry, Tested
+from api.events.notifications.schema import Examined, Moved, NewTarget, Skip, TargetChange, TargetEntry, Tested
 from api.events.registry import read_targets
 from api.events.senders import Destination
 from api.events.targets import arn_of, destination_of
@@ -42,7 +42,7 @@ class Targets:
     """Operations on targets, for root and administrators. Each raises Refused (NoSuchTarget) for an unknown name."""
 
     def __init__(
-        self, meta: AccessMetadata, sealer: Sealer, test_store: Callable[[Target, Destination], Awaitable[str]]
+        self, meta: AccessMetadata, sealer: Sealer, test_store: Callable[[Target, Destination], Awaitable[Examined]]
     ) -> None:
         self._meta = meta
         self._test_store = test_store
@@ -79,15 +79,17 @@ class Targets:
 
     async def test(self, name: str, call: Call) -> Tested:
         """Send S3's test event from this process, or try out another store."""
-        target, began, error, warning = await self._find(name, call), trio.current_time(), "", ""
+        target, began, error, found = await self._find(name, call), trio.current_time(), "", Examined()
         try:
             if target.kind == "s3":
-                warning = await self._test_store(target, destination_of(target, self._sealer))
+                found = await self._test_store(target, destination_of(target, self._sealer))
             else:
                 await send_test(target, self._sealer, "", call.trace_id)
         except TrilithError as failure:
             error = failure.message
-        return Tested(not error, round(trio.current_time() - began, 3), error, warning or UNSET)
+        return Tested(
+            not error, round(trio.current_time() - began, 3), error, found.warning or UNSET, found.abilities or UNSET
+        )
 
     async def replay(self, name: str, since: str, bucket: str, call: Call) -> list[Moved]:
         """Send the events since a time again, as far as the feeds reach back. Raises Refused (InvalidArgument)."""

@@ -135,7 +135,7 @@ async def test_a_cut_link_loses_nothing_and_lost_responses_add_no_version(foreig
         far.wire.is_cut, far.wire.drops_response = False, every_other_write
         assert (await near.caught_up())["error"] == ""
         assert await far.history() == await near.history()
-        assert sum("partNumber=1" in line for line in far.wire.requests) == 1  # the upload was continued
+        assert sum("parts?partNumber=1" in line for line in far.wire.requests) == 1  # the upload was continued
 
 
 async def test_a_key_that_the_target_refuses_holds_back_only_itself():
