@@ -77,6 +77,7 @@ api.operations.permissions < api.operations.jobs < api.native, api.steward
 api.operations.jobs < api.operator.status
 api.cli.local < api.cli.settings
 api.steward < api.admin < api.admin.check < api.admin.disks < api.admin.hosts < api.cli
+api.admin.check < api.backup < api.cli
 api.cli < api.cli.check < api.cli.disks < api.cli.hosts
 api.cli.local < api.cli.metadata, api.cli.disks
 api.cli.check < api.cli.metadata < api.cli.hosts
@@ -189,7 +190,7 @@ def violation(importer: str, module: str) -> str | None:
         return "only the Raft core uses pysyncobj, and the simulator, which removes its guards"
     if top in ("click", "rich") and within(importer, ("cluster", "metaraft", "chunkd", "api.admin")):
         return "commands belong to the command line"
-    if within(importer, (COMMAND_LINE,)) and top in ("metaraft", "chunkd"):
+    if within(importer, (COMMAND_LINE, "api.backup")) and top in ("metaraft", "chunkd"):
         return None
     if top in TOPS and not within(module, TOPS[package]):
         return f"of our packages, {package} may import only {', '.join(TOPS[package])}"

@@ -5,6 +5,9 @@ accepts it. A plan describes one moment, so plan again after a wait. Every funct
 the errors of the metadata client.
 """
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
 import msgspec
 import trio
 
@@ -12,9 +15,25 @@ from api.client.progress import Meter
 from api.data.nodes import Nodes
 from cluster.config import Config
 from cluster.errors import Refused
+from cluster.identity import operator_identity
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.client import MetaClient, Metadata
 from metaraft.protocol.model import SpaceInfo
+
+
+@asynccontextmanager
+async def connected(config: Config) -> AsyncIterator[tuple[MetaClient, Nodes]]:
+    """Connect, and wait until every chunk daemon has responded or timed out. Raises Refused (BadKeys)."""
+    me = operator_identity(config)
+    meta = MetaClient(config, me)
+    nodes = Nodes.of(config, me, meta)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(meta.run)
+        await nursery.start(nodes.run)
+        with trio.move_on_after(config.timings.connect_s + config.timings.reconnect_s):
+            await nodes.wait_answered()
+        yield meta, nodes
+        nursery.cancel_scope.cancel()
 
 
 class Admin:

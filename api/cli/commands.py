@@ -69,6 +69,7 @@ _EDGE = {
 _BACKUP = {
     "list": ".metadata.backup:show",
     "add": ".metadata.backup:save",
+    "remove": ".metadata.full_backup:remove",
     "verify": ".metadata.backup:verify",
     "restore": ".metadata.restore:restore",
     "adopt": ".metadata.restore:adopt",
@@ -104,14 +105,13 @@ _EDGE_HELP = """Run caches on other hosts, near the readers.
 
 `trilith edge add NAME`, on a host of the cluster, prints a token. With that token, `trilith edge run FOLDER` runs
 the cache at the other site."""
-_BACKUP_HELP = """Back up the metadata to a file, and restore a cluster.
+_BACKUP_HELP = """Back up a cluster, and restore it.
 
 \b
-trilith backup add monday.backup
-trilith backup verify monday.backup
+trilith backup add /mnt/backup --full --keep 7
+trilith backup restore /mnt/backup /srv/new --cluster-key-file cluster.key
 
-A backup has the buckets, the users and the names of all objects. To copy the contents of objects, use `trilith sync` or
-`trilith replication`."""
+A full backup has everything but cluster.key. Without --full, a backup is one file with only the metadata."""
 _backup = _group(_BACKUP_HELP, _BACKUP, {"save": "add"})
 
 SECTIONS: dict[str, dict[str, Entry]] = {

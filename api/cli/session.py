@@ -1,11 +1,11 @@
 """Runs a command that opens its own connections to the metadata members and the chunk daemons."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
 
 import trio
 
-from api.admin.action import Admin
+from api.admin.action import Admin, connected
 from api.cli.output import meter
 from api.data.nodes import Nodes
 from cluster import log
@@ -14,21 +14,6 @@ from cluster.errors import TrilithError
 from cluster.identity import operator_identity
 from metaraft.members import operator
 from metaraft.protocol.client import MetaClient
-
-
-@asynccontextmanager
-async def connected(config: Config) -> AsyncIterator[tuple[MetaClient, Nodes]]:
-    """Connect, and wait until every chunk daemon has responded or timed out. Raises Refused (BadKeys)."""
-    me = operator_identity(config)
-    meta = MetaClient(config, me)
-    nodes = Nodes.of(config, me, meta)
-    async with trio.open_nursery() as nursery:
-        await nursery.start(meta.run)
-        await nursery.start(nodes.run)
-        with trio.move_on_after(config.timings.connect_s + config.timings.reconnect_s):
-            await nodes.wait_answered()
-        yield meta, nodes
-        nursery.cancel_scope.cancel()
 
 
 def operate[T](config: Config, act: Callable[[MetaClient, Nodes], Awaitable[T]]) -> T:

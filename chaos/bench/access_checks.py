@@ -10,7 +10,7 @@ import msgspec
 import trio
 
 from api.access.rights import POLICY_NAME
-from api.cli.session import connected
+from api.admin.action import connected
 from api.client.endpoint import Access
 from chaos.bench.servers import Servers
 from chaos.bench.throughput import Operation, Target, content, getter, send, send_json, timed

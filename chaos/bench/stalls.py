@@ -23,7 +23,7 @@ from typing import NamedTuple
 import msgspec
 import trio
 
-from api.cli.session import connected
+from api.admin.action import connected
 from api.data.nodes import Nodes
 from chaos.bench.bulk_load import BulkLoad
 from chaos.bench.large_database import SnapshotReader, leader_slot

@@ -18,7 +18,7 @@ from typing import Self, Unpack
 import msgspec
 import trio
 
-from api.cli.session import connected
+from api.admin.action import connected
 from api.data.nodes import Nodes
 from chaos.faults.schedule import FaultContext, RunOptions
 from chaos.harness.clock_offset import Offset, command

@@ -17,6 +17,8 @@ from cluster.ports import free_ports, host_ports
 
 RESTORED_FILE = "restored.json"
 
+_RESTORING_FILE = "restoring"
+
 
 class OldDisk(msgspec.Struct, frozen=True):
     """A disk in the old metadata; its id has 32 hex digits."""
@@ -43,6 +45,8 @@ class Restored(msgspec.Struct, frozen=True):
 
     snapshot: Snapshot
     disks: tuple[OldDisk, ...]
+    run: str = ""
+    """The run of a full backup. The cluster then has none of the old disks."""
 
     def find(self, disk_id: str) -> OldDisk | None:
         """A disk by its id. The old cluster may have got further disks after the backup."""
@@ -73,6 +77,28 @@ def read_restored(folder: Path) -> Restored:
         raise Refused("NotRestored", f"there is no {file}: this cluster was not restored from a snapshot") from None
     except UNDECODABLE as error:
         raise Refused("NotRestored", f"{file} cannot be read: {error}") from error
+
+
+def restored_run(folder: Path) -> str:
+    """The run of a full backup from which the cluster was created, or nothing. Raises as `read_restored`."""
+    return read_restored(folder).run if (folder / RESTORED_FILE).exists() else ""
+
+
+def note_restoring(folder: Path, source: str) -> None:
+    """Record the full backup from which the content has yet to come. No `source` means that it has come."""
+    if source:
+        write_file(folder / _RESTORING_FILE, source.encode())
+    else:
+        (folder / _RESTORING_FILE).unlink(missing_ok=True)
+
+
+def restoring_from(folder: Path) -> str:
+    """The full backup of an unfinished restore, or nothing."""
+    try:
+        source = (folder / _RESTORING_FILE).read_text("utf-8", "replace")
+    except FileNotFoundError:
+        return ""
+    return source if restored_run(folder) else ""
 
 
 def place_disk(config: Config, disk: OldDisk, folder: Path, name: str | None, sockets: str) -> ChunkdConfig:

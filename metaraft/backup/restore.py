@@ -28,13 +28,15 @@ from msgspec.structs import replace
 
 from cluster.config import Config, MemberConfig
 from cluster.errors import Refused
+from cluster.local.restored import restored_run
 from metaraft.backup.backup_file import check_bytes, read_manifest
 from metaraft.protocol.feed import Gap
+from metaraft.protocol.model import DEFAULT_SPACE, UnderReplicated
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.feeds import feeds_from, put_subscription, subscriptions_of
 from metaraft.rows.lookups import disks_of
 from metaraft.rows.node_keys import forget_hosts
-from metaraft.rows.schema import LEASE_KEY, STATE_KEY, Kind, Rows, Space, State, disk_key, prefix, successor
+from metaraft.rows.schema import LEASE_KEY, STATE_KEY, Kind, Rows, Space, State, disk_key, prefix, space_key, successor
 from metaraft.storage.database import ORIGIN_INDEX, Origin
 from metaraft.storage.member_folder import open_journal, prepare
 
@@ -59,7 +61,11 @@ def prepare_from(file: Path, config: Config, node: MemberConfig) -> None:
         with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as opened:
             check_bytes(file, manifest, lambda _count: None, opened.write)
 
-    prepare(config, node, Origin(manifest.cluster_id, lay, reset))
+    prepare(
+        config,
+        node,
+        Origin(manifest.cluster_id, lay, _reset_without_disks if restored_run(Path(config.base)) else reset),
+    )
     journal = open_journal(config, node)
     with contextlib.closing(journal):
         journal.reset(ORIGIN_INDEX, 0)
@@ -79,6 +85,14 @@ def reset(rows: Rows) -> None:
         rows.put(disk_key(disk.disk_id), encode_row(replace(disk, address="", down_since_ms=None)))
     if rows.get(LEASE_KEY) is not None:
         rows.delete(LEASE_KEY)
+
+
+def _reset_without_disks(rows: Rows) -> None:
+    """As `reset`, for a full backup. Chunk rows still name the old disks, but a holder without a row does not count."""
+    reset(rows)
+    for disk in list(disks_of(rows)):
+        rows.delete(disk_key(disk.disk_id))
+    rows.put(space_key(DEFAULT_SPACE, Kind.UNDER_REPLICATED), encode_row(UnderReplicated(0)))
 
 
 def note_restored(rows: Rows, space: int, backup_ms: int) -> None:

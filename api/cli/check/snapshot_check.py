@@ -7,21 +7,24 @@ from functools import partial
 import click
 
 from api.admin.check.consistency import Report, check_consistency
+from api.backup.fill import fill_from
 from api.cli.check.command import SHOWN_MAX, name_of
 from api.cli.options import config_of, directory_argument, json_option
-from api.cli.output import print_json, say
+from api.cli.output import meter, print_json, say
 from api.cli.session import administer
 from api.client.progress import shown
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
-from cluster.text import plural
+from cluster.log import quiet
+from cluster.text import human_bytes, plural
 
 
 @click.command("check", short_help="After a restore, check that the disks have all chunks of the objects.")
 @directory_argument()
 @click.option("--repair", is_flag=True, help="Make missing replicas, and add unknown ones to the metadata.")
+@click.option("--from", "source", metavar="BACKUP", help="With --repair: take lost chunks from this full backup.")
 @json_option
-def check_chunks(directory: str | None, repair: bool, as_json: bool) -> None:
+def check_chunks(directory: str | None, repair: bool, source: str | None, as_json: bool) -> None:
     """Check that the disks of the running cluster of DIRECTORY (default ./data) have all chunks that are referenced.
 
     To check the file of a backup, use `trilith backup verify`.
@@ -33,7 +36,16 @@ def check_chunks(directory: str | None, repair: bool, as_json: bool) -> None:
     if directory is not None and os.path.isfile(directory):
         advice = "`trilith backup verify FILE` checks a backup"
         raise Refused("NotAFolder", f"{shown(directory)} is a file, not the folder of a cluster; {advice}")
-    report = administer(config_of(directory), partial(check_consistency, repair=repair))
+    if source is not None and not repair:
+        raise click.UsageError("--from needs --repair")
+    config = config_of(directory)
+    if source is not None:
+        quiet()
+        with meter() as progress:
+            filled = fill_from(config, source, progress=progress)
+        lacks = f", which lacks {filled.missing} more" if filled.missing else ""
+        say(f"took {plural(filled.chunks, 'chunk')} with {human_bytes(filled.size)} from the backup{lacks}")
+    report = administer(config, partial(check_consistency, repair=repair))
     if as_json:
         print_json(report)
     else:

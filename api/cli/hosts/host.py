@@ -18,6 +18,7 @@ from typing import Any, cast
 import click
 import trio
 
+from api.admin import action
 from api.admin.hosts.places import hosts_of_disks, read_members
 from api.cli import session
 from api.cli.grammar import Renamed
@@ -256,7 +257,7 @@ async def _invite_missing(folder: Path, hosts: str, secret_file: Path) -> None:
                 if missing:
                     config = load(folder / FILE_NAME)
                     with _printing_errors(), prepared_invitation(config, missing, EXPIRES_S, secret_file) as serve:
-                        async with session.connected(config) as (meta, nodes):
+                        async with action.connected(config) as (meta, nodes):
                             say(await serve(meta, nodes))
                 else:
                     joined = names

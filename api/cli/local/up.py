@@ -45,12 +45,12 @@ from cluster.log import configure, redirect
 from cluster.ports import host_of, is_loopback, join_listen, parse_listen, require_reachable_name, reserved_ports
 from cluster.process import leaves, opened_process, read_pid, send_signal
 
-_address_option = click.option("--address", help="Where other hosts reach this one, if they are to join.")
+address_option = click.option("--address", help="Where other hosts reach this one, if they are to join.")
 
 
 @click.command()
 @directory_argument()
-@_address_option
+@address_option
 @click.option("--listen", "former_listen", hidden=True)
 @disk_option
 @member_dir_option
@@ -69,14 +69,14 @@ def init(directory: str | None, **shape: Any) -> None:
 def create_cluster(folder: Path, shape: dict[str, Any]) -> None:
     """Create a cluster. `shape` has the given options of `trilith init`."""
     with locked(folder / RUN_NAME):
-        made = create(folder, _new_shape(shape))
+        made = create(folder, new_shape(shape))
     click.echo(f"made cluster {made.cluster_id} in {made.base}")
     if own_host(made):
         where = shlex.quote(str(folder))
         say(f"start it: {program()} up {where} --detach\nthen let others join: {program()} host add --dir {where}")
 
 
-def _new_shape(options: dict[str, Any]) -> Shape:
+def new_shape(options: dict[str, Any]) -> Shape:
     """The shape of a new cluster. Raises UsageError, Refused (BadAddress, BadEndpoint, NoKeys)."""
     given = dict(options)
     if (former := given.pop("former_listen", None)) is not None:
@@ -129,7 +129,7 @@ def _say_advice(config: Config) -> None:
 @click.command()
 @directory_argument()
 @click.option("--detach", is_flag=True, help="Run in the background; return when it is ready, or say what is missing.")
-@_address_option
+@address_option
 @disk_option
 @member_dir_option
 @root_key_option
@@ -230,7 +230,7 @@ def _config(folder: Path, shape: dict[str, Any]) -> Config:
     Ports and listen addresses may differ at each start, and chunk daemons may be added. The rest of the shape is fixed.
     """
     if not (folder / FILE_NAME).exists():
-        return create(folder, _new_shape(shape))
+        return create(folder, new_shape(shape))
     config = _with_chunkds(load(folder / FILE_NAME), shape["chunkds"])
     _check_first_start(config, shape)
     if shape.get("member_dir"):

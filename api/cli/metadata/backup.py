@@ -1,4 +1,4 @@
-"""`trilith backup add`, `list` and `verify`: files with the metadata of a cluster."""
+"""`trilith backup add`, `list` and `verify`, for files with the metadata and for full backups."""
 
 import sys
 from datetime import UTC, datetime
@@ -6,7 +6,9 @@ from pathlib import Path
 
 import click
 
+from api.backup.opening import is_destination, is_remote, root_folder
 from api.cli.check.saving import save_snapshot
+from api.cli.metadata import full_backup
 from api.cli.metadata.verified import KEYS_SHOWN_MAX, Verified, needed_cluster_keys, verify_backup
 from api.cli.options import config_of, dir_option, json_option
 from api.cli.output import meter, print_json, say
@@ -19,32 +21,75 @@ from metaraft.backup.backup_file import Manifest, read_manifest
 _FILE = click.Path(path_type=Path, dir_okay=False)
 
 
-@click.command(short_help="Save the metadata of a running cluster to a FILE.")
-@click.argument("file", type=_FILE)
+@click.command(short_help="Back up a running cluster: everything, or its metadata.")
+@click.argument("file", metavar="DESTINATION")
 @dir_option()
-@click.option("--force", is_flag=True, help="Replace FILE if it exists.")
+@click.option("--full", is_flag=True, help="Save the content too. Later runs send only new chunks.")
+@click.option("--keep", type=click.IntRange(1), metavar="N", help="Then remove all but the newest N runs.")
+@click.option("--read", is_flag=True, help="Verify the chunks that DESTINATION has, and send damaged ones again.")
+@full_backup.key_option
+@click.option("--force", is_flag=True, help="Replace the file if it exists.")
 @json_option
-def save(file: Path, directory: str | None, force: bool, as_json: bool) -> None:
-    """Save the metadata of a running cluster to FILE, with all writes acknowledged so far, and verify the file.
+def save(
+    file: str,
+    directory: str | None,
+    full: bool,
+    keep: int | None,
+    read: bool,
+    cluster_key_file: Path | None,
+    force: bool,
+    as_json: bool,
+) -> None:
+    """Save one state of a running cluster to DESTINATION, with all writes acknowledged so far.
 
-    The metadata has the buckets, the users and the names of all objects. To copy the contents of objects, use `trilith
-    sync` or `trilith replication`.
+    With --full, DESTINATION is a FOLDER, target:NAME[/PREFIX] or https://HOST/BUCKET[/PREFIX], and gets everything but
+    cluster.key. Otherwise it is a file, and gets only the metadata: buckets, users and the names of all objects.
+
+    Exit code 8: the run is saved, but lacks lost objects, or old runs could not be removed.
     """
+    if full:
+        full_backup.add(config_of(directory), file, keep or 0, cluster_key_file, read=read, as_json=as_json)
+        return
+    if keep or read or cluster_key_file or is_destination(file):
+        raise click.UsageError("a folder, a bucket, --keep, --read and --cluster-key-file need --full")
     config = config_of(directory)
     with meter() as progress:
-        manifest = save_snapshot(config, file, progress, replace=force)
+        manifest = save_snapshot(config, Path(file), progress, replace=force)
     if as_json:
         print_json(manifest)
     else:
-        click.echo(f"saved {shown(str(file))}: {human_bytes(manifest.size)}, {manifest.rows} rows, verified")
+        click.echo(f"saved {shown(file)}: {human_bytes(manifest.size)}, {manifest.rows} rows, verified")
         click.echo(f"cluster {manifest.cluster_id} at index {manifest.index}, {_when(manifest)}")
 
 
 @click.command()
-@click.argument("folder", default=".", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.argument("folder", default=".", metavar="[DESTINATION]")
+@dir_option()
+@full_backup.key_option
 @json_option
-def show(folder: Path, as_json: bool) -> None:
-    """List the backups in FOLDER, the oldest first. This does not verify them."""
+def show(folder: str, directory: str | None, cluster_key_file: Path | None, as_json: bool) -> None:
+    """List the runs and backup files in DESTINATION, the oldest first. This does not verify them."""
+    if not is_destination(folder):
+        raise click.UsageError(f"{folder!r} is no folder, target:NAME or URL")
+    has_runs = is_remote(folder) or root_folder(folder).is_dir()
+    runs, is_complete = full_backup.read_runs(folder, directory, cluster_key_file) if has_runs else ([], True)
+    found = [] if is_remote(folder) else _files_in(Path(folder))
+    if as_json:
+        files = [{"file": str(file), "snapshot": manifest} for file, manifest in found]
+        print_json({"backups": files} | ({"runs": runs} if has_runs else {}))
+    else:
+        for file, manifest in found:
+            size = human_bytes(manifest.size)
+            click.echo(f"{_when(manifest)}  {size:>10}  {manifest.cluster_id}  {shown(str(file))}")
+        if runs:
+            full_backup.print_runs(runs)
+        elif is_complete and not found:
+            say(f"{shown(folder)} has no backup; `trilith backup add` makes one")
+    if not is_complete:
+        sys.exit(CommandExit.INCOMPLETE)
+
+
+def _files_in(folder: Path) -> list[tuple[Path, Manifest]]:
     found: list[tuple[Path, Manifest]] = []
     for file in sorted(filter(Path.is_file, folder.iterdir())):
         try:
@@ -52,30 +97,32 @@ def show(folder: Path, as_json: bool) -> None:
         except (TrilithError, OSError) as error:
             if not isinstance(error, TrilithError) or error.code != "NotASnapshot":
                 say(f"warning: {shown(str(error))}")
-    found.sort(key=lambda each: each[1].state_time_ms)
-    if as_json:
-        print_json({"backups": [{"file": str(file), "snapshot": manifest} for file, manifest in found]})
-        return
-    for file, manifest in found:
-        click.echo(f"{_when(manifest)}  {human_bytes(manifest.size):>10}  {manifest.cluster_id}  {shown(str(file))}")
-    if not found:
-        say(f"{shown(str(folder))} has no backup; `trilith backup add FILE` makes one")
+    return sorted(found, key=lambda each: each[1].state_time_ms)
 
 
-@click.command(short_help="Verify every byte and row of a backup FILE, and describe it.")
-@click.argument("file", type=_FILE)
+@click.command(short_help="Verify a full backup or a backup file.")
+@click.argument("file", metavar="BACKUP")
+@full_backup.run_option
+@click.option("--read", is_flag=True, help="Also read and verify all content of a full backup.")
+@dir_option()
 @click.option("--cluster-key-file", type=_FILE, help="Check which keys in it this cluster key decrypts.")
 @json_option
-def verify(file: Path, cluster_key_file: Path | None, as_json: bool) -> None:
-    """Verify every byte and every row of a backup FILE, and show what it contains."""
-    found = verify_backup(file, cluster_key_file)
-    if as_json:
-        print_json(found)
+def verify(
+    file: str, run_name: str | None, read: bool, directory: str | None, cluster_key_file: Path | None, as_json: bool
+) -> None:
+    """Verify every byte and row of the metadata in a BACKUP, and that a full backup has all chunks.
+
+    Exit codes: 7 the metadata is damaged; 8 chunks or keys are missing, or another file is damaged.
+    """
+    if is_destination(file) or run_name:
+        found = full_backup.verify(file, directory, cluster_key_file, run_name, read=read, as_json=as_json)
     else:
-        _print(found)
+        found = verify_backup(Path(file), cluster_key_file)
+        (print_json if as_json else _print)(found)
     if lost := [key for key in found.named_keys if key.opens is False]:
         needed = needed_cluster_keys(lost)
-        say(f"trilith: NoClusterKey: the encrypted objects need {needed}, and {shown(str(cluster_key_file))} lacks it")
+        given = shown(str(cluster_key_file or "the cluster"))
+        say(f"trilith: NoClusterKey: the encrypted objects need {needed}, and {given} lacks it")
         sys.exit(CommandExit.INCOMPLETE)
 
 

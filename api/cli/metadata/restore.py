@@ -1,5 +1,6 @@
 """`trilith backup restore` and `adopt`: create a cluster from a backup, with the old disks (docs/restore.md)."""
 
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -7,9 +8,14 @@ from typing import Any
 import click
 import msgspec
 
-from api.cli.metadata.verified import KEYS_SHOWN_MAX, Key, Verified, needed_cluster_keys, verify_backup
-from api.cli.options import dir_option, directory_argument, json_option, shape_of, shape_options
-from api.cli.output import print_json, say
+from api.backup.opening import is_destination
+from api.cli.local.first_start import disk_option, member_dir_option, public_options
+from api.cli.local.up import address_option, new_shape
+from api.cli.metadata.full_backup import run_option
+from api.cli.metadata.full_restore import FullRestore
+from api.cli.metadata.verified import Key, Verified, check_named_keys, say_lost_keys, verify_backup
+from api.cli.options import dir_option, directory_argument, json_option, shape_options
+from api.cli.output import print_json
 from api.client.endpoint import directory_of
 from api.client.progress import shown
 from chunkd.adopt import adopt as adopt_disk
@@ -24,8 +30,8 @@ from cluster.local.supervisor import RUN_NAME, locked
 from metaraft.backup.backup_file import read_setup
 
 
-@click.command()
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
+@click.command(short_help="Create a cluster from a full backup, or from a backup file.")
+@click.argument("file", metavar="BACKUP")
 @directory_argument(required=True)
 @click.option(
     "--cluster-key-file",
@@ -38,32 +44,71 @@ from metaraft.backup.backup_file import read_setup
     type=click.Path(path_type=Path, dir_okay=False),
     help="The old credentials.json: root keeps its key, and what it owns its owner.",
 )
-@shape_options("New, empty disks (default none: the old disks are adopted).")
+@run_option
+@click.option("--no-read", is_flag=True, help="Before creating the cluster, only check that all chunks exist.")
+@click.option("--lose-chunks", is_flag=True, help="Restore although the backup lacks the content of some objects.")
+@click.option("--hosts-first", is_flag=True, help="Stop before the content, so that further hosts can join.")
+@address_option
+@disk_option
+@member_dir_option
+@public_options
+@shape_options("New disks in the cluster's folder (default 3; none for a file, whose old disks are adopted).")
 @json_option
 def restore(
-    file: Path,
+    file: str,
     directory: str,
     cluster_key_file: Path | None,
     credentials_file: Path | None,
     lose_encrypted: bool,
+    run_name: str | None,
+    no_read: bool,
+    lose_chunks: bool,
+    hosts_first: bool,
     as_json: bool,
     **shape: Any,
 ) -> None:
-    """Create a cluster in DIRECTORY from the metadata in a backup FILE."""
+    """Create a cluster in DIRECTORY from a BACKUP.
+
+    A full backup is a FOLDER or https://HOST/BUCKET[/PREFIX]. It is verified, and the cluster is started and gets all
+    content. The same command continues an interrupted restore.
+
+    A backup file has only the metadata; `trilith backup adopt` then adds the old disks.
+    """
     folder = directory_of(directory).resolve()
     require_utf8_path(folder)
+    own_key = folder / Identity().cluster_key
+    key_file = cluster_key_file or (own_key if own_key.exists() else None)
+    if is_destination(file):
+        if hosts_first and not shape["address"]:
+            raise click.UsageError("--hosts-first needs --address")
+        FullRestore(
+            source=file,
+            folder=folder,
+            shape=replace(new_shape(shape), root_key=None),
+            key_file=key_file,
+            credentials_file=credentials_file,
+            run_name=run_name,
+            read=not no_read,
+            lose_chunks=lose_chunks,
+            lose_encrypted=lose_encrypted,
+            hosts_first=hosts_first,
+        ).run(as_json=as_json)
+        return
+    path = Path(file)
+    path.stat()  # a mistyped folder is reported as missing
+    if run_name or no_read or lose_chunks or hosts_first or shape["disks"]:
+        raise click.UsageError("--run, --no-read, --lose-chunks, --hosts-first and --disk are for a full backup")
+    planned = replace(new_shape(shape), root_key=None, chunkds=shape["chunkds"] or 0)
     with locked(folder / RUN_NAME):
         if (folder / FILE_NAME).exists():
             raise Refused("ClusterExists", f"{folder} has a cluster already; a snapshot makes a new one")
-        preserved_usage_key = folder / Identity().cluster_key
-        key_file = cluster_key_file or (preserved_usage_key if preserved_usage_key.exists() else None)
-        found = verify_backup(file, key_file)
-        _check_named_keys(found, key_file, may_lose=lose_encrypted)
+        found = verify_backup(path, key_file)
+        check_named_keys(found, key_file, may_lose=lose_encrypted)
         snapshot = msgspec.convert(found.snapshot, Snapshot, from_attributes=True)
         origin = Origin(
-            file, Restored(snapshot, found.disks), key_file, credentials_file, unpack_setup(read_setup(file))
+            path, Restored(snapshot, found.disks), key_file, credentials_file, unpack_setup(read_setup(path))
         )
-        made = create(folder, shape_of(shape, chunkds=0), origin)
+        made = create(folder, planned, origin)
     lost = [key for key in found.access_keys if not key.opens]
     if as_json:
         keys = [{"access_key": key.access_key, "user": key.user} for key in lost]
@@ -72,30 +117,11 @@ def restore(
         _print_restored(made, found, lost, folder)
 
 
-def _check_named_keys(found: Verified, key_file: Path | None, *, may_lose: bool) -> None:
-    """Raises Refused (NoClusterKey) if the cluster key does not open all named keys, unless that loss is accepted."""
-    lost = [key for key in found.named_keys if not key.opens]
-    if not lost:
-        return
-    names = ", ".join(key.name for key in lost[:KEYS_SHOWN_MAX]) + (", ..." if len(lost) > KEYS_SHOWN_MAX else "")
-    lack = "no --cluster-key-file was given" if key_file is None else f"{key_file} lacks it"
-    reason = f"the objects under the named keys {names} need {needed_cluster_keys(lost)}, and {lack}"
-    if not may_lose:
-        advice = "give the cluster.key from the time of this backup, or --lose-encrypted. Nothing was restored"
-        raise Refused("NoClusterKey", f"{reason}; {advice}")
-    say(f"lost: {reason}")
-
-
 def _print_restored(made: Config, found: Verified, lost: list[Key], folder: Path) -> None:
     when = datetime.fromtimestamp(found.snapshot.state_time_ms / 1000, UTC).isoformat(timespec="seconds")
     click.echo(f"made cluster {made.cluster_id} in {folder}")
     click.echo(f"of the metadata of cluster {found.snapshot.cluster_id} at index {found.snapshot.index}, {when}")
-    for key in lost[:KEYS_SHOWN_MAX]:
-        say(f"lost: access key {shown(key.access_key)} of user {shown(key.user)}: it opens under another cluster key")
-    if len(lost) > KEYS_SHOWN_MAX:
-        say(f"lost: {len(lost) - KEYS_SHOWN_MAX} more access keys; --json names them")
-    if lost:
-        say("they work again under the old file (--cluster-key-file); else replace them: trilith key remove, key add")
+    say_lost_keys(lost)
     click.echo("its disks are to be adopted, each by: trilith backup adopt FOLDER --dir DIRECTORY")
     for disk in found.disks:
         click.echo(f"  {disk.disk_id} of {shown(disk.node)}, zone {shown(disk.zone)}, {shown(disk.state)}")

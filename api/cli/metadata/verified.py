@@ -1,12 +1,14 @@
 """Verifies a backup file, and describes its contents for `trilith backup verify` and `restore`."""
 
+from contextlib import nullcontext
 from pathlib import Path
 
 import msgspec
 
-from api.cli.output import meter
+from api.cli.output import meter, say
+from api.client.progress import Meter, shown
 from api.kms.material import opens, sealed_with
-from cluster.errors import Corrupt
+from cluster.errors import Corrupt, Refused
 from cluster.identity import read_cluster_keys
 from cluster.local.restored import OldDisk
 from cluster.sealing import Sealer
@@ -44,10 +46,10 @@ class Verified(msgspec.Struct):
     named_keys: list[SealedKey]
 
 
-def verify_backup(file: Path, cluster_key_file: Path | None) -> Verified:
+def verify_backup(file: Path, cluster_key_file: Path | None, bar: Meter | None = None) -> Verified:
     """Verify every byte and every row of a file. Raises as `metaraft.backup.backup_file.verify`."""
     sealer = None if cluster_key_file is None else Sealer(*read_cluster_keys(cluster_key_file).all)
-    with meter() as progress:
+    with meter() if bar is None else nullcontext(bar) as progress:
         progress.start(f"verifying {file.name}", read_manifest(file).size)
         manifest, contents = verify(file, progress.add)
     disks = tuple(
@@ -59,6 +61,30 @@ def verify_backup(file: Path, cluster_key_file: Path | None) -> Verified:
         SealedKey(one.name, sealed_with(one), opens(sealer, one) if sealer else None) for one in contents.named_keys
     ]
     return Verified(manifest, contents.kinds, disks, keys, named)
+
+
+def check_named_keys(found: Verified, key_file: Path | None, *, may_lose: bool) -> None:
+    """Raises Refused (NoClusterKey) if the cluster key does not open all named keys, unless that loss is accepted."""
+    lost = [key for key in found.named_keys if not key.opens]
+    if not lost:
+        return
+    names = ", ".join(key.name for key in lost[:KEYS_SHOWN_MAX]) + (", ..." if len(lost) > KEYS_SHOWN_MAX else "")
+    lack = "no --cluster-key-file was given" if key_file is None else f"{key_file} lacks it"
+    reason = f"the objects under the named keys {names} need {needed_cluster_keys(lost)}, and {lack}"
+    if not may_lose:
+        advice = "give the cluster.key from the time of this backup, or --lose-encrypted. Nothing was restored"
+        raise Refused("NoClusterKey", f"{reason}; {advice}")
+    say(f"lost: {reason}")
+
+
+def say_lost_keys(lost: list[Key]) -> None:
+    """Name the access keys that a restored cluster cannot decrypt."""
+    for key in lost[:KEYS_SHOWN_MAX]:
+        say(f"lost: access key {shown(key.access_key)} of user {shown(key.user)}: it opens under another cluster key")
+    if len(lost) > KEYS_SHOWN_MAX:
+        say(f"lost: {len(lost) - KEYS_SHOWN_MAX} more access keys; --json names them")
+    if lost:
+        say("they work again under the old file (--cluster-key-file); else replace them: trilith key remove, key add")
 
 
 def needed_cluster_keys(keys: list[SealedKey]) -> str:

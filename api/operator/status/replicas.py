@@ -14,6 +14,7 @@ If replicas are in doubt and the sample is incomplete, the number of chunks with
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Set
 from itertools import islice
+from pathlib import Path
 
 from api.data.chunk_rows import read_named
 from api.data.layout import Layout
@@ -22,6 +23,7 @@ from api.http.counters import Row
 from api.operator.schema import RepairFacts, UnderReplicatedFacts
 from api.operator.status.codings import read_codings
 from api.operator.status.report import Report, Survey
+from cluster.local.restored import restoring_from
 from cluster.text import plural
 from metaraft.protocol.model import RepairProgress, SpaceInfo, UnderReplicated
 from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListedChunk
@@ -48,6 +50,8 @@ _REPAIR: tuple[Row[RepairFacts], ...] = (
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     """Report the chunks that lack replicas, and the steward's repair."""
     facts, has_codings = survey.facts, bool(await read_codings(survey))
+    if source := restoring_from(Path(survey.config.base)):
+        report.add("degraded", "the restore has not finished storing the content", "backup", "restore", source)
     facts.under_replicated = short = await _read_short(survey, space)
     if short is not None:
         _report_short(short, report, has_codings=has_codings, are_disks_up=len(survey.serving) == len(survey.daemons))

@@ -10,7 +10,7 @@ from tests.api.cli.listed import listed_commands, listed_options
 
 MEANINGS = """
 --access-key          | an access key of a user                         | key policy user
---address             | where other hosts reach this host               | host init join up
+--address             | where other hosts reach this host               | backup host init join up
 --admin-listen        | the address that the operator port binds        | autojoin backup edge init up
 --admin-port          | the number of the operator port                 | backup edge init up
 --all                 | all, not only the usual part                    | settings status target
@@ -28,7 +28,7 @@ MEANINGS = """
 --delete              | delete what the source lacks                    | sync website
 --description         | what a key is for                               | key user
 --dir                 | the folder of the cluster on this host          | *
---disk                | the folder of a disk                            | autojoin init join up
+--disk                | the folder of a disk                            | autojoin backup init join up
 --encrypt             | encrypt new objects                             | bucket cp put
 --endpoint            | the URL to which the command sends requests     | *
 --expires             | how long a key, link or token is valid          | host key share user
@@ -36,9 +36,11 @@ MEANINGS = """
 --insecure-listen     | allow plain HTTP beyond loopback                | autojoin backup edge init up
 --jobs                | the number of transfers at a time               | import put
 --json                | print JSON                                      | *
+--keep                | the number of saved states that stay            | backup bucket
 --key                 | a key of `trilith kms`                          | bucket cp put
 --login               | the name for signing in at a target             | notification target
---lose-chunks         | accept the loss of data                         | disk host
+--lose-chunks         | accept the loss of data                         | backup disk host
+--member-dir          | a folder for members                            | backup init up
 --members             | the number of members                           | backup host init up
 --name                | the name of what the command is about           | backup disk policy
 --no-wait             | end without waiting                             | bucket kms mv watch
@@ -46,9 +48,10 @@ MEANINGS = """
 --plan                | print what would happen, and change nothing     | bucket disk host import mv
 --port                | the number of the object port                   | backup edge init up
 --prefix              | only keys that begin with this                  | bucket lifecycle notification replication
---public-url          | where clients reach the cluster                 | autojoin host init up
+--public-url          | where clients reach the cluster                 | autojoin backup host init up
 --quota               | the most bytes                                  | bucket user
 --quota-objects       | the most objects                                | bucket user
+--read                | verify the stored bytes                         | backup check
 --recursive           | everything below                                | bucket cp get lock ls mv put rm thaw
 --repair              | make missing replicas                           | backup check
 --rights              | what it may do in a --bucket                    | group key user
@@ -59,9 +62,9 @@ MEANINGS = """
 --signing-secret-file | the secret that signs a webhook's requests      | notification target
 --since               | begin with the changes at this time             | target watch
 --socket              | where one process listens                       | disk member
---tls-cert            | the certificate for clients                     | autojoin edge host init up
---tls-key             | the key of --tls-cert                           | autojoin edge host init up
---tls-name            | a further name in the certificate for clients   | autojoin host init up
+--tls-cert            | the certificate for clients                     | autojoin backup edge host init up
+--tls-key             | the key of --tls-cert                           | autojoin backup edge host init up
+--tls-name            | a further name in the certificate for clients   | autojoin backup host init up
 --to                  | the state that objects are brought to           | bucket lifecycle
 --transport           | how the processes of a host talk                | backup init up
 --version-id          | a version of an object                          | cat cp get lock rm share stat tag thaw
@@ -86,5 +89,5 @@ def test_an_option_takes_a_value_in_all_commands_or_in_none() -> None:
     kinds = defaultdict(set)
     for command in listed_commands().values():
         for flag, option in listed_options(command).items():
-            kinds[flag].add(option.is_flag)
+            kinds[flag].add(option.is_flag or option.flag_value == "")  # that value can be left out
     assert [flag for flag, found in kinds.items() if len(found) > 1] == []

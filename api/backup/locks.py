@@ -1,0 +1,122 @@
+"""Keeps a removal apart from all other uses of a destination, also from those of other clusters.
+
+* A process writes its lock file and then lists the others. So of two processes at least one sees the other.
+* A lock ends `EXPIRY_S` after it was last written, by the store's clock. Its holder writes it each minute, and stops
+  trusting it after half that time. The lock of a process that has ended on the same machine ends at once.
+"""
+
+import os
+import re
+import secrets
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from blake3 import blake3
+
+from api.backup.stores import Listed, Store
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.process import start_time
+
+EXPIRY_S = 1200.0
+_RENEWAL_S = 60.0
+_NAME = re.compile(r"locks/(shared|exclusive)-([0-9a-f]+)-(\d{1,10})-(\d{1,20})-[0-9a-f]+")
+
+
+@contextmanager
+def repeating(step: Callable[[], object], interval_s: float) -> Iterator[None]:
+    """Call `step` in a thread, after each interval."""
+    ended = threading.Event()
+
+    def repeat() -> None:
+        while not ended.wait(interval_s):
+            step()
+
+    thread = threading.Thread(target=repeat, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
+
+
+class Lock:
+    """One process's lock on a store."""
+
+    def __init__(self, store: Store, *, exclusive: bool) -> None:
+        self._store = store
+        self._exclusive = exclusive
+        holder = f"{_machine()}-{os.getpid()}-{start_time(os.getpid())}-{secrets.token_hex(4)}"
+        self._name = f"locks/{'exclusive' if exclusive else 'shared'}-{holder}"
+        self._written_at = _now()
+
+    @contextmanager
+    def held(self, *, if_writable: bool = False) -> Iterator["Lock"]:
+        """Raises Unavailable (DestinationBusy). With `if_writable`, a store that refuses the file stays unlocked."""
+        try:
+            self._write()
+        except (Refused, OSError):
+            if not if_writable:
+                raise
+            yield self
+            return
+        try:
+            self._refuse_others()
+            with repeating(self._renew, _RENEWAL_S):
+                yield self
+        finally:
+            with suppress(TrilithError, OSError):  # it expires
+                if not self._store.delete(self._name, or_hide=True):
+                    self._store.write(self._name, [])
+
+    def require(self) -> None:
+        """Raises Unavailable (LockExpired) unless the lock has been held without a gap."""
+        if _now() - self._written_at > EXPIRY_S / 2:
+            raise Unavailable("LockExpired", "the lock on the destination was not renewed in time; repeat the command")
+
+    def _write(self) -> None:
+        began = _now()
+        self._store.write(self._name, [b"held\n"])
+        self.require()
+        self._written_at = began
+
+    def _renew(self) -> None:
+        with suppress(TrilithError, OSError):  # `require` reports it
+            self._write()
+
+    def _refuse_others(self) -> None:
+        locks = {file.name: file for file in self._store.files("locks")}
+        if (own := locks.pop(self._name, None)) is None:
+            raise Unavailable("BadAnswer", "the destination does not list a file that it has just stored")
+        for other in locks.values():
+            if not (name := _NAME.fullmatch(other.name)):
+                continue
+            if _has_ended(other, name, own.written_s):
+                if other.size:
+                    self._store.delete(other.name, or_hide=True)
+            elif self._exclusive or name[1] == "exclusive":
+                doing = "removing runs from" if name[1] == "exclusive" else "using"
+                where = "this" if name[2] == _machine() else "another"
+                raise Unavailable(
+                    "DestinationBusy",
+                    f"process {name[3]} of {where} machine is {doing} the destination; if it was killed, its lock "
+                    f"ends within {EXPIRY_S / 60:.0f} minutes",
+                )
+
+
+def _has_ended(lock: Listed, name: re.Match[str], now_s: float) -> bool:
+    is_dead = name[2] == _machine() and start_time(int(name[3])) != int(name[4])
+    return is_dead or not lock.size or now_s - lock.written_s > EXPIRY_S
+
+
+def _machine() -> str:
+    """Equal for processes that see each other's ids."""
+    boot = Path("/proc/sys/kernel/random/boot_id").read_text()
+    return blake3(f"{boot} {Path('/proc/self/ns/pid').readlink()} {os.getuid()}".encode()).hexdigest(8)
+
+
+def _now() -> float:
+    return time.clock_gettime(time.CLOCK_BOOTTIME)  # it also counts while the machine is suspended

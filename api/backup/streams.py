@@ -1,0 +1,99 @@
+"""Sorts, joins and maps streams that do not fit into memory."""
+
+import heapq
+import os
+import tempfile
+import weakref
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from itertools import groupby, pairwise
+from pathlib import Path
+
+RECORDS_IN_MEMORY = 16_384
+"""Records that are sorted at once (chosen: under 2 MB)."""
+
+_RECORDS_PER_READ = 32
+_MERGED_MAX = 1024
+"""Sorted stretches that are merged at once (chosen: under 3 MB)."""
+
+
+class SortedRecords:
+    """A set of records of equal size, in an unnamed file of `folder`. Each iteration yields them in byte order."""
+
+    def __init__(self, folder: Path, records: Iterable[bytes] = ()) -> None:
+        self._file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 - closed with this object
+        weakref.finalize(self, self._file.close)
+        self._bounds = [0]  # of the sorted stretches in the file
+        self._unsorted: list[bytes] = []
+        self._size = 0
+        for record in records:
+            self.add(record)
+
+    def add(self, record: bytes) -> None:
+        self._size = len(record)
+        self._unsorted.append(record)
+        if len(self._unsorted) >= RECORDS_IN_MEMORY:
+            self._spill()
+
+    def __bool__(self) -> bool:
+        return self._size > 0
+
+    def __iter__(self) -> Iterator[bytes]:
+        self._spill()
+        while len(self._bounds) > _MERGED_MAX + 1:
+            self._append(self._merged(self._bounds[: _MERGED_MAX + 1]))
+            del self._bounds[:_MERGED_MAX]
+        return self._merged(self._bounds)
+
+    def _spill(self) -> None:
+        if self._unsorted:
+            self._append(sorted(self._unsorted))
+            self._unsorted = []
+
+    def _append(self, records: Iterable[bytes]) -> None:
+        self._file.writelines(records)
+        self._file.flush()
+        self._bounds.append(self._file.tell())
+
+    def _merged(self, bounds: list[int]) -> Iterator[bytes]:
+        return (record for record, _ in groupby(heapq.merge(*(self._read(*pair) for pair in pairwise(bounds)))))
+
+    def _read(self, start: int, stop: int) -> Iterator[bytes]:
+        step = self._size * _RECORDS_PER_READ
+        for offset in range(start, stop, step):
+            yield from split(os.pread(self._file.fileno(), min(step, stop - offset), offset), self._size)
+
+
+class Lookup:
+    """Finds sorted records by their beginnings, which must be asked for in ascending order."""
+
+    def __init__(self, records: Iterable[bytes]) -> None:
+        self._records = iter(records)
+        self._next = next(self._records, None)
+
+    def take(self, beginning: bytes) -> list[bytes]:
+        """The records with this beginning."""
+        found = []
+        while self._next is not None and (head := self._next[: len(beginning)]) <= beginning:
+            if head == beginning:
+                found.append(self._next)
+            self._next = next(self._records, None)
+        return found
+
+
+def split(data: bytes, size: int) -> Iterator[bytes]:
+    """The whole records of `size` bytes in `data`."""
+    return (data[start : start + size] for start in range(0, len(data) - size + 1, size))
+
+
+def in_threads[T, R](function: Callable[[T], R], items: Iterable[T], threads: int = 4) -> Iterator[R]:
+    """As `map`, with several calls at once. When it raises, no call is running."""
+    running: deque[Future[R]] = deque()
+    with ThreadPoolExecutor(threads) as pool:
+        for item in items:
+            if len(running) == threads:
+                yield running.popleft().result()
+            running.append(pool.submit(function, item))
+        while running:
+            yield running.popleft().result()

@@ -1,0 +1,218 @@
+"""What `trilith backup add`, `list`, `verify` and `remove` do with full backups."""
+
+import shlex
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from pathlib import Path
+
+import click
+
+from api.backup.add import add_run
+from api.backup.destination import Destination, Loss, Run
+from api.backup.locks import Lock
+from api.backup.opening import TARGET, is_remote, open_destination, root_folder
+from api.backup.remove import Removal, remove_runs, surplus
+from api.backup.verify import Verdict, verify_content
+from api.cli.metadata.verified import Verified, verify_backup
+from api.cli.options import config_of, dir_option, json_option, yes_option
+from api.cli.output import confirm, meter, print_json, say, table
+from api.cli.session import administer
+from api.client.progress import shown
+from cluster.config import Config
+from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.exit_codes import CommandExit
+from cluster.identity import write_cluster_keys
+from cluster.log import quiet
+from cluster.text import human_bytes, plural
+from metaraft.protocol.commands.backups import ForgetBackup
+
+key_option = click.option(
+    "--cluster-key-file",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="A cluster.key for a full backup, if the cluster is gone or lacks that key.",
+)
+run_option = click.option("--run", "run_name", metavar="RUN", help="This run of a full backup, not the newest.")
+
+
+def add(config: Config, text: str, keep: int, key_file: Path | None, *, read: bool, as_json: bool) -> None:
+    """Make a run and print it. Ends the command if the run lacks objects, or old runs could not be removed."""
+    quiet()
+    with meter() as progress:
+        added = add_run(config, text, keep, read=read, key_file=key_file, progress=progress)
+    run = added.run
+    if as_json:
+        print_json(added)
+    else:
+        click.echo(f"saved run {run.name} to {added.destination}: {_size(run)}; sent {human_bytes(run.sent_bytes)}")
+        if added.removal is not None:
+            _print_removal(added.removal)
+    if added.is_key_new:
+        need = "nothing can be restored" if is_remote(text) else "keys and encrypted objects cannot be restored"
+        say(f"Keep a copy of {config.path(config.identity.cluster_key)} apart from this site and from the backup.")
+        say(f"The backup does not contain it, and without it {need}.")
+    if added.not_removed:
+        say(f"the run is saved, but the space of old runs was not freed: {shown(added.not_removed)}")
+    if run.lost.objects:
+        say(f"{name_loss(run.lost)}, because no disk has served them; `trilith check` shows why")
+    if run.lost.objects or added.not_removed:
+        sys.exit(CommandExit.INCOMPLETE)
+
+
+def read_runs(text: str, directory: str | None, key_file: Path | None) -> tuple[list[Run], bool]:
+    """The runs of a destination, and whether those are all. Prints why others cannot be read."""
+    unreadable: dict[str, Corrupt | Refused] = {}
+    with _opened(text, directory, key_file) as destination:
+        runs = destination.runs(unreadable)
+    for _, error in sorted(unreadable.items()):
+        say(f"trilith: {error.code}: {shown(error.message)}")
+    return runs, not unreadable
+
+
+def print_runs(runs: list[Run]) -> None:
+    rows = [["run", "state of", "content", "sent", "lost objects", "cluster"]]
+    for run in runs:
+        sizes = human_bytes(run.content_bytes), human_bytes(run.sent_bytes)
+        rows.append([run.name, when(run), *sizes, str(run.lost.objects), run.metadata.cluster_id])
+    click.echo(table(rows))
+
+
+def verify(
+    text: str, directory: str | None, key_file: Path | None, run_name: str | None, *, read: bool, as_json: bool
+) -> Verified:
+    """Verify a run and print the result. Ends the command if anything is missing or damaged."""
+    with _opened(text, directory, key_file) as destination:
+        run = destination.choose(run_name)
+        with Lock(destination.store, exclusive=False).held(if_writable=True):
+            file, _, found = fetch_verified(destination, run)
+            verdict = verify_content(destination, run, file, read=read)
+    if as_json:
+        print_json(verdict)
+    else:
+        click.echo(f"run {run.name} of cluster {run.metadata.cluster_id}, {when(run)}: {_size(run)}")
+    say_damage(verdict)
+    if verdict.lost.objects:
+        again = f"trilith backup add {shlex.quote(text)} --full --read"
+        say(f"{name_loss(verdict.lost)}; `{again}` sends again what the cluster still has")
+    elif verdict.damaged:
+        say(f"all objects can be restored; `trilith backup remove {shlex.quote(text)}` rebuilds a damaged index")
+    if verdict.lost.objects or verdict.damaged:
+        sys.exit(CommandExit.INCOMPLETE)
+    if not as_json:
+        click.echo(
+            "verified: every byte" if read else "verified: the metadata; all chunks exist, and --read reads them"
+        )
+    return found
+
+
+def fetch_verified(destination: Destination, run: Run) -> tuple[Path, Path | None, Verified]:
+    """Fetch and verify the backup file of a run. Also returns a file with the cluster keys for that run, if any."""
+    file, key_file = destination.scratch / "metadata", None
+    destination.fetch_metadata(run, file)
+    if (keys := destination.keys_of(run)) is not None:
+        write_cluster_keys(key_file := destination.scratch / "cluster.key", keys)
+    return file, key_file, verify_backup(file, key_file, destination.progress)
+
+
+@click.command(short_help="Remove runs of a full backup, and free their space.")
+@click.argument("text", metavar="DESTINATION")
+@click.argument("names", metavar="[RUN]...", nargs=-1)
+@click.option("--keep", type=click.IntRange(1), metavar="N", help="Remove all but the newest N runs of each cluster.")
+@dir_option()
+@key_option
+@yes_option
+@json_option
+def remove(
+    text: str,
+    names: tuple[str, ...],
+    keep: int | None,
+    directory: str | None,
+    cluster_key_file: Path | None,
+    yes: bool,
+    as_json: bool,
+) -> None:
+    """Remove runs from the full backup in DESTINATION, and free the space that no other run needs.
+
+    Without a RUN or --keep, this only frees what interrupted commands have left.
+    """
+    if names and keep:
+        raise click.UsageError("give either runs or --keep")
+    with _opened(text, directory, cluster_key_file) as destination:
+        destination.require_runs(names)
+        runs = destination.runs({})
+    newest = {run.metadata.cluster_id: run.name for run in runs}
+    chosen = [name for cluster_id in newest for name in surplus(runs, cluster_id, keep)] if keep else sorted({*names})
+    if chosen and not yes:
+        say(f"To be removed for good: {', '.join(chosen)}")
+        confirm("nothing was removed")
+    with _opened(text, directory, cluster_key_file) as destination:
+        try:
+            removal = remove_runs(destination, chosen)
+        finally:
+            gone = {*chosen} - {*destination.run_names()}
+            if clusters := {cluster_id for cluster_id, name in newest.items() if name in gone}:
+                _forget(destination.name, directory, clusters)
+    if as_json:
+        print_json(removal)
+    else:
+        _print_removal(removal)
+    if removal.locked:
+        sys.exit(CommandExit.INCOMPLETE)
+
+
+def _forget(name: str, directory: str | None, cluster_ids: set[str]) -> None:
+    """Keep the status from naming a run that is gone."""
+    try:
+        if (config := config_of(directory)).cluster_id in cluster_ids:
+            administer(config, lambda admin: admin.meta.commit(ForgetBackup(name)), quiet=True)
+    except TrilithError as error:
+        say(f"warning: the cluster's status may still show the removed run as its last backup: {shown(error.message)}")
+
+
+def say_damage(verdict: Verdict) -> None:
+    for line in verdict.damaged:
+        say(f"damaged: {shown(line)}")
+
+
+def name_loss(loss: Loss) -> str:
+    """Print the lost objects, and return a summary."""
+    for one in loss.named:
+        which = f"upload {one.upload_id}" if one.upload_id else f"version {one.version_id}"
+        say(shown(f"lost: {one.bucket}/{one.key} {which}"))
+    if more := loss.objects - len(loss.named):
+        say(f"lost: {more} more")
+    return f"the backup lacks {plural(loss.chunks, 'chunk')} of {plural(loss.objects, 'object')}"
+
+
+def when(run: Run) -> str:
+    return datetime.fromtimestamp(run.metadata.state_time_ms / 1000, UTC).isoformat(timespec="seconds")
+
+
+def _size(run: Run) -> str:
+    return f"{human_bytes(run.content_bytes)} of content, {human_bytes(run.metadata.size)} of metadata"
+
+
+def _print_removal(removal: Removal) -> None:
+    click.echo(f"removed {plural(len(removal.removed), 'run')}, and freed {human_bytes(removal.freed_bytes)}")
+    if removal.locked or removal.locked_bytes:
+        what = f"{plural(len(removal.locked), 'run')} and {human_bytes(removal.locked_bytes)} that no run needs"
+        say(f"the destination refuses to delete {what}, by object lock or for lack of the right")
+
+
+@contextmanager
+def _opened(text: str, directory: str | None, key_file: Path | None) -> Iterator[Destination]:
+    """An existing destination. A cluster is used if it is named, or needed for a target or for its key."""
+    quiet()
+    if not is_remote(text) and not root_folder(text).is_dir():
+        raise Refused("NoSuchRun", f"{text} has no full backup", detail={"status": "404"})
+    config = None
+    if directory is not None or text.startswith(TARGET):
+        config = config_of(directory)
+    elif is_remote(text) and key_file is None:
+        with suppress(TrilithError):  # `open_destination` asks for the key
+            config = config_of(None)
+    scratch = Path(tempfile.gettempdir() if config is None else config.base)
+    with meter() as progress, open_destination(text, scratch, config, key_file, progress) as destination:
+        yield destination
