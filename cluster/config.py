@@ -184,6 +184,12 @@ class MetricsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     buckets: tuple[str, ...] = ()
 
 
+class MirrorConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
+    """Whether members keep mirrors of the metadata on data drives. If not, they remove the existing ones."""
+
+    enabled: bool = True
+
+
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The whole file. `copies` is the number of replicas of each chunk."""
 
@@ -209,6 +215,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     audit: AuditConfig = AuditConfig()
     outbound: OutboundConfig = OutboundConfig()
     metrics: MetricsConfig = MetricsConfig()
+    mirror: MirrorConfig = MirrorConfig()
     limits: Limits = Limits()
     timings: Timings = Timings()
     base: str = ""

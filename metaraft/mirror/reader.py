@@ -13,12 +13,12 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 from cluster.disk import Disk
 from cluster.errors import Corrupt
 from cluster.limits import MIB
-from cluster.mirror_folders import mirror_folders
+from cluster.mirror_folders import MirrorFolder, mirror_folders
 from metaraft.backup.backup_file import read_manifest
 from metaraft.journal.records import HEADER_BYTES, Header, Read, Record, RecordKind, decode_header
 from metaraft.raft.log import Entry
@@ -59,6 +59,10 @@ class Mirror:
     folder: Path
     cluster_id: str
     slot: int
+
+    @classmethod
+    def of(cls, folder: MirrorFolder) -> Self:
+        return cls(folder.path, folder.cluster_id, folder.slot)
 
     @property
     def base(self) -> Path:
@@ -117,7 +121,7 @@ class Mirror:
 
 def find_mirrors(disk_folder: Path) -> list[Mirror]:
     """The complete mirrors of all clusters and members in the folder of a chunk daemon. Raises OSError."""
-    return [Mirror(one.path, one.cluster_id, one.slot) for one in mirror_folders(disk_folder) if not one.is_partial]
+    return [Mirror.of(one) for one in mirror_folders(disk_folder) if not one.is_partial]
 
 
 def _damaged(file: Path, what: str) -> Corrupt:

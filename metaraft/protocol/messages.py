@@ -199,6 +199,30 @@ class MoveLeader(msgspec.Struct, frozen=True, array_like=True):
     slot: int
 
 
+type MirrorState = Literal["current", "starting", "failed", "none", "off"]
+
+
+class MirrorStatus(msgspec.Struct, frozen=True):
+    """A member's mirror of the metadata on a data drive.
+
+    In the state `none` the host has no data drive besides the member's own. `problem` says why there is no mirror, or
+    why it cannot be renewed. `building` is the disk that gets a new base. `ahead` lists the folders of mirrors that
+    have changes which the member has lost. The other fields describe a `current` mirror; `behind_s` is the age of the
+    oldest change that it may lack.
+    """
+
+    state: MirrorState
+    problem: str = ""
+    building: str = ""
+    ahead: tuple[str, ...] = ()
+    disk: str = ""
+    folder: str = ""
+    last_index: int = 0
+    behind_s: float = 0.0
+    bytes_used: int = 0
+    verified_ms: int = 0
+
+
 class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     """Response to STATUS, whose body is empty: one member's view of itself. Not linearizable. `set_hash` is the hash of
     all rows at `applied`, in hex; `since_ms` the wall clock time when the process started. For an unreachable member
@@ -243,6 +267,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     """By its own log, the member has no vote."""
     membership_index: int = 0
     """The index of the membership that the member has applied."""
+    mirror: MirrorStatus | None = None
+    """None from a release without mirrors."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -31,6 +31,7 @@ from cluster.volumes import volume_of
 from metaraft.backup.backup_stream import Backups
 from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import can_preallocate
+from metaraft.mirror.keeper import MirrorKeeper
 from metaraft.protocol.addresses import listen_address
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.channels import MemberChannels
@@ -153,6 +154,14 @@ class Member:
             self.store, store_directory(config, node), node.slot, self.journal.incarnation, config.limits, self._callers
         )
         self._fetcher = SnapshotFetcher(self._directory, self.journal, cluster_id=config.cluster_id, call=self._call)
+        self.mirror = MirrorKeeper(
+            config,
+            node,
+            self.journal,
+            self.store,
+            commit=lambda: self.ready_loop.applier.commit,
+            has_quorum=self._has_quorum,
+        )
 
     def close(self) -> None:
         """Close journal and database, once `run` has ended."""
@@ -225,6 +234,7 @@ class Member:
                 nursery.start_soon(self._tend)
                 nursery.start_soon(copy_registry, self.store, self._me)
                 nursery.start_soon(scrub_forever, self.store.scrub, config.timings.scrub_interval_s, self._note_scrub)
+                nursery.start_soon(self.mirror.run)
                 nursery.start_soon(snapshots.run)
                 nursery.start_soon(self._fetcher.run)
                 nursery.start_soon(self._membership_sync.run)
@@ -240,14 +250,19 @@ class Member:
             quarantine(store_directory(self._config, self._node), "its log lacks entries that it had acknowledged")
             raise
 
+    def _has_quorum(self) -> bool:
+        status = self.ready_loop.status
+        return status.leader is not None and status.membership.votes(self._node.slot, self.journal.incarnation)
+
     def _note_scrub(self) -> None:
         self._scrubbed_ms = wall_ms()
 
     async def drain(self, seconds: float) -> None:
-        """Accept no more commands, and wait until the pending ones are answered, for `seconds` at most."""
+        """Accept no more commands, wait `seconds` at most for the pending ones, and complete the mirror."""
         self._draining = True
         with trio.move_on_after(seconds):
             await self.ready_loop.wait_answered()
+        await self.mirror.complete()
 
     # ---- between members
 
@@ -363,10 +378,11 @@ class Member:
             self.store.preallocate()
 
     async def _maybe_cut(self, log_bytes: int) -> None:
-        """Delete log that is durable in this member's database: what every member has acknowledged, and, even if a
-        member lags, all but the tail; but nothing that a member needs which catches up by a snapshot."""
+        """Delete log that is durable in this member's database: what every member and the mirror have, and, even if
+        they lag, all but the tail; but nothing that a member needs which catches up by a snapshot."""
         now = trio.current_time()
-        below = max(self._safe_cut, self.journal.tail_from(self._limits.journal_tail_bytes))
+        unneeded = min(self._safe_cut, self.mirror.needed_index)
+        below = max(unneeded, self.journal.tail_from(self._limits.journal_tail_bytes))
         below = self._retention.limit(min(below, self.ready_loop.applier.applied))
         due = log_bytes > self._limits.journal_segment_bytes and now >= self._cut_at
         if not due or below <= self.journal.first_index:
@@ -449,5 +465,6 @@ class Member:
                 drive=self._volume.drive,
                 is_learner=not status.membership.votes(self._node.slot, self.journal.incarnation),
                 membership_index=self.store.membership.index,
+                mirror=self.mirror.status(),
             )
         )

@@ -1,0 +1,83 @@
+"""What a log entry means for a mirror. Pure."""
+
+from enum import IntEnum
+
+import msgspec
+
+from cluster.errors import UNDECODABLE
+from metaraft.protocol.commands import bucket_snapshots, chunks, edges, named_keys, rewrites, steward
+from metaraft.protocol.iam import commands as iam
+from metaraft.raft.membership import CHANGE, is_batch
+
+
+class Effect(IntEnum):
+    ROUTINE = 0
+    """Leases, time, and what an idle cluster repeats by itself. A recovery does not need it."""
+    CHANGES = 1
+    ERASES = 2
+    """It removes something that the operator wants gone, and that the mirror keeps until its next base."""
+
+
+_ROUTINE = (
+    steward.AcquireLease,
+    steward.Touch,
+    steward.ReportRepair,
+    steward.CountUnderReplicated,
+    chunks.Dereference,
+    chunks.MarkGarbage,
+    edges.ReportEdge,
+)
+_ERASING = (
+    bucket_snapshots.EraseKey,
+    named_keys.RemoveNamedKey,
+    named_keys.RotateNamedKey,
+    named_keys.ResealNamedKey,
+    named_keys.RewrapKeys,
+    named_keys.SetObjectKey,
+    iam.RemoveAccessKey,
+    iam.RemoveUser,
+    iam.ReplaceSealedSecrets,
+)
+_EFFECTS = {one.__struct_config__.tag: Effect.ROUTINE for one in _ROUTINE} | {
+    one.__struct_config__.tag: Effect.ERASES for one in _ERASING
+}
+_REWRITE = rewrites.Rewrite.__struct_config__.tag
+
+
+class _Command(msgspec.Struct, gc=False):
+    type: str
+    encryption: object = None
+
+
+class _Envelope(msgspec.Struct, array_like=True, gc=False):
+    """The start of an `Envelope`. The decoder skips all other fields, and most of the command."""
+
+    version: int
+    space: int
+    key: bytes
+    not_after_ms: int
+    command: _Command
+
+
+class _Batch(msgspec.Struct, array_like=True, gc=False):
+    state_time_ms: int
+    envelopes: tuple[_Envelope, ...]
+
+
+_decode = msgspec.msgpack.Decoder(_Batch).decode
+
+
+def effect_of(entry: bytes) -> Effect:
+    """The strongest effect of the commands in an entry, whether or not they are refused."""
+    if not is_batch(entry):
+        return Effect.CHANGES if entry[:1] == CHANGE else Effect.ROUTINE
+    try:
+        return max([_effect(one.command) for one in _decode(entry).envelopes], default=Effect.ROUTINE)
+    except UNDECODABLE:
+        return Effect.CHANGES
+
+
+def _effect(command: _Command) -> Effect:
+    if command.type == _REWRITE and command.encryption is not None:
+        return Effect.ERASES
+    return _EFFECTS.get(command.type, Effect.CHANGES)

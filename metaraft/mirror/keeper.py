@@ -1,0 +1,426 @@
+"""Keeps one member's mirror current: chooses its drive, continues or renews it, scrubs it, and removes stale mirrors.
+
+* No request waits for a mirror, and no error of a data drive ends the member. Each drive and each mirror has a task of
+  its own, so a drive that hangs delays no other.
+* While a new base is written, which may take hours, both the old mirror and the new one get all entries.
+* Mirrors are removed only once this member has a current one, or is to have none.
+"""
+
+import math
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import trio
+
+from cluster.config import FILE_NAME, Config, MemberConfig, load
+from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.limits import CHUNK_BYTES, MIB
+from cluster.local.hosts import local_nodes_only
+from cluster.local.setup import pack_setup, setup_stamp
+from cluster.log import get_logger
+from cluster.mirror_folders import MirrorFolder
+from metaraft.journal.journal import Journal
+from metaraft.mirror.base import copy_database
+from metaraft.mirror.drive import Drive, device_of
+from metaraft.mirror.placement import Place, choose
+from metaraft.mirror.reader import BASE, Mirror
+from metaraft.mirror.verification import verify_in_child
+from metaraft.mirror.writer import Writer, create, read_stored
+from metaraft.protocol.messages import MirrorState, MirrorStatus
+from metaraft.rows.lookups import disks_of
+from metaraft.rows.pause import is_paused
+from metaraft.snapshot.snapshot_file import ROOM_FACTOR
+from metaraft.storage.applier import failing_disk
+from metaraft.storage.database import Store
+
+INTERVAL_S = 1.0
+"""Interval of writes and of decisions."""
+
+READ_FACTS_S = 10.0
+"""Interval in which each drive's space and folders are read. The kernel has them cached, so the drive can sleep."""
+
+ENTRIES_BYTES_MIN = 64 * MIB
+"""Fewer entries are no reason for a new base, however small that is (chosen)."""
+
+ERASED_S_MIN, ERASED_S_MAX = 60.0, 12 * 3600.0
+ERASED_COPIES = 100
+"""After an erasure a new base waits as long as so many copies take, within these bounds, for further ones (chosen)."""
+
+REMOVAL_S = 300.0
+"""Freeing the blocks of a large mirror may take this much longer than other accesses (chosen)."""
+
+STOP_S = 5.0
+"""How long a stop waits for the drive: half of the default `shutdown_s`."""
+
+_log = get_logger("mirror")
+
+
+class _Job(NamedTuple):
+    """The writing of a new base, or a scrub."""
+
+    drive: Drive
+    folder: MirrorFolder
+    scope: trio.CancelScope
+
+
+class MirrorKeeper:
+    """`commit` returns the member's commit index, and `has_quorum` whether it votes and knows a leader."""
+
+    def __init__(
+        self,
+        config: Config,
+        node: MemberConfig,
+        journal: Journal,
+        store: Store,
+        *,
+        commit: Callable[[], int],
+        has_quorum: Callable[[], bool],
+    ) -> None:
+        """Blocking, but touches no data drive. Raises OSError."""
+        self._config = self._local = config
+        self._slot = node.slot
+        self._journal = journal
+        self._store = store
+        self._commit = commit
+        self._has_quorum = has_quorum
+        self._folder = config.path(node.directory)
+        self._device = device_of(self._folder)
+        self._index_at_start = journal.last_index
+        self._stamp: object = None
+        self._setup = b""
+        self._disk_states: dict[str, str] = {}
+        self._is_paused = True
+        self._drives: dict[Path, Drive] = {}
+        self._configured: set[Path] = set()
+        self._unread: set[Drive] = set()
+        self._changed = trio.Event()
+        self._writers: dict[Writer, trio.CancelScope] = {}
+        self._current: Writer | None = None
+        self._job: _Job | None = None
+        self._written: set[str] = set()  # the random names of the mirrors that this process has written to
+        self._useless: set[MirrorFolder] = set()  # these cannot be continued
+        self._ahead: set[MirrorFolder] = set()
+        self._problem = ""
+        self._is_stopping = False
+
+    @property
+    def needed_index(self) -> int:
+        """The log from this entry on spares a new base."""
+        if self._stamp is None or self._unread:
+            return 0
+        return min((writer.end.last_index for writer in self._writers), default=self._journal.last_index)
+
+    def status(self) -> MirrorStatus:
+        job, mirror = self._job, self._current
+        building = job.drive.name if job is not None and job.folder.is_partial else ""
+        present = (one for drive in self._drives.values() if drive.facts for one in drive.facts.folders)
+        ahead = tuple(str(one.path) for one in present if one in self._ahead)
+        if mirror is None:
+            return MirrorStatus(self._state, self._problem, building, ahead)
+        return MirrorStatus(
+            self._state,
+            self._problem,
+            building,
+            ahead,
+            disk=mirror.drive.name,
+            folder=str(mirror.folder.path),
+            last_index=mirror.end.last_index,
+            behind_s=round(mirror.behind_s(self._commit()), 3),
+            bytes_used=mirror.base_bytes + mirror.end.size,
+            verified_ms=int(1000 * mirror.notes.verified_s),
+        )
+
+    async def run(self) -> None:
+        """Run until cancelled. Raises DiskFailed, for the member's own drive."""
+        async with trio.open_nursery() as self._nursery:
+            while True:
+                before = self._stamp, self._disk_states, self._is_paused
+                await self._read_settings()
+                with failing_disk(), self._store.reader() as rows:
+                    self._disk_states = {one.disk_id.hex(): one.state for one in disks_of(rows)}
+                    self._is_paused = is_paused(rows)
+                if before != (self._stamp, self._disk_states, self._is_paused):
+                    self._wake_drives()
+                self._decide()
+                await trio.sleep(INTERVAL_S)
+
+    async def complete(self) -> None:
+        """Write all that is committed, for a clean stop. A first base gets time to finish."""
+        with trio.move_on_after(STOP_S):
+            await self._read_settings()
+            self._decide()
+            self._is_stopping = True
+            while self._current is None and self._job is not None:
+                await self._changed.wait()
+            if self._job is not None:
+                self._job.scope.cancel()
+            if (mirror := self._current) is not None:
+                try:
+                    await mirror.catch_up(self._commit(), self._setup, seal=True)
+                except (TrilithError, OSError) as error:
+                    self._fail(mirror.drive, error)
+
+    # ---- decisions
+
+    async def _read_settings(self) -> None:
+        def read() -> tuple[object, Config, bytes] | None:
+            if (stamp := setup_stamp(self._config)) == self._stamp:
+                return None
+            with suppress(Refused, OSError):  # somebody is editing the file
+                if (found := load(Path(self._config.base, FILE_NAME))).cluster_id == self._config.cluster_id:
+                    self._config = found
+            return stamp, local_nodes_only(self._config), pack_setup(self._config)
+
+        if (changed := await trio.to_thread.run_sync(read)) is None:
+            return
+        self._stamp, self._local, self._setup = changed
+        for node in self._local.chunkd:
+            folder = Path(self._local.base, node.directory)  # not resolved, because that reads the drive
+            if folder not in self._drives:
+                drive = self._drives[folder] = Drive(node.name, folder, self._local.cluster_id)
+                self._unread.add(drive)
+                self._nursery.start_soon(self._tend, drive)
+            self._drives[folder].name = node.name
+        self._configured = {Path(self._local.base, node.directory) for node in self._local.chunkd}
+
+    @property
+    def _state(self) -> MirrorState:
+        if not self._local.mirror.enabled:
+            return "off"
+        if self._current is not None:
+            return "current"
+        if self._stamp is not None and not self._unread and not self._candidates():
+            return "none"
+        return "failed" if self._problem else "starting"
+
+    def _disk_state(self, drive: Drive) -> str:
+        if drive.folder not in self._configured:
+            return "removed"
+        return self._disk_states.get(drive.disk_id, "active")
+
+    def _is_allowed(self, drive: Drive) -> bool:
+        return self._local.mirror.enabled and drive.device not in ("", self._device)
+
+    def _candidates(self) -> list[Drive]:
+        return [one for one in self._drives.values() if self._is_allowed(one) and self._disk_state(one) == "active"]
+
+    def _decide(self) -> None:
+        candidates, mirror, job = self._candidates(), self._current, self._job
+        if job is not None and job.folder.is_partial:
+            if job.drive not in candidates:
+                job.scope.cancel()
+        elif self._unread or self._is_stopping:
+            return
+        elif not candidates:
+            self._problem = ""
+            if mirror and (not self._is_allowed(mirror.drive) or self._disk_state(mirror.drive) == "removed"):
+                self._drop(mirror)
+        elif self._has_quorum() and self._store.applied > 0:
+            self._place(candidates)
+
+    def _place(self, candidates: list[Drive]) -> None:
+        mirror = self._current
+        reason = "missing" if mirror is None else self._reason_to_renew(mirror)
+        kept = mirror.drive if mirror is not None and not reason else None
+        obstacles = {one: self._obstacle(one, for_base=one is not kept) for one in candidates}
+        places = [
+            Place(str(one.folder), one.device, self._slots_on(one), obstacles.get(one) == "")
+            for one in self._drives.values()
+        ]
+        chosen = choose(self._slot, self._local_slots, places, "" if mirror is None else str(mirror.drive.folder))
+        if chosen is not None and (drive := self._drives[Path(chosen)]) is not kept:
+            folder = MirrorFolder.new(drive.folder, self._local.cluster_id, self._slot)
+            self._nursery.start_soon(self._build, self._begin(drive, folder), reason or "moved")
+        elif mirror is None or reason:
+            self._problem = obstacles[candidates[0]]
+        else:
+            self._problem = ""
+            is_due = abs(time.time() - mirror.notes.verified_s) >= self._local.timings.chunk_scrub_s > 0
+            if is_due and self._job is None:
+                self._nursery.start_soon(self._scrub, self._begin(mirror.drive, mirror.folder), mirror)
+
+    @property
+    def _local_slots(self) -> set[int]:
+        return {self._slot, *(member.slot for member in self._local.member)}
+
+    def _slots_on(self, drive: Drive) -> frozenset[int]:
+        folders = drive.facts.folders if drive.facts else ()
+        return frozenset(one.slot for one in folders if one.cluster_id == self._local.cluster_id)
+
+    def _reason_to_renew(self, mirror: Writer) -> str:
+        copy_s = mirror.base_bytes / max(1, self._local.limits.snapshot_bytes_per_s)
+        wait_s = min(max(ERASED_COPIES * copy_s, ERASED_S_MIN), ERASED_S_MAX)
+        if mirror.notes.erased_s is not None and abs(time.time() - mirror.notes.erased_s) >= wait_s:
+            return "erased"
+        return "outgrown" if mirror.end.size > max(mirror.base_bytes, ENTRIES_BYTES_MIN) else ""
+
+    def _obstacle(self, drive: Drive, *, for_base: bool) -> str:
+        """Why a drive cannot take a new base, or should not keep its mirror; empty if it can."""
+        if drive.facts is None or not drive.works:
+            return f"{drive.name}: {drive.problem}"
+        needed = self._local.limits.disk_reserve_bytes + CHUNK_BYTES + for_base * ROOM_FACTOR * self._store.used_bytes
+        return f"{drive.name} has less than {math.ceil(needed / MIB)} MiB free" * (drive.facts.free_bytes < needed)
+
+    # ---- a new base, and the scrub
+
+    def _begin(self, drive: Drive, folder: MirrorFolder) -> _Job:
+        if self._job is not None:
+            self._job.scope.cancel()
+        self._job = _Job(drive, folder, trio.CancelScope())
+        return self._job
+
+    def _end(self, job: _Job) -> None:
+        if self._job is job:
+            self._job = None
+        self._wake_drives()
+
+    async def _build(self, job: _Job, reason: str) -> None:
+        drive, folder, scope = job
+        began, index, mirror = trio.current_time(), self._store.applied, None
+        term = self._journal.term_at(index) or 0
+        _log.info("mirror_base_started", disk=drive.name, reason=reason)
+        try:
+            with scope:
+                stored = await drive.call(create, folder, self._journal.incarnation, index, term)
+                self._start(mirror := Writer(drive, folder, stored, self._journal))
+                snapshot = await copy_database(self._store, self._folder, drive, folder.path / BASE, self._local.limits)
+                await verify_in_child(Mirror.of(folder), snapshot)
+                await mirror.catch_up(self._commit(), self._setup)
+                await mirror.publish(snapshot.size)
+                await trio.lowlevel.checkpoint_if_cancelled()
+                _log.info("mirror_base_written", disk=drive.name, index=snapshot.index, bytes=snapshot.size)
+                self._current, mirror = mirror, self._current
+                self._problem, drive.failures = "", 0
+        except (TrilithError, OSError) as error:
+            self._fail(drive, error, trio.current_time() - began)
+        if mirror is not None:  # the failed one, or the replaced one
+            self._drop(mirror)
+        self._end(job)
+
+    async def _scrub(self, job: _Job, mirror: Writer) -> None:
+        try:
+            with job.scope:
+                try:
+                    await verify_in_child(Mirror.of(job.folder))
+                except Corrupt as error:
+                    self._useless.add(job.folder)
+                    await mirror.note(damage=error.message)
+                    raise
+                await mirror.note(verified_s=time.time())
+        except (TrilithError, OSError) as error:
+            self._fail(job.drive, error)
+            self._drop(mirror)
+        self._end(job)
+
+    # ---- the entries
+
+    def _start(self, mirror: Writer) -> None:
+        self._written.add(mirror.folder.random)
+        scope = self._writers[mirror] = trio.CancelScope()
+        self._nursery.start_soon(self._follow, mirror, scope)
+
+    async def _follow(self, mirror: Writer, scope: trio.CancelScope) -> None:
+        try:
+            with scope:
+                while True:
+                    began = trio.current_time()
+                    await mirror.catch_up(self._commit(), self._setup)
+                    await trio.sleep_until(began + INTERVAL_S)
+        except (TrilithError, OSError) as error:
+            self._fail(mirror.drive, error)
+            self._drop(mirror)
+
+    def _drop(self, mirror: Writer) -> None:
+        """Stop writing a mirror."""
+        if (scope := self._writers.pop(mirror, None)) is not None:
+            scope.cancel()
+        if self._job is not None and self._job.folder.random == mirror.folder.random:
+            self._job.scope.cancel()
+        if mirror is self._current:
+            self._current = None
+        self._wake_drives()
+
+    def _fail(self, drive: Drive, error: Exception, wasted_s: float = 0.0) -> None:
+        drive.note_failure(error, wasted_s)
+        self._problem = f"{drive.name}: {drive.problem}"
+        _log.error("mirror_damaged" if isinstance(error, Corrupt) else "mirror_failed", reason=self._problem)
+
+    # ---- the drives
+
+    def _wake_drives(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
+
+    async def _tend(self, drive: Drive) -> None:
+        """Watch a drive, until it has left the configuration and has no mirror of this member."""
+        while drive.folder in self._configured or self._slot in self._slots_on(drive):
+            changed, mirror = self._changed, self._current
+            await drive.read_facts()
+            folders = drive.facts.folders if drive.facts else []
+            if mirror is self._current and mirror and mirror.drive is drive and mirror.folder not in folders:
+                self._fail(drive, OSError(f"{mirror.folder.path} is gone" if drive.facts else drive.problem))
+                self._drop(mirror)
+            try:
+                for folder in folders:
+                    if drive.works and self._is_own(folder) and not folder.is_partial and not self._is_used(folder):
+                        await self._maybe_continue(drive, folder)
+                self._unread.discard(drive)
+                for folder in folders:
+                    if drive.works and self._is_stale(folder):
+                        await drive.call(folder.remove, extra_s=REMOVAL_S)
+                        self._useless.discard(folder)
+                        self._written.discard(folder.random)
+                        _log.info("mirror_removed", folder=str(folder.path))
+                        await drive.read_facts()
+            except (TrilithError, OSError) as error:
+                self._fail(drive, error)
+                self._unread.discard(drive)
+            with trio.move_on_after(READ_FACTS_S):
+                await changed.wait()
+        self._unread.discard(self._drives.pop(drive.folder))
+
+    async def _maybe_continue(self, drive: Drive, folder: MirrorFolder) -> None:
+        if folder in self._useless or folder in self._ahead:
+            return
+        try:
+            mirror = Writer(drive, folder, await drive.call(read_stored, folder), self._journal)
+        except (Corrupt, Refused, OSError):
+            self._useless.add(folder)
+            raise
+        _, index, term = mirror.end
+        is_earlier = mirror.header.incarnation == self._journal.incarnation and folder.random not in self._written
+        if mirror.notes.is_ahead or (is_earlier and index > self._index_at_start):
+            # The member's folder was set back, such as to an image of its drive. Only the mirror may have the rest.
+            self._ahead.add(folder)
+            await mirror.note(is_ahead=True)
+        elif self._journal.term_at(index) != term:
+            self._useless.add(folder)
+        elif self._current is None and self._is_allowed(drive) and self._disk_state(drive) != "removed":
+            await mirror.cut_torn_end()
+            self._written.add(folder.random)
+            await mirror.catch_up(self._commit(), self._setup)
+            if self._current is None:
+                self._current, self._problem = mirror, ""
+                self._start(mirror)
+                _log.info("mirror_continued", disk=drive.name, index=index)
+
+    def _is_own(self, folder: MirrorFolder) -> bool:
+        return (folder.cluster_id, folder.slot) == (self._local.cluster_id, self._slot)
+
+    def _is_used(self, folder: MirrorFolder) -> bool:
+        return any(one is not None and one.folder.random == folder.random for one in (self._job, self._current))
+
+    def _is_stale(self, folder: MirrorFolder) -> bool:
+        state, is_own = self._state, self._is_own(folder)
+        if self._is_used(folder):
+            return False
+        if is_own and (folder.is_partial or state == "off"):
+            return True
+        if state in ("starting", "failed") or not self._has_quorum() or folder in self._ahead:
+            return False
+        if folder.cluster_id != self._local.cluster_id:  # a recovery may have to be repeated from it
+            return not self._is_paused
+        return is_own or state == "off" or folder.slot not in self._local_slots

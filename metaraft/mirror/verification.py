@@ -1,0 +1,81 @@
+"""Reads a whole mirror back from its drive, in a child process of the member.
+
+The rows are read through a memory map, which a member must not have on a data drive (`metaraft.mirror.drive`). Reading
+them would also compete with requests for the member's interpreter lock.
+"""
+
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections import deque
+from pathlib import Path
+
+import msgspec
+import trio
+
+from cluster.errors import Corrupt, TrilithError, Unavailable
+from cluster.exit_codes import RoleExit
+from metaraft.backup import backup_file
+from metaraft.mirror.reader import Mirror
+from metaraft.snapshot.snapshot_file import SnapshotInfo
+from trilith import __version__
+
+_EXIT_S = 1.0  # a process cannot be killed while it waits for a drive
+_NICENESS = 10
+
+
+def verify(mirror: Mirror, snapshot: SnapshotInfo | None = None) -> None:
+    """Verify each byte, row and entry. `snapshot` describes a new base, which gets its footer here. Blocking. Raises
+    Corrupt (MirrorDamaged)."""
+    try:
+        if snapshot is None:
+            backup_file.verify(mirror.base)
+        else:
+            manifest = backup_file.finish(mirror.base, snapshot, __version__)
+            backup_file.check_bytes(mirror.base, manifest, lambda _count: None, lambda _piece: None)
+        deque(mirror.entries(), maxlen=0)
+    except (TrilithError, OSError) as error:
+        raise Corrupt("MirrorDamaged", error.message if isinstance(error, TrilithError) else str(error)) from error
+
+
+async def verify_in_child(mirror: Mirror, snapshot: SnapshotInfo | None = None) -> None:
+    """As `verify`. Raises also Unavailable (NotVerified), OSError."""
+    request = msgspec.json.encode((mirror.cluster_id, mirror.slot, snapshot))
+    command = [sys.executable, "-P", "-m", __name__, str(mirror.folder), request.decode()]
+    child = await trio.lowlevel.open_process(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    assert child.stdio is not None, "it has both pipes"
+    try:
+        async with child.stdio:
+            reason = b"".join([piece async for piece in child.stdio]).decode(errors="replace")
+            code = await child.wait()
+    finally:
+        child.kill()
+        with trio.move_on_after(_EXIT_S, shield=True):
+            await child.wait()
+    if code in (RoleExit.DISK, -signal.SIGBUS, -signal.SIGSEGV):
+        raise Corrupt("MirrorDamaged", reason or f"{mirror.base} cannot be read")
+    if code != RoleExit.DONE:
+        raise Unavailable("NotVerified", f"the verification of {mirror.folder} ended with code {code}")
+
+
+def _end_with_member() -> None:
+    os.read(sys.stdin.fileno(), 1)
+    os._exit(RoleExit.INTERNAL)
+
+
+def _main(folder: str, request: str) -> int:
+    cluster_id, slot, snapshot = msgspec.json.decode(request, type=tuple[str, int, SnapshotInfo | None])
+    threading.Thread(target=_end_with_member, daemon=True).start()
+    os.nice(_NICENESS)
+    try:
+        verify(Mirror(Path(folder), cluster_id, slot), snapshot)
+    except Corrupt as error:
+        sys.stdout.write(error.message)
+        return RoleExit.DISK
+    return RoleExit.DONE
+
+
+if __name__ == "__main__":
+    sys.exit(_main(*sys.argv[1:]))
