@@ -12,7 +12,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, Self
 
+import msgspec
+
 from cluster.disk import sync_directory
+from cluster.errors import UNDECODABLE, Unavailable
 
 MIRRORS = "mirrors"
 
@@ -48,6 +51,22 @@ class MirrorFolder(NamedTuple):
         """Remove the mirror. An interruption leaves a partial folder. Raises OSError."""
         with suppress(FileNotFoundError):  # another process removes it too
             shutil.rmtree(self.rename(is_partial=True).path)
+
+
+class _Format(msgspec.Struct, frozen=True):
+    """The part of a disk's format file that identifies it (`chunkd.store.layout`)."""
+
+    cluster_id: str
+    disk_id: str
+
+
+def own_disk_id(disk: Path, cluster_id: str) -> str:
+    """The id of a disk of this cluster. No other folder may be changed. Raises Unavailable (NoDisk), OSError."""
+    with suppress(FileNotFoundError, NotADirectoryError, *UNDECODABLE):
+        found = msgspec.json.decode((disk / "format").read_bytes(), type=_Format)
+        if found.cluster_id == cluster_id:
+            return found.disk_id
+    raise Unavailable("NoDisk", f"{disk} is not a disk of this cluster, or is not mounted")
 
 
 def mirror_folders(disk: Path) -> list[MirrorFolder]:

@@ -14,6 +14,7 @@ from api.operations.replication.states import LinkState
 from api.origin.schema import EdgeFacts
 from chunkd.protocol.messages import VerifierStatus
 from cluster.volumes import Capacity
+from metaraft.protocol.messages import MirrorStatus
 
 type Severity = Literal["unavailable", "degraded", "unknown", "advice", "fact"]
 """The worst first. A subject that is `unknown` degrades the state. `advice` does not, and a `fact` needs no action."""
@@ -54,6 +55,7 @@ class MemberFacts(msgspec.Struct):
     was found to be equal. The current scrub has read `walk_rows` rows, and the last scrub ended at `walked_ms` (wall
     clock). `error` says why the member cannot be reached, or how its database is corrupt. `host` is where this process
     reaches the member; it is empty for a Unix socket. A member that is `joining` was added, and is not counted yet.
+    `mirror` is null if the member is down, or of a release without mirrors.
     """
 
     name: str
@@ -78,6 +80,7 @@ class MemberFacts(msgspec.Struct):
     error: str
     host: str = ""
     joining: bool = False
+    mirror: MirrorStatus | None = None
 
 
 class ChunkdFacts(msgspec.Struct):

@@ -35,6 +35,7 @@ from api.steward.replication import replication_worker
 from api.steward.rewrapping import Rewrapping
 from api.steward.rewrites.content import StoredContent
 from api.steward.rewrites.worker import rewriting_worker
+from api.steward.stale_mirrors import remove_stale_mirrors
 from api.steward.subscriptions import Subscriptions
 from api.workers.worker import Worker, run_workers
 from cluster.config import Config, StewardConfig
@@ -99,6 +100,7 @@ async def run_steward(
         await nursery.start(writer.run)
         nursery.start_soon(reader.notes.run)
         nursery.start_soon(start_new_members, config, meta)
+        nursery.start_soon(remove_stale_mirrors, config, meta, nodes)
         task_status.started()
         await maintain(config, node.name, meta, nodes, keys, [replication, rewriting, for_clients])
 

@@ -2,16 +2,19 @@
 
 With a capacity, the sizes of all chunk files are summed up, with those in quarantine and trash: at the start, which
 costs a `stat` for each, and from then on as files come and go. So they are renamed and erased only here. A file that
-changes while a first capacity is set may be counted wrongly until the next start.
+changes while a first capacity is set may be counted wrongly until the next start. Members write the mirrors of the
+metadata, so those files are measured each second.
 """
 
 import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 
 from chunkd.store.layout import Layout, spaces
 from cluster.disk import Disk, write_file
 from cluster.errors import Refused
+from cluster.mirror_folders import MIRRORS
 from cluster.volumes import volume_of
 
 
@@ -26,6 +29,7 @@ class Capacity:
         self._disk = disk
         self._layout = layout
         self._used_bytes = 0
+        self._mirrors = (-1, 0)  # the second of the measurement, and the bytes
         self._guard = threading.Lock()
         self._setting = threading.Lock()
 
@@ -49,7 +53,7 @@ class Capacity:
         """Total and free bytes. Raises OSError."""
         total, free = self.volume_space = self._disk.space(self._layout.root)
         if bytes_max := self.bytes_max:
-            return min(total, bytes_max), max(0, min(free, bytes_max - self._used_bytes))
+            return min(total, bytes_max), max(0, min(free, bytes_max - self._used_bytes - self._mirror_bytes()))
         return total, free
 
     def rename(self, source: Path, target: Path, *, is_new: bool = False) -> None:
@@ -74,6 +78,11 @@ class Capacity:
             for top in (layout.quarantine, layout.trash, *map(layout.space, spaces(self._disk, layout))):
                 for folder, _, names in top.walk():
                     self._add(sum(file_size(folder / name) for name in names))
+
+    def _mirror_bytes(self) -> int:
+        if (second := int(time.monotonic())) != self._mirrors[0]:
+            self._mirrors = second, sum(map(file_size, self._layout.root.glob(f"{MIRRORS}/*/*")))
+        return self._mirrors[1]
 
     def _size(self, path: Path) -> int:
         return file_size(path) if self.bytes_max else 0

@@ -5,6 +5,7 @@
     temp/                   files being written; emptied at every start
     space-N/00 ... ff/      chunk files of space N, named by the chunk id's 64 hex digits
     quarantine/             corrupt replicas, `N-ID`; readable block by block until a good one replaces them
+    mirrors/                mirrors of the metadata, which members write (`cluster.mirror_folders`)
     scrub                   how far the verification of all replicas has come; may be lost
     trash/HOUR/             deleted chunk files, `N-ID`; HOUR is the hour of deletion, counted from 1970
 

@@ -4,32 +4,23 @@ Each access runs in a thread that the member can abandon, and leaves no file ope
 failing drive would kill the member by SIGBUS, and a hanging one would hold the interpreter lock.
 """
 
-import contextlib
 import math
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-import msgspec
 import trio
 
 from cluster.backoff import Backoff
 from cluster.disk import Disk, write_all
-from cluster.errors import UNDECODABLE, Unavailable
-from cluster.mirror_folders import MirrorFolder, mirror_folders
+from cluster.errors import TrilithError, Unavailable
+from cluster.mirror_folders import MirrorFolder, mirror_folders, own_disk_id
 from cluster.volumes import volume_of
 
 HANG_S = 30.0
 """A drive that needs longer for one access hangs (chosen: a sleeping drive must have time to start)."""
 
 BACKOFF = Backoff(5.0, 600.0)
-
-
-class _Format(msgspec.Struct, frozen=True):
-    """The part of a disk's format file that identifies it (`chunkd.store.layout`)."""
-
-    cluster_id: str
-    disk_id: str
 
 
 class DriveFacts(NamedTuple):
@@ -57,10 +48,14 @@ class Drive:
     def works(self) -> bool:
         return self.facts is not None and trio.current_time() >= self._retry_at
 
+    @property
+    def folders(self) -> list[MirrorFolder]:
+        return [] if self.facts is None else self.facts.folders
+
     def note_failure(self, error: Exception, wasted_s: float = 0.0) -> None:
         """Leave the drive alone for a while, and at least for as long as the failed attempt took."""
         self.failures += 1
-        self.problem = str(error)
+        self.problem = reason_of(error)
         self._retry_at = trio.current_time() + max(BACKOFF.after(self.failures), wasted_s)
 
     async def read_facts(self) -> None:
@@ -71,7 +66,7 @@ class Drive:
         try:
             self.device, self.disk_id, self.facts = await self.call(read)
         except (OSError, Unavailable) as error:
-            self.facts, self.problem = None, str(error)
+            self.facts, self.problem = None, reason_of(error)
 
     async def call[*A, T](self, access: Callable[[*A], T], *arguments: *A, extra_s: float = 0.0) -> T:
         """Run `access` if the folder is a disk of this cluster. It may go on after a cancel. Raises OSError,
@@ -93,11 +88,11 @@ class Drive:
         raise Unavailable("DriveHangs", f"the drive of {self.folder} hangs")
 
     def _disk_id(self) -> str:
-        with contextlib.suppress(FileNotFoundError, NotADirectoryError, *UNDECODABLE):
-            found = msgspec.json.decode((self.folder / "format").read_bytes(), type=_Format)
-            if found.cluster_id == self._cluster_id:
-                return found.disk_id
-        raise Unavailable("NoDisk", f"{self.folder} is not a disk of this cluster, or is not mounted")
+        return own_disk_id(self.folder, self._cluster_id)
+
+
+def reason_of(error: Exception) -> str:
+    return error.message if isinstance(error, TrilithError) else str(error)
 
 
 def device_of(folder: Path) -> str:

@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 import trio
 
-from cluster.config import FILE_NAME, Config, MemberConfig, load
-from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, load
+from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.limits import CHUNK_BYTES, MIB
 from cluster.local.hosts import local_nodes_only
 from cluster.local.setup import pack_setup, setup_stamp
@@ -29,6 +29,7 @@ from metaraft.mirror.placement import Place, choose
 from metaraft.mirror.reader import BASE, Mirror
 from metaraft.mirror.verification import verify_in_child
 from metaraft.mirror.writer import Writer, create, read_stored
+from metaraft.protocol.addresses import local_slots
 from metaraft.protocol.messages import MirrorState, MirrorStatus
 from metaraft.rows.lookups import disks_of
 from metaraft.rows.pause import is_paused
@@ -42,12 +43,18 @@ INTERVAL_S = 1.0
 READ_FACTS_S = 10.0
 """Interval in which each drive's space and folders are read. The kernel has them cached, so the drive can sleep."""
 
+RESOLVE_S = 60.0
+"""Interval in which the nodes of this host are determined again: a name may not resolve at the start."""
+
 ENTRIES_BYTES_MIN = 64 * MIB
 """Fewer entries are no reason for a new base, however small that is (chosen)."""
 
 ERASED_S_MIN, ERASED_S_MAX = 60.0, 12 * 3600.0
 ERASED_COPIES = 100
 """After an erasure a new base waits as long as so many copies take, within these bounds, for further ones (chosen)."""
+
+CONTINUE_FAILURES_MAX = 3
+"""After so many failures of a drive, a new base does not wait for another attempt to continue its mirror (chosen)."""
 
 REMOVAL_S = 300.0
 """Freeing the blocks of a large mirror may take this much longer than other accesses (chosen)."""
@@ -59,7 +66,7 @@ _log = get_logger("mirror")
 
 
 class _Job(NamedTuple):
-    """The writing of a new base, or a scrub."""
+    """The writing of a new base."""
 
     drive: Drive
     folder: MirrorFolder
@@ -80,7 +87,7 @@ class MirrorKeeper:
         has_quorum: Callable[[], bool],
     ) -> None:
         """Blocking, but touches no data drive. Raises OSError."""
-        self._config = self._local = config
+        self._config = config
         self._slot = node.slot
         self._journal = journal
         self._store = store
@@ -90,11 +97,13 @@ class MirrorKeeper:
         self._device = device_of(self._folder)
         self._index_at_start = journal.last_index
         self._stamp: object = None
+        self._resolved: object = None
+        self._local_slots = {node.slot}
         self._setup = b""
         self._disk_states: dict[str, str] = {}
         self._is_paused = True
         self._drives: dict[Path, Drive] = {}
-        self._configured: set[Path] = set()
+        self._configured: set[tuple[str, Path]] = set()
         self._unread: set[Drive] = set()
         self._changed = trio.Event()
         self._writers: dict[Writer, trio.CancelScope] = {}
@@ -103,6 +112,8 @@ class MirrorKeeper:
         self._written: set[str] = set()  # the random names of the mirrors that this process has written to
         self._useless: set[MirrorFolder] = set()  # these cannot be continued
         self._ahead: set[MirrorFolder] = set()
+        self._scrubbing = trio.Lock()
+        self._scrub_scope = trio.CancelScope()
         self._problem = ""
         self._is_stopping = False
 
@@ -115,8 +126,8 @@ class MirrorKeeper:
 
     def status(self) -> MirrorStatus:
         job, mirror = self._job, self._current
-        building = job.drive.name if job is not None and job.folder.is_partial else ""
-        present = (one for drive in self._drives.values() if drive.facts for one in drive.facts.folders)
+        building = "" if job is None else job.drive.name
+        present = (one for drive in self._drives.values() for one in drive.folders)
         ahead = tuple(str(one.path) for one in present if one in self._ahead)
         if mirror is None:
             return MirrorStatus(self._state, self._problem, building, ahead)
@@ -136,6 +147,7 @@ class MirrorKeeper:
     async def run(self) -> None:
         """Run until cancelled. Raises DiskFailed, for the member's own drive."""
         async with trio.open_nursery() as self._nursery:
+            self._nursery.start_soon(self._scrub_when_due)
             while True:
                 before = self._stamp, self._disk_states, self._is_paused
                 await self._read_settings()
@@ -166,29 +178,36 @@ class MirrorKeeper:
     # ---- decisions
 
     async def _read_settings(self) -> None:
-        def read() -> tuple[object, Config, bytes] | None:
-            if (stamp := setup_stamp(self._config)) == self._stamp:
+        with failing_disk():
+            membership = self._store.membership
+        occasion = membership.index, trio.current_time() // RESOLVE_S
+
+        def read() -> tuple[object, Config, tuple[ChunkdConfig, ...], set[int]] | None:
+            config, stamp = self._config, setup_stamp(self._config)
+            if stamp != self._stamp:
+                with suppress(Refused, OSError):  # somebody is editing the file
+                    if (found := load(Path(config.base, FILE_NAME))).cluster_id == config.cluster_id:
+                        config, self._setup = found, pack_setup(found)
+            elif occasion == self._resolved:
                 return None
-            with suppress(Refused, OSError):  # somebody is editing the file
-                if (found := load(Path(self._config.base, FILE_NAME))).cluster_id == self._config.cluster_id:
-                    self._config = found
-            return stamp, local_nodes_only(self._config), pack_setup(self._config)
+            return stamp, config, local_nodes_only(config).chunkd, {self._slot, *local_slots(config, membership)}
 
         if (changed := await trio.to_thread.run_sync(read)) is None:
             return
-        self._stamp, self._local, self._setup = changed
-        for node in self._local.chunkd:
-            folder = Path(self._local.base, node.directory)  # not resolved, because that reads the drive
-            if folder not in self._drives:
-                drive = self._drives[folder] = Drive(node.name, folder, self._local.cluster_id)
+        self._resolved = occasion
+        self._stamp, self._config, disks, self._local_slots = changed
+        # The paths are not resolved, because that reads the drives.
+        self._configured = {(node.name, Path(self._config.base, node.directory)) for node in self._config.chunkd}
+        for node in disks:
+            if (folder := Path(self._config.base, node.directory)) not in self._drives:
+                drive = self._drives[folder] = Drive(node.name, folder, self._config.cluster_id)
                 self._unread.add(drive)
                 self._nursery.start_soon(self._tend, drive)
             self._drives[folder].name = node.name
-        self._configured = {Path(self._local.base, node.directory) for node in self._local.chunkd}
 
     @property
     def _state(self) -> MirrorState:
-        if not self._local.mirror.enabled:
+        if not self._config.mirror.enabled:
             return "off"
         if self._current is not None:
             return "current"
@@ -197,19 +216,19 @@ class MirrorKeeper:
         return "failed" if self._problem else "starting"
 
     def _disk_state(self, drive: Drive) -> str:
-        if drive.folder not in self._configured:
+        if (drive.name, drive.folder) not in self._configured:
             return "removed"
         return self._disk_states.get(drive.disk_id, "active")
 
     def _is_allowed(self, drive: Drive) -> bool:
-        return self._local.mirror.enabled and drive.device not in ("", self._device)
+        return self._config.mirror.enabled and drive.device not in ("", self._device)
 
     def _candidates(self) -> list[Drive]:
         return [one for one in self._drives.values() if self._is_allowed(one) and self._disk_state(one) == "active"]
 
     def _decide(self) -> None:
         candidates, mirror, job = self._candidates(), self._current, self._job
-        if job is not None and job.folder.is_partial:
+        if job is not None:
             if job.drive not in candidates:
                 job.scope.cancel()
         elif self._unread or self._is_stopping:
@@ -231,27 +250,25 @@ class MirrorKeeper:
             for one in self._drives.values()
         ]
         chosen = choose(self._slot, self._local_slots, places, "" if mirror is None else str(mirror.drive.folder))
-        if chosen is not None and (drive := self._drives[Path(chosen)]) is not kept:
-            folder = MirrorFolder.new(drive.folder, self._local.cluster_id, self._slot)
-            self._nursery.start_soon(self._build, self._begin(drive, folder), reason or "moved")
+        if mirror is None and any(map(self._may_continue, candidates)):
+            self._wake_drives()
+        elif chosen is not None and (drive := self._drives[Path(chosen)]) is not kept:
+            folder = MirrorFolder.new(drive.folder, self._config.cluster_id, self._slot)
+            self._job = _Job(drive, folder, trio.CancelScope())
+            self._nursery.start_soon(self._build, self._job, reason or "moved")
         elif mirror is None or reason:
             self._problem = obstacles[candidates[0]]
         else:
             self._problem = ""
-            is_due = abs(time.time() - mirror.notes.verified_s) >= self._local.timings.chunk_scrub_s > 0
-            if is_due and self._job is None:
-                self._nursery.start_soon(self._scrub, self._begin(mirror.drive, mirror.folder), mirror)
 
-    @property
-    def _local_slots(self) -> set[int]:
-        return {self._slot, *(member.slot for member in self._local.member)}
+    def _may_continue(self, drive: Drive) -> bool:
+        return drive.works and drive.failures < CONTINUE_FAILURES_MAX and any(map(self._is_interrupted, drive.folders))
 
     def _slots_on(self, drive: Drive) -> frozenset[int]:
-        folders = drive.facts.folders if drive.facts else ()
-        return frozenset(one.slot for one in folders if one.cluster_id == self._local.cluster_id)
+        return frozenset(one.slot for one in drive.folders if one.cluster_id == self._config.cluster_id)
 
     def _reason_to_renew(self, mirror: Writer) -> str:
-        copy_s = mirror.base_bytes / max(1, self._local.limits.snapshot_bytes_per_s)
+        copy_s = mirror.base_bytes / max(1, self._config.limits.snapshot_bytes_per_s)
         wait_s = min(max(ERASED_COPIES * copy_s, ERASED_S_MIN), ERASED_S_MAX)
         if mirror.notes.erased_s is not None and abs(time.time() - mirror.notes.erased_s) >= wait_s:
             return "erased"
@@ -261,21 +278,10 @@ class MirrorKeeper:
         """Why a drive cannot take a new base, or should not keep its mirror; empty if it can."""
         if drive.facts is None or not drive.works:
             return f"{drive.name}: {drive.problem}"
-        needed = self._local.limits.disk_reserve_bytes + CHUNK_BYTES + for_base * ROOM_FACTOR * self._store.used_bytes
+        needed = self._config.limits.disk_reserve_bytes + CHUNK_BYTES + for_base * ROOM_FACTOR * self._store.used_bytes
         return f"{drive.name} has less than {math.ceil(needed / MIB)} MiB free" * (drive.facts.free_bytes < needed)
 
     # ---- a new base, and the scrub
-
-    def _begin(self, drive: Drive, folder: MirrorFolder) -> _Job:
-        if self._job is not None:
-            self._job.scope.cancel()
-        self._job = _Job(drive, folder, trio.CancelScope())
-        return self._job
-
-    def _end(self, job: _Job) -> None:
-        if self._job is job:
-            self._job = None
-        self._wake_drives()
 
     async def _build(self, job: _Job, reason: str) -> None:
         drive, folder, scope = job
@@ -286,34 +292,50 @@ class MirrorKeeper:
             with scope:
                 stored = await drive.call(create, folder, self._journal.incarnation, index, term)
                 self._start(mirror := Writer(drive, folder, stored, self._journal))
-                snapshot = await copy_database(self._store, self._folder, drive, folder.path / BASE, self._local.limits)
+                snapshot = await copy_database(
+                    self._store, self._folder, drive, folder.path / BASE, self._config.limits
+                )
                 await verify_in_child(Mirror.of(folder), snapshot)
                 await mirror.catch_up(self._commit(), self._setup)
                 await mirror.publish(snapshot.size)
                 await trio.lowlevel.checkpoint_if_cancelled()
                 _log.info("mirror_base_written", disk=drive.name, index=snapshot.index, bytes=snapshot.size)
-                self._current, mirror = mirror, self._current
+                if self._current is not None:
+                    self._drop(self._current)
+                self._current = mirror
                 self._problem, drive.failures = "", 0
         except (TrilithError, OSError) as error:
             self._fail(drive, error, trio.current_time() - began)
-        if mirror is not None:  # the failed one, or the replaced one
+        if mirror is not None and mirror is not self._current:
             self._drop(mirror)
-        self._end(job)
+        self._job = None
+        self._wake_drives()
 
-    async def _scrub(self, job: _Job, mirror: Writer) -> None:
-        try:
-            with job.scope:
-                try:
-                    await verify_in_child(Mirror.of(job.folder))
-                except Corrupt as error:
-                    self._useless.add(job.folder)
-                    await mirror.note(damage=error.message)
-                    raise
-                await mirror.note(verified_s=time.time())
-        except (TrilithError, OSError) as error:
-            self._fail(job.drive, error)
-            self._drop(mirror)
-        self._end(job)
+    async def scrub(self) -> None:
+        """Verify the whole mirror; a damaged one is replaced. Raises Corrupt (MirrorDamaged), Unavailable."""
+        async with self._scrubbing:
+            if (mirror := self._current) is not None:
+                with trio.CancelScope() as self._scrub_scope:
+                    try:
+                        await verify_in_child(Mirror.of(mirror.folder))
+                        return await mirror.note(verified_s=time.time())
+                    except Corrupt as error:
+                        self._useless.add(mirror.folder)
+                        with suppress(TrilithError, OSError):
+                            await mirror.note(damage=error.message)
+                        self._lose(mirror, error)
+                        raise
+                    except (TrilithError, OSError) as error:
+                        self._lose(mirror, error)
+        raise Unavailable("NotVerified", self._problem or "the mirror was replaced meanwhile")
+
+    async def _scrub_when_due(self) -> None:
+        while True:
+            await trio.sleep(READ_FACTS_S)
+            mirror, interval_s = self._current, self._config.timings.chunk_scrub_s
+            if mirror is not None and abs(time.time() - mirror.notes.verified_s) >= interval_s > 0:
+                with suppress(TrilithError):  # logged, and in the status
+                    await self.scrub()
 
     # ---- the entries
 
@@ -330,8 +352,11 @@ class MirrorKeeper:
                     await mirror.catch_up(self._commit(), self._setup)
                     await trio.sleep_until(began + INTERVAL_S)
         except (TrilithError, OSError) as error:
-            self._fail(mirror.drive, error)
-            self._drop(mirror)
+            self._lose(mirror, error)
+
+    def _lose(self, mirror: Writer, error: Exception) -> None:
+        self._fail(mirror.drive, error)
+        self._drop(mirror)
 
     def _drop(self, mirror: Writer) -> None:
         """Stop writing a mirror."""
@@ -341,12 +366,15 @@ class MirrorKeeper:
             self._job.scope.cancel()
         if mirror is self._current:
             self._current = None
+            self._scrub_scope.cancel()
         self._wake_drives()
 
     def _fail(self, drive: Drive, error: Exception, wasted_s: float = 0.0) -> None:
         drive.note_failure(error, wasted_s)
-        self._problem = f"{drive.name}: {drive.problem}"
-        _log.error("mirror_damaged" if isinstance(error, Corrupt) else "mirror_failed", reason=self._problem)
+        reason = f"{drive.name}: {drive.problem}"
+        if self._current is None or drive is self._current.drive or (self._job and drive is self._job.drive):
+            self._problem = reason
+        _log.error("mirror_damaged" if isinstance(error, Corrupt) else "mirror_failed", reason=reason)
 
     # ---- the drives
 
@@ -356,16 +384,15 @@ class MirrorKeeper:
 
     async def _tend(self, drive: Drive) -> None:
         """Watch a drive, until it has left the configuration and has no mirror of this member."""
-        while drive.folder in self._configured or self._slot in self._slots_on(drive):
+        while (drive.name, drive.folder) in self._configured or self._slot in self._slots_on(drive):
             changed, mirror = self._changed, self._current
             await drive.read_facts()
-            folders = drive.facts.folders if drive.facts else []
+            folders = drive.folders
             if mirror is self._current and mirror and mirror.drive is drive and mirror.folder not in folders:
-                self._fail(drive, OSError(f"{mirror.folder.path} is gone" if drive.facts else drive.problem))
-                self._drop(mirror)
+                self._lose(mirror, OSError(f"{mirror.folder.path} is gone" if drive.facts else drive.problem))
             try:
                 for folder in folders:
-                    if drive.works and self._is_own(folder) and not folder.is_partial and not self._is_used(folder):
+                    if drive.works and self._is_interrupted(folder):
                         await self._maybe_continue(drive, folder)
                 self._unread.discard(drive)
                 for folder in folders:
@@ -383,8 +410,6 @@ class MirrorKeeper:
         self._unread.discard(self._drives.pop(drive.folder))
 
     async def _maybe_continue(self, drive: Drive, folder: MirrorFolder) -> None:
-        if folder in self._useless or folder in self._ahead:
-            return
         try:
             mirror = Writer(drive, folder, await drive.call(read_stored, folder), self._journal)
         except (Corrupt, Refused, OSError):
@@ -403,15 +428,20 @@ class MirrorKeeper:
             self._written.add(folder.random)
             await mirror.catch_up(self._commit(), self._setup)
             if self._current is None:
-                self._current, self._problem = mirror, ""
+                self._current, self._problem, drive.failures = mirror, "", 0
                 self._start(mirror)
                 _log.info("mirror_continued", disk=drive.name, index=index)
 
     def _is_own(self, folder: MirrorFolder) -> bool:
-        return (folder.cluster_id, folder.slot) == (self._local.cluster_id, self._slot)
+        return (folder.cluster_id, folder.slot) == (self._config.cluster_id, self._slot)
 
     def _is_used(self, folder: MirrorFolder) -> bool:
         return any(one is not None and one.folder.random == folder.random for one in (self._job, self._current))
+
+    def _is_interrupted(self, folder: MirrorFolder) -> bool:
+        """Whether it is a mirror of this member that nobody writes, and that can perhaps be continued."""
+        is_excluded = folder.is_partial or folder in self._useless or folder in self._ahead or self._is_used(folder)
+        return self._is_own(folder) and not is_excluded
 
     def _is_stale(self, folder: MirrorFolder) -> bool:
         state, is_own = self._state, self._is_own(folder)
@@ -421,6 +451,6 @@ class MirrorKeeper:
             return True
         if state in ("starting", "failed") or not self._has_quorum() or folder in self._ahead:
             return False
-        if folder.cluster_id != self._local.cluster_id:  # a recovery may have to be repeated from it
+        if folder.cluster_id != self._config.cluster_id:  # a recovery may have to be repeated from it
             return not self._is_paused
         return is_own or state == "off" or folder.slot not in self._local_slots

@@ -18,6 +18,7 @@ import trio
 from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.exit_codes import RoleExit
 from metaraft.backup import backup_file
+from metaraft.mirror.drive import reason_of
 from metaraft.mirror.reader import Mirror
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from trilith import __version__
@@ -37,7 +38,7 @@ def verify(mirror: Mirror, snapshot: SnapshotInfo | None = None) -> None:
             backup_file.check_bytes(mirror.base, manifest, lambda _count: None, lambda _piece: None)
         deque(mirror.entries(), maxlen=0)
     except (TrilithError, OSError) as error:
-        raise Corrupt("MirrorDamaged", error.message if isinstance(error, TrilithError) else str(error)) from error
+        raise Corrupt("MirrorDamaged", reason_of(error)) from error
 
 
 async def verify_in_child(mirror: Mirror, snapshot: SnapshotInfo | None = None) -> None:

@@ -129,7 +129,7 @@ class Writer:
             if self._effect is not Effect.ROUTINE or (seal and self._pending):
                 await self._write(RecordKind.MARK)
             self.current_at = max(self.current_at, began)
-            if setup != self._setup:
+            if setup and setup != self._setup:
                 await self.drive.call(write_file, self.folder.path / SETUP, setup, 0o600)
                 self._setup = setup
             if seal:

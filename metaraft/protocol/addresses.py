@@ -14,7 +14,7 @@ from cluster.config import Address, Config, MemberConfig, TcpAddress, address
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
 from cluster.identity import speaks_tcp
-from cluster.local.hosts import LISTEN_FILE, moved_to
+from cluster.local.hosts import LISTEN_FILE, is_this_host, moved_to
 from metaraft.raft.membership import NO_MEMBERS, Membership
 
 MEMBERS_FILE = "members.json"
@@ -76,6 +76,12 @@ def dial_address(config: Config, member: MemberConfig, membership: Membership) -
     return address(
         assignment.address if assignment and assignment.address else member.dial or member.listen, config.base
     )
+
+
+def local_slots(config: Config, membership: Membership) -> set[int]:
+    """The slots whose members have an address of this host. Blocking."""
+    dials = {one.slot: dial_address(config, one, membership) for one in with_members(config, membership).member}
+    return {slot for slot, dial in dials.items() if not isinstance(dial, TcpAddress) or is_this_host(dial.host)}
 
 
 def listen_address(config: Config, member: MemberConfig) -> Address:

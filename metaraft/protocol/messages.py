@@ -48,12 +48,13 @@ class Method(enum.IntEnum):
     """Methods of the service. `metaraft.protocol.authorization` checks who may call them.
 
     Only members call RAFT, NOTE, REPORT and INTRODUCE, which have no response, and SNAPSHOT_OFFER, SNAPSHOT_READ and
-    SNAPSHOT_DONE. Only operators call CHANGE, MOVE_LEADER and BACKUP. Chunk daemons may not call COMMIT, READ, INDEX,
-    DIRECT, NOTICE, FIND and HOST_KEYS.
+    SNAPSHOT_DONE. Only operators call CHANGE, MOVE_LEADER, BACKUP and SCRUB_MIRROR. Chunk daemons may not call COMMIT,
+    READ, INDEX, DIRECT, NOTICE, FIND and HOST_KEYS.
 
     The body of CHANGE is a `metaraft.raft.membership.Change`. Its response is empty, and is sent when the change is
     done. The body of NOTICE is an applied index, and its response is a `metaraft.direct.notices.Notice`. The body of
     FIND is a list of encoded `QueryRequest`s for objects, and its response is `metaraft.direct.notices.Answers`.
+    SCRUB_MIRROR has no body, and its empty response is sent when the member has verified its mirror.
     """
 
     RAFT = 1
@@ -75,6 +76,7 @@ class Method(enum.IntEnum):
     FIND = 19
     HOST_KEYS = 20
     INTRODUCE = 21
+    SCRUB_MIRROR = 22
 
 
 type Role = Literal["leader", "follower", "candidate", "unreachable"]
@@ -221,6 +223,14 @@ class MirrorStatus(msgspec.Struct, frozen=True):
     behind_s: float = 0.0
     bytes_used: int = 0
     verified_ms: int = 0
+
+    def fault(self, member: str) -> str:
+        """What is wrong, as a sentence; empty if nothing is."""
+        if not self.problem or self.state not in ("current", "failed"):
+            return ""
+        what = "has no current mirror" if self.state == "failed" else "could not renew its mirror"
+        remedy = f"; it is writing a new one to {self.building}" if self.building else ""
+        return f"{member} {what} of the metadata ({self.problem}){remedy}"
 
 
 class MemberStatus(msgspec.Struct, frozen=True, array_like=True):

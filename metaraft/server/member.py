@@ -200,6 +200,7 @@ class Member:
                 SERVICE,
                 handlers={
                     Method.STATUS: self._status,
+                    Method.SCRUB_MIRROR: self._scrub_mirror,
                     Method.HOST_KEYS: partial(send_host_keys, config, self._callers),
                     Method.SNAPSHOT_OFFER: snapshots.offer,
                     Method.SNAPSHOT_READ: snapshots.read,
@@ -430,6 +431,11 @@ class Member:
             reply.error(not_leader(ready_loop.status.leader))
         else:
             ready_loop.reads.add(query, reply, deadline=request.deadline)
+
+    async def _scrub_mirror(self, request: Request) -> bytes:
+        self._callers.refuse_but_operators(request)
+        await self.mirror.scrub()
+        return b""
 
     async def _status(self, _request: Request) -> bytes:
         await trio.lowlevel.checkpoint()

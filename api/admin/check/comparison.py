@@ -11,6 +11,7 @@ from typing import Self
 import msgspec
 
 from api.admin.action import Admin
+from api.admin.check.mirrors import check_mirrors
 from api.admin.check.orphans import Orphans, find_old_orphans, replicas_move
 from api.admin.check.reading import Read, Reading
 from api.admin.check.replicas import Fault, ReplicaCheck
@@ -72,6 +73,7 @@ class Report(msgspec.Struct):
       corrupt replicas then. Such a chunk is not among `faults` if it has been repaired since. `objects_repaired` counts
       those of `objects_affected` that have no other difference.
     * `disagreeing` lists the first coded chunks with a fragment that is intact, but does not fit the others.
+    * `mirrors` has the faults of the mirrors of the metadata.
     """
 
     chunks: int = 0
@@ -96,6 +98,7 @@ class Report(msgspec.Struct):
     read: Read | None = None
     damaged: list[Damage] = []
     disagreeing: list[str] = []
+    mirrors: list[str] = []
 
     @property
     def complete(self) -> bool:
@@ -109,7 +112,7 @@ class Report(msgspec.Struct):
         wrong = counters.wrong_chunks or counters.usage or counters.access or counters.quotas or counters.lifecycle
         of_chunks = self.faulty or self.beyond or self.crowded or self.orphans or self.disagreeing
         of_jobs = counters.feeds or counters.replication or counters.rewrites or counters.classes or counters.past
-        return not (of_chunks or wrong or of_jobs or counters.named_keys.any)
+        return not (of_chunks or wrong or of_jobs or counters.named_keys.any or self.mirrors)
 
 
 class Comparison:
@@ -148,6 +151,9 @@ class Comparison:
         report.orphans_compared = not replicas_move(space)
         if report.orphans_compared:
             await self._find_orphans()
+        reads_all = report.read is not None and not report.read.scope
+        report.mirrors, unread = await check_mirrors(self._admin.meta, read=reads_all)
+        report.unchecked += unread
         report.silent = sorted(check.silent)
         if report.silent or report.beyond:  # a chunk may then lack replicas without being among the faults
             report.objects_repaired = 0

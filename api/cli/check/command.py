@@ -153,7 +153,7 @@ def _print(report: Report, folder: str) -> None:
             f"{orphans.node}: {plural(orphans.replicas, 'orphan')} with {human_bytes(orphans.bytes)} that should "
             f"have been deleted: {_some(orphans.chunk_ids, orphans.replicas)}"
         )
-    for line in _counters(report.counters):
+    for line in (*_counters(report.counters), *report.mirrors):
         click.echo(line)
     for wrong in report.wrong_zones:
         click.echo(wrong.describe(folder))
@@ -208,6 +208,7 @@ def _summary(report: Report) -> str:
         (len(report.counters.rewrites), "wrong row of a rewrite", "wrong rows of rewrites"),
         (len(report.counters.classes), "wrong count of a class", "wrong counts of classes"),
         (len(report.counters.past), "fault in snapshots", "faults in snapshots"),
+        (len(report.mirrors), "faulty mirror", "faulty mirrors"),
     )
     found = [f"{count} {what}" for what, count in counts.items() if count]
     found += [plural(count, one, many) for count, one, many in others if count]

@@ -58,6 +58,15 @@ groups:
         annotations:
           summary: The member {{ $labels.member }} refuses commands or is corrupt. `trilith status` says why; free space on its disk, or replace it.
           runbook_url: docs/disks.md#full-disks
+      - alert: TrilithMirrorNotCurrent
+        expr: >-
+          max without (instance, state) (trilith_mirror_state{state="failed"}) == 1
+          or max without (instance) (trilith_mirror_lag_seconds) > 10
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The member {{ $labels.member }} has no current mirror of the metadata. `trilith status` names the disk; free space on it, or replace it.
+          runbook_url: docs/members.md#mirrors
       - alert: TrilithLeaderChanges
         expr: max without (instance) (changes(trilith_leader_term[1h])) > 5
         labels: {severity: warning}

@@ -61,3 +61,11 @@ def test_a_damaged_capacity_is_not_ignored(tmp_path: Path) -> None:
     (tmp_path / "disk" / "capacity").write_bytes(b"\0")
     with pytest.raises(Refused, match="no number of bytes"):
         open_disk(tmp_path)
+
+
+def test_mirrors_count_as_used(tmp_path: Path) -> None:
+    store = open_disk(tmp_path, limits=LIMITS)
+    (folder := next(tmp_path.rglob("format")).parent / "mirrors" / "any").mkdir(parents=True)
+    (folder / "base").write_bytes(bytes(SIZE))
+    store.capacity.set(32 * MIB)
+    assert used(store) == SIZE

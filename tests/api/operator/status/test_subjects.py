@@ -45,6 +45,7 @@ from tests.api.operator.status.watched import disk_id, parse_command, spread, wa
 from tests.api.replication.sites import document, rule, two_sites
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, WholeCluster
 from tests.folders import short_folder
+from tests.metaraft.mirror.drives import Drives
 from tests.polling import PATIENCE_S, until
 from tests.steady import skip_idle_time
 
@@ -123,6 +124,13 @@ async def a_certificate_has_expired(_patch):
 @breaks("certificates", "expires at", "certificate set", "advice")
 async def a_certificate_expires_soon(_patch):
     async with certificate_that_lasts(timedelta(13)) as w:
+        yield w
+
+
+@breaks("mirrors", "meta-1 has no current mirror of the metadata (chunk-", "disk list")
+async def no_drive_takes_the_mirror(patch):
+    Drives(patch).faults = {f"chunk-{number}": OSError("read-only") for number in (1, 2, 3)}
+    async with watched(members=1) as w:
         yield w
 
 

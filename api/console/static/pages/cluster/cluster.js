@@ -86,11 +86,20 @@ const Disks = ({ disks }) => html`
   </section>
 `;
 
+const MIRROR_STATES = { starting: "not yet", none: "no other drive", off: "off" };
+
+function Mirror({ mirror }) {
+  if (!mirror) return "unknown";
+  if (mirror.state === "failed") return html`<${Badge} kind="bad">failed<//>`;
+  const behind = mirror.behind_s >= 2 ? `, ${Math.floor(mirror.behind_s)} s behind` : "";
+  return MIRROR_STATES[mirror.state] ?? `${size(mirror.bytes_used)} on ${mirror.disk}${behind}`;
+}
+
 const Members = ({ members }) => html`
   <section class="card">
     <h2>Metadata</h2>
     <table class="stacked">
-      <thead><tr><th scope="col">Name</th><th scope="col">State</th><th scope="col" class="number">Rows</th><th scope="col" class="number">Free space</th><th scope="col">Verified</th></tr></thead>
+      <thead><tr><th scope="col">Name</th><th scope="col">State</th><th scope="col" class="number">Rows</th><th scope="col" class="number">Free space</th><th scope="col">Verified</th><th scope="col">Mirror</th></tr></thead>
       <tbody>${members.map((member) => html`
         <tr key=${member.name}>
           <th scope="row"><span>${member.name}</span><small>${member.host}</small></th>
@@ -98,6 +107,7 @@ const Members = ({ members }) => html`
           <td data-name="Rows" class="number">${member.up && count(member.rows)}</td>
           <td data-name="Free space" class="number">${member.up && size(member.bytes_free)}</td>
           <td data-name="Verified">${member.walked_ms ? ago(member.walked_ms) : member.up ? "not yet" : "unknown"}</td>
+          <td data-name="Mirror"><${Mirror} mirror=${member.mirror} /></td>
         </tr>
       `)}</tbody>
     </table>

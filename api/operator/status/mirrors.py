@@ -1,0 +1,54 @@
+"""The mirrors of the metadata in the status: where they are, how current, and what follows if there is none."""
+
+from functools import partial
+from typing import get_args
+
+from api.data.layout import grouped
+from api.http.counters import Row
+from api.operator.schema import MemberFacts
+from api.operator.status.report import FAILING_S, Report, Survey
+from metaraft.protocol.messages import MirrorState, MirrorStatus
+
+_CURRENT: tuple[Row[MirrorStatus], ...] = (
+    ("trilith_mirror_lag_seconds", "Age of the oldest change that the mirror may lack.", lambda one: one.behind_s),
+    ("trilith_mirror_bytes", "Size of the mirror.", lambda one: one.bytes_used),
+)
+
+
+def read(survey: Survey, report: Report) -> None:
+    """Report the mirror of each member that responds."""
+    members = survey.facts.members
+    mirrors = {one.name: one.mirror for one in members if one.mirror is not None}
+    for member in members:
+        if member.mirror is not None:
+            _report_faults(member, member.mirror, report)
+    names = grouped(list(mirrors), lambda name: mirrors[name].state)
+    current = {name: mirrors[name] for name in names.get("current", ())}
+    if current:
+        places = ", ".join(f"{name} on {one.disk}" for name, one in current.items())
+        report.add("fact", f"mirrors of the metadata: {places}")
+    if starting := names.get("starting"):
+        report.add("fact", f"no mirror of the metadata yet for {', '.join(starting)}")
+    without = [*names.get("none", ()), *names.get("off", ())]
+    cause = "`mirror.enabled` is false" if "off" in names else "there is no disk on another drive"
+    if len(without) == len(members):
+        report.add("fact", f"no mirror of the metadata ({cause}): only a backup outlasts the members' drives")
+    elif without:
+        report.add("fact", f"no mirror of the metadata for {', '.join(without)} ({cause})")
+    report.tables.append((("member",), _CURRENT, [((name,), one) for name, one in current.items()]))
+    states, possible = [(name, one.state) for name, one in mirrors.items()], get_args(MirrorState.__value__)
+    report.measure_states("trilith_mirror_state", "State of a member's mirror.", ("member", "state"), possible, states)
+
+
+def _report_faults(member: MemberFacts, mirror: MirrorStatus, report: Report) -> None:
+    name, add = member.name, partial(report.add, "degraded", host=member.host, node=member.name)
+    if fault := mirror.fault(name):
+        add(fault, "disk", "list")
+    elif mirror.behind_s >= FAILING_S:
+        behind = f"the mirror of {name} is {mirror.behind_s:.0f} s behind"
+        add(f"{behind}: the drive of {mirror.disk} is slow or hangs", "disk", "list")
+    for folder in mirror.ahead:
+        add(
+            f"the folder of {name} was set back, and the mirror {folder} has later changes: to get them, stop the "
+            "cluster and run `trilith recover`; otherwise delete that mirror"
+        )

@@ -1,0 +1,58 @@
+"""Removes the mirrors of the metadata from a host that has no member. On other hosts a member does that.
+
+A member that has moved or was removed leaves such a mirror, and so does a recovery. It would keep erased data for ever.
+Every steward does this for its own host, with or without the lease.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+
+import trio
+
+from api.data.nodes import Nodes
+from cluster.config import Config
+from cluster.errors import TrilithError
+from cluster.local.hosts import local_nodes_only
+from cluster.log import get_logger
+from cluster.mirror_folders import MirrorFolder, mirror_folders, own_disk_id
+from cluster.node_keys.host_keys import reloaded
+from metaraft.protocol.addresses import local_slots
+from metaraft.protocol.client import MetaClient
+
+INTERVAL_S = 60.0
+
+_log = get_logger("steward")
+
+
+async def remove_stale_mirrors(config: Config, meta: MetaClient, nodes: Nodes) -> None:
+    """Run until cancelled."""
+    while True:
+        await trio.sleep(INTERVAL_S)
+        try:
+            await remove_once(config, meta, nodes)
+        except (TrilithError, OSError) as error:
+            _log.warning("mirror_not_removed", reason=str(error))
+
+
+async def remove_once(config: Config, meta: MetaClient, nodes: Nodes) -> None:
+    """Remove them if each member has its mirror or is to have none, and no recovery may need them."""
+
+    def find() -> list[MirrorFolder]:
+        found: list[MirrorFolder] = []
+        if not local_slots(config, meta.membership):
+            for node in local_nodes_only(reloaded(config)).chunkd:
+                with suppress(TrilithError, OSError):  # the status shows such a disk
+                    own_disk_id(disk := Path(config.base, node.directory), config.cluster_id)
+                    found += mirror_folders(disk)
+        return found
+
+    folders = await trio.to_thread.run_sync(find, abandon_on_cancel=True)
+    if not folders or (await nodes.space.read(since=trio.current_time())).paused:
+        return
+    mirrors = [member.mirror for member in await meta.status()]
+    if all(one is not None and one.state in ("current", "none", "off") and not one.building for one in mirrors):
+        used = {Path(one.folder).name for one in mirrors if one is not None}
+        for folder in folders:
+            if folder.path.name not in used:
+                await trio.to_thread.run_sync(folder.remove, abandon_on_cancel=True)
+                _log.info("mirror_removed", folder=str(folder.path))

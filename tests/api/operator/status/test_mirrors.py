@@ -1,0 +1,61 @@
+"""The status, the check and the steward know the mirrors of the metadata."""
+
+import threading
+from pathlib import Path
+
+from api.admin.check.mirrors import check_mirrors
+from api.operator.status import mirrors
+from api.steward import stale_mirrors
+from cluster.mirror_folders import MirrorFolder
+from metaraft.mirror import keeper
+from tests.api.operator.scraping import scrape, value
+from tests.api.operator.status.watched import watched
+from tests.metaraft.cluster import client_of
+from tests.metaraft.mirror.drives import Drives
+from tests.polling import until
+
+
+async def mirror_folder(w):
+    facts = await until(w.facts, lambda facts: facts["members"][0]["mirror"]["state"] == "current")
+    return Path(facts["members"][0]["mirror"]["folder"])
+
+
+async def test_a_cluster_on_one_drive_is_ok_and_says_what_follows():
+    async with watched(members=1) as w:
+        await w.shows("ok", 0, "no mirror of the metadata (there is no disk on another drive): only a backup")
+
+
+async def test_a_mirror_is_shown_and_so_is_its_hanging_drive(monkeypatch):
+    drives = Drives(monkeypatch)
+    async with watched(members=1) as w:
+        await w.shows("ok", 0, "mirrors of the metadata: meta-1 on chunk-1")
+        monkeypatch.setattr(mirrors, "FAILING_S", 0.3)
+        drives.faults["chunk-1"] = threading.Event()
+        await w.fill(1)
+        await w.shows("degraded", 0, "the drive of chunk-1 is slow or hangs")
+        assert value(await scrape(w.cluster), "trilith_mirror_lag_seconds", member="meta-1") >= 0.3
+        drives.heal()
+
+
+async def test_a_check_that_reads_finds_a_damaged_mirror(monkeypatch):
+    Drives(monkeypatch)
+    async with watched(members=1) as w, client_of(w.cluster.config, "operator") as meta:
+        folder = await mirror_folder(w)
+        assert await check_mirrors(meta, read=True) == ([], [])
+        (folder / "base").write_bytes(b"")
+        [fault], unchecked = await check_mirrors(meta, read=True)
+        assert (fault.startswith(f"meta-1 replaces its mirror: {folder}"), unchecked) == (True, [])
+
+
+async def test_the_steward_removes_unused_mirrors_only_from_a_host_without_a_member(monkeypatch):
+    Drives(monkeypatch)
+    monkeypatch.setattr(keeper.MirrorKeeper, "_is_stale", lambda *_: False)
+    monkeypatch.setattr(stale_mirrors, "reloaded", lambda config: config)
+    async with watched(members=1) as w:
+        used, config, apps = await mirror_folder(w), w.cluster.config, w.cluster.apps
+        (stale := MirrorFolder(used.parents[1], config.cluster_id, 2, "0" * 16, is_partial=False).path).mkdir()
+        await stale_mirrors.remove_once(config, apps.meta, apps.nodes)
+        assert stale.exists()
+        monkeypatch.setattr(stale_mirrors, "local_slots", lambda *_: set())
+        await stale_mirrors.remove_once(config, apps.meta, apps.nodes)
+        assert (stale.exists(), used.exists()) == (False, True)

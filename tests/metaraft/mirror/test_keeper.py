@@ -1,0 +1,379 @@
+"""A member's mirror gives the member's rows again, whatever happens to the member and to the drives."""
+
+import errno
+import shutil
+import threading
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+
+import pytest
+import trio
+from msgspec.structs import replace
+
+from chunkd.store import layout
+from cluster.backoff import Backoff
+from cluster.config import ChunkdConfig
+from cluster.disk import Disk as Files
+from cluster.errors import Corrupt, Refused
+from cluster.limits import KIB, MIB
+from cluster.local.sections import add_section, edit_config
+from cluster.local.settings import change_settings
+from cluster.local.setup import unpack_setup
+from cluster.mirror_folders import MirrorFolder, mirror_folders
+from metaraft.backup.backup_file import verify
+from metaraft.journal.records import HEADER_BYTES
+from metaraft.mirror import drive, keeper, verification
+from metaraft.mirror.reader import find_mirrors
+from metaraft.protocol.commands.disks import ChangeDisk, RegisterDisk
+from metaraft.protocol.commands.named_keys import RemoveNamedKey
+from metaraft.protocol.commands.steward import Touch
+from metaraft.protocol.model import Disk
+from metaraft.rows.lmdb import DATA_FILE
+from metaraft.storage.database import Store
+from tests.folders import short_folder
+from tests.metaraft.cluster import SMALL, cluster_folder, members_of, soon
+from tests.metaraft.metadata import disk_id
+from tests.metaraft.mirror.drives import Drives
+from tests.polling import until
+
+SHORT_LOG = replace(SMALL, journal_segment_bytes=64 * KIB, journal_tail_bytes=256 * KIB)
+
+
+@pytest.fixture(autouse=True)
+def drives(monkeypatch):
+    monkeypatch.setattr(drive, "BACKOFF", Backoff(0.5, 1.0))
+    yield (found := Drives(monkeypatch))
+    found.heal()
+
+
+class Host:
+    def __init__(self, config):
+        self.config = config
+        self.members = self.client = None
+        self._changes = 0
+
+    @property
+    def member(self):
+        return self.members.running[1]
+
+    def disk(self, number):
+        return Path(self.config.base, f"chunk-{number}")
+
+    def add_disk(self, number, cluster_id=None):
+        name, its_id = f"chunk-{number}", disk_id(number).hex()
+        self.disk(number).mkdir()
+        self.label(number, cluster_id or self.config.cluster_id)
+        add_section(self.config.base, ChunkdConfig(name=name, disk_id=its_id, listen=f"unix:s/{name}", directory=name))
+
+    def label(self, number, cluster_id):
+        files, paths = Files(), layout.Layout(self.disk(number))
+        files.sync_filesystem = lambda _path: None
+        paths.temp.mkdir(exist_ok=True)
+        layout.write_format(files, paths, cluster_id, disk_id(number).hex())
+
+    async def commit(self, command):
+        await self.client.commit(command, deadline=soon())
+
+    async def change(self):
+        self._changes += 1
+        await self.commit(RegisterDisk(Disk(disk_id(1), "chunk-1", "zone", self._changes)))
+
+    async def status(self, accept):
+        return await until(self.member.mirror.status, accept)
+
+    async def mirrored(self, number=1, *, instead_of=None):
+        """Make a change, wait until the only mirror of a disk has it, and compare the rows that the mirror gives."""
+        await self.status(lambda one: one.disk == f"chunk-{number}" and one.folder != str(instead_of))
+        await self.change()
+        index = self.member.journal.last_index
+        await self.status(lambda one: one.last_index == index == self.member.store.applied and not one.problem)
+        await until(lambda: len(mirror_folders(self.disk(number))) == 1)
+        [mirror] = find_mirrors(self.disk(number))
+        assert replayed(mirror) == self.member.store.facts().set_hash
+        return mirror
+
+    async def restart(self):
+        await self.members.stop(1)
+        await self.members.start(1)
+
+
+def replayed(mirror):
+    verify(mirror.base)
+    with short_folder() as folder:
+        shutil.copy(mirror.base, folder / DATA_FILE)
+        with closing(Store.open(folder, cluster_id=mirror.cluster_id, limits=SMALL)) as store:
+            store.apply(list(mirror.entries()))
+            return store.facts().set_hash
+
+
+def flip(file, position):
+    with file.open("r+b") as opened:
+        opened.seek(position)
+        opened.write(bytes([file.read_bytes()[position] ^ 1]))
+
+
+@asynccontextmanager
+async def host_with(disks, *, members=1, limits=SMALL):
+    with cluster_folder(members=members, limits=limits) as config:
+        host = Host(config)
+        for number in range(1, disks + 1):
+            host.add_disk(number)
+        async with members_of(config) as (host.members, host.client):
+            yield host
+
+
+async def test_routine_entries_wait_for_a_change_or_a_stop_and_a_restart_continues(drives):
+    async with host_with(1) as host:
+        mirror, writes = await host.mirrored(), drives.writes
+        await host.commit(Touch())
+        await host.status(lambda one: one.behind_s == 0)
+        assert (drives.writes, mirror.stopped_cleanly()) == (writes, False)
+        await host.member.drain(1)
+        assert (mirror.stopped_cleanly(), replayed(mirror)) == (True, host.member.store.facts().set_hash)
+        await host.restart()
+        await host.status(lambda one: one.state == "current")
+        assert not mirror.stopped_cleanly()
+        assert await host.mirrored() == mirror
+
+
+async def test_a_stop_right_after_the_start_leaves_a_mirror():
+    async with host_with(1) as host:
+        await host.change()
+        await host.member.drain(1)
+        assert [one.stopped_cleanly() for one in find_mirrors(host.disk(1))] == [True]
+
+
+async def test_a_torn_end_is_cut_off_and_damage_before_it_is_reported():
+    async with host_with(1) as host:
+        mirror = await host.mirrored()
+        file, good = mirror.folder / "entries", list(mirror.entries())
+        size = file.stat().st_size
+        await host.mirrored()
+        await host.members.stop(1)
+        flip(file, size + 50)
+        assert list(mirror.entries()) == good
+        await host.members.start(1)
+        assert await host.mirrored() == mirror
+        await host.mirrored()
+        await host.members.stop(1)
+        flip(file, size + 50)
+        entries = mirror.entries()
+        assert [next(entries) for _ in good] == good
+        with pytest.raises(Corrupt, match=f"byte {size}"):
+            next(entries)
+        await host.members.start(1)
+        await host.mirrored(instead_of=mirror.folder)
+
+
+@pytest.mark.parametrize("name", ["base", "entries"])
+async def test_the_scrub_has_a_damaged_mirror_replaced(name):
+    async with host_with(1) as host:
+        mirror = await host.mirrored()
+        flip(mirror.folder / name, HEADER_BYTES + 1)
+        change_settings(host.config, {"timings.chunk_scrub_s": 0.001}, write=True)
+        assert name in (await host.status(lambda one: one.state == "failed")).problem
+        change_settings(host.config, {"timings.chunk_scrub_s": None}, write=True)
+        await host.mirrored(instead_of=mirror.folder)
+
+
+@pytest.mark.slow
+async def test_a_child_process_verifies(monkeypatch):
+    monkeypatch.setattr(keeper, "verify_in_child", verification.verify_in_child)
+    async with host_with(1) as host:
+        flip((await host.mirrored()).base, 9000)
+        with pytest.raises(Corrupt, match="BLAKE3"):
+            await host.member.mirror.scrub()
+
+
+async def test_a_cut_of_the_log_needs_no_new_base_but_entries_that_outgrow_it_do(monkeypatch):
+    async with host_with(1, limits=SHORT_LOG) as host:
+        mirror = await host.mirrored()
+        for _ in range(3):
+            await host.commit(Touch(bytes(70 * KIB)))
+            await host.mirrored()
+        await until(lambda: host.member.journal.first_index > 1)
+        await host.restart()
+        assert await host.mirrored() == mirror
+        monkeypatch.setattr(keeper, "ENTRIES_BYTES_MIN", 0)
+        await host.mirrored(instead_of=mirror.folder)
+
+
+async def test_a_new_base_follows_an_erasure_also_after_a_restart(monkeypatch):
+    async with host_with(1) as host:
+        mirror = await host.mirrored()
+        with pytest.raises(Refused):
+            await host.commit(RemoveNamedKey("unwanted"))
+        await host.mirrored()
+        await host.restart()
+        assert await host.mirrored() == mirror
+        monkeypatch.setattr(keeper, "ERASED_S_MAX", 0.0)
+        renewed = await host.mirrored(instead_of=mirror.folder)
+        assert b"unwanted" not in (renewed.folder / "entries").read_bytes()
+
+
+@pytest.mark.parametrize("step", ["copy_database", "verify_in_child", "Writer.publish"])
+async def test_the_old_mirror_stays_current_until_the_new_one_is_whole(step, monkeypatch):
+    reached = trio.Event()
+
+    async def stall(*_):
+        reached.set()
+        await trio.sleep_forever()
+
+    async with host_with(1) as host:
+        mirror = await host.mirrored()
+        with monkeypatch.context() as patch:
+            patch.setattr(f"{keeper.__name__}.{step}", stall)
+            patch.setattr(keeper.MirrorKeeper, "_reason_to_renew", lambda *_: "outgrown")
+            await reached.wait()
+            await host.change()
+            await host.status(lambda one: one.last_index == host.member.journal.last_index)
+            await host.members.stop(1)
+        assert (find_mirrors(host.disk(1)), len(mirror_folders(host.disk(1)))) == ([mirror], 2)
+        await host.members.start(1)
+        assert await host.mirrored() == mirror
+
+
+@pytest.mark.parametrize("cause", ["fails", "fills", "is drained", "leaves", "is adopted"])
+async def test_the_mirror_moves_when_its_disk(cause, drives, monkeypatch):
+    async with host_with(1) as host:
+        mirror = await host.mirrored()
+        host.add_disk(2)
+        match cause:
+            case "fails":
+                drives.faults["chunk-1"] = OSError(errno.EIO, "Input/output error")
+                await host.change()
+            case "fills":
+                monkeypatch.setattr(Files, "space", lambda _, path: (1 << 40, MIB if path == host.disk(1) else 1 << 39))
+            case "is drained":
+                await host.commit(ChangeDisk(disk_id(1), state="draining"))
+            case "leaves":
+                edit_config(host.config.base, lambda document: document["chunkd"].pop(0))
+            case "is adopted":
+                host.label(1, "another")
+        before = (mirror.folder / "entries").read_bytes()
+        await host.mirrored(2)
+        if cause == "is adopted":
+            assert (mirror.folder / "entries").read_bytes() == before
+        else:
+            await until(lambda: not mirror_folders(host.disk(1)))
+
+
+async def test_a_full_drive_refuses_no_change_and_its_mirror_continues_later(drives):
+    async with host_with(1) as host:
+        mirror = await host.mirrored()
+        drives.faults["chunk-1"] = OSError(errno.ENOSPC, "No space left on device")
+        await host.change()
+        assert "No space" in (await host.status(lambda one: one.state == "failed")).problem
+        await host.change()
+        drives.heal()
+        assert await host.mirrored() == mirror
+
+
+@pytest.mark.parametrize("file", ["base", "entries"])
+async def test_a_hanging_drive_holds_back_no_request_no_log_and_no_stop(file, drives, monkeypatch):
+    monkeypatch.setattr(drive, "HANG_S", 3600.0)
+    monkeypatch.setattr(keeper, "STOP_S", 0.01)
+    monkeypatch.setattr("metaraft.server.member.NOTE_S", 0.05)
+    monkeypatch.setattr("metaraft.server.member.CUT_EVERY_S", 0.0)
+    async with host_with(0, limits=SHORT_LOG) as host:
+        host.add_disk(1)
+        old = (await host.mirrored()).folder if file == "entries" else None
+        drives.only, drives.faults["chunk-1"] = file, threading.Event()
+        await host.change()
+        await until(lambda: drives.hanging)
+        index = host.member.journal.last_index
+        for _ in range(8):
+            await host.commit(Touch(bytes(70 * KIB)))
+        await until(lambda: host.member.journal.first_index > index + 1)
+        await host.member.drain(1)
+        await host.members.stop(1)
+        assert drives.hanging == 1
+        drives.heal()
+        await host.members.start(1)
+        await host.mirrored(instead_of=old)
+
+
+async def test_a_drive_that_hangs_from_the_start_takes_one_thread_and_is_avoided(drives, monkeypatch, clock):
+    read, hung = drive.own_disk_id, []
+    release = drives.faults["chunk-1"] = threading.Event()
+
+    def hang(folder, cluster_id):
+        if folder.name == "chunk-1":
+            hung.append(folder)
+            release.wait()
+        return read(folder, cluster_id)
+
+    monkeypatch.setattr(drive, "own_disk_id", hang)
+    async with host_with(2) as host:
+        await host.change()
+        await until(lambda: hung and clock.threads == 1)
+        clock.jump(drive.HANG_S)
+        await host.mirrored(2)
+        assert len(hung) == 1
+
+
+async def test_only_a_disk_of_this_cluster_on_another_drive_is_written(monkeypatch):
+    monkeypatch.setattr(keeper, "device_of", lambda _folder: "chunk-1")
+    async with host_with(1) as host:
+        host.add_disk(2, "another")
+        host.add_disk(3)
+        (host.disk(3) / "format").unlink()
+        await host.status(lambda one: one.state == "none")
+        host.add_disk(4)
+        await host.mirrored(4)
+        assert not any((host.disk(number) / "mirrors").exists() for number in (1, 2, 3))
+
+
+async def test_members_share_a_drive_until_there_are_more():
+    async def disks():
+        return sorted(one.mirror.disk for one in await host.client.status() if one.mirror)
+
+    async with host_with(1, members=3) as host:
+        await until(disks, lambda found: found == ["chunk-1"] * 3)
+        host.add_disk(2)
+        host.add_disk(3)
+        await until(disks, lambda found: found == ["chunk-1", "chunk-2", "chunk-3"])
+        await until(lambda: all(len(mirror_folders(host.disk(number))) == 1 for number in (1, 2, 3)))
+
+
+async def test_the_setup_follows_the_settings_and_the_setting_removes_the_mirror():
+    async with host_with(1) as host:
+        mirror = await host.mirrored()
+        change_settings(host.config, {"s3.region": "north"}, write=True)
+        await until(lambda: unpack_setup(mirror.setup()).config.s3.region == "north")
+        change_settings(host.config, {"mirror.enabled": False}, write=True)
+        await until(lambda: not mirror_folders(host.disk(1)))
+        assert host.member.mirror.status().state == "off"
+        change_settings(host.config, {"mirror.enabled": None}, write=True)
+        await host.mirrored()
+
+
+async def test_the_mirror_of_a_former_member_goes_and_that_of_a_former_cluster_waits_for_the_resume(monkeypatch):
+    monkeypatch.setattr(keeper, "is_paused", lambda _rows: True)
+    async with host_with(1) as host:
+        of_cluster = MirrorFolder(host.disk(1), "0", 1, "0" * 16, is_partial=False)
+        of_member = of_cluster._replace(cluster_id=host.config.cluster_id, slot=4)
+        for folder in (of_cluster, of_member):
+            folder.path.mkdir(parents=True)
+        await until(lambda: not of_member.path.exists())
+        assert (host.member.mirror.status().state, of_cluster.path.exists()) == ("current", True)
+        monkeypatch.setattr(keeper, "is_paused", lambda _rows: False)
+        await host.mirrored()
+
+
+async def test_a_member_that_was_set_back_keeps_the_mirror_that_is_ahead_of_it(tmp_path):
+    async with host_with(1, limits=replace(SHORT_LOG, preallocate_bytes=4 * MIB)) as host:
+        await host.members.stop(1)
+        shutil.copytree(folder := host.config.path("meta-1"), tmp_path / "image")
+        await host.members.start(1)
+        rows = replayed(mirror := await host.mirrored())
+        await host.members.stop(1)
+        shutil.rmtree(folder)
+        shutil.move(tmp_path / "image", folder)
+        for _ in range(2):
+            await host.members.start(1)
+            await host.status(lambda one: one.state == "current" and one.ahead == (str(mirror.folder),))
+            for _ in range(5):
+                await host.change()
+            await host.members.stop(1)
+        assert replayed(mirror) == rows
