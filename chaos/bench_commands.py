@@ -25,6 +25,7 @@ from chaos.bench import (
     hosts,
     large_database,
     listings,
+    mirrors,
     notifications,
     overload,
     snapshots,
@@ -331,6 +332,24 @@ def measure_notifications(backlog: int, rounds: int, folder: Path, json_file: Pa
     _save(report, json_file)
 
 
+@click.command("mirrors")
+@click.option(
+    "--disks",
+    required=True,
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="A folder on another drive, for the disks.",
+)
+@click.option("--objects", type=_COUNT, default=10_000, show_default=True, help="PUTs in each round.")
+@click.option("--rounds", type=_COUNT, default=10, show_default=True, help="Rounds with and without mirrors.")
+@_benchmark
+def measure_mirrors(disks: Path, objects: int, rounds: int, folder: Path, json_file: Path | None) -> None:
+    """Measure what the mirrors of the metadata cost small PUTs."""
+    with _temporary_folder(disks) as other:
+        report = trio.run(functools.partial(mirrors.run, folder, other, puts=objects, rounds=rounds, say=say))
+    print_json(report)
+    _save(report, json_file)
+
+
 @click.command("snapshots")
 @click.option("--objects", type=_COUNT, default=100_000, show_default=True, help="Objects in the bucket.")
 @click.option("--object-kib", type=click.IntRange(1, 1024), default=5, show_default=True, help="Size of each.")
@@ -407,6 +426,7 @@ COMMANDS: tuple[click.Command, ...] = (
     measure_edge,
     measure_encryption,
     measure_notifications,
+    measure_mirrors,
     measure_snapshots,
     measure_overload,
     measure_listings,

@@ -1,0 +1,75 @@
+"""What the mirrors of the metadata cost small PUTs.
+
+Two clusters differ only in `mirror.enabled`. They take turns, so that the ratio stays valid when the machine's speed
+changes. All three members of a cluster write their mirrors to the same drive.
+"""
+
+import os
+import statistics
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+
+import msgspec
+import trio
+
+from chaos.bench.throughput import Target, content, duration_s, for_each, send
+from chaos.harness.http_client import Connection
+from chaos.harness.local_cluster import NO_STATE, LocalCluster
+from cluster.errors import Refused
+from cluster.limits import KIB
+from cluster.local.settings import change_settings
+from metaraft.mirror.drive import device_of
+from metaraft.mirror.keeper import INTERVAL_S
+
+
+class Report(msgspec.Struct, kw_only=True):
+    """`time_ratio` is the median over the rounds of the time with mirrors to that without."""
+
+    puts_per_s_with: int
+    puts_per_s_without: int
+    time_ratio: float
+
+
+async def run(folder: Path, disks: Path, *, puts: int, rounds: int, say: Callable[[str], None]) -> Report:
+    """Measure new clusters in `folder`, with their disks in `disks`. Raises Refused (SameDrive)."""
+    if device_of(folder.parent) == device_of(disks.parent):
+        raise Refused("SameDrive", "--disks must be on another drive than --folder, or no mirror is written")
+    mirrored = await trio.to_thread.run_sync(partial(_create, folder / "a", disks / "a", is_mirrored=True))
+    plain = await trio.to_thread.run_sync(partial(_create, folder / "b", disks / "b", is_mirrored=False))
+    times: dict[LocalCluster, list[float]] = {mirrored: [], plain: []}
+
+    def is_current() -> bool:
+        return all(one["mirror"] and one["mirror"]["state"] == "current" for one in mirrored.status()["members"])
+
+    async with mirrored.running(), plain.running():
+        await trio.to_thread.run_sync(mirrored.wait_until, is_current)
+        for number in range(rounds):
+            for cluster in (mirrored, plain) if number % 2 else (plain, mirrored):
+                times[cluster].append(await duration_s(_put(cluster, range(number * puts, (number + 1) * puts))))
+                await trio.sleep(INTERVAL_S)  # the last write to the mirrors must not slow the other cluster
+            say(f"{puts:,} PUTs: {times[mirrored][-1]:.2f} s with mirrors, {times[plain][-1]:.2f} s without")
+    return Report(
+        puts_per_s_with=int(puts / statistics.mean(times[mirrored])),
+        puts_per_s_without=int(puts / statistics.mean(times[plain])),
+        time_ratio=round(statistics.median(one / other for one, other in zip(*times.values(), strict=True)), 3),
+    )
+
+
+def _create(folder: Path, disks: Path, *, is_mirrored: bool) -> LocalCluster:
+    cluster, options = LocalCluster(folder), ["--apis", "1", "--port", "0", "--admin-port", "0"]
+    for name in "123":
+        (disks / name).mkdir(parents=True)
+        options += ("--disk", str(disks / name))
+    cluster.command("init", str(folder), *options, env=os.environ | NO_STATE)
+    change_settings(cluster.config, {"mirror.enabled": is_mirrored}, write=True)
+    return cluster
+
+
+async def _put(cluster: LocalCluster, keys: range) -> None:
+    async def put(connection: Connection, key: int) -> None:
+        await send(connection, "PUT", target.path(f"{key:08d}"), content(KIB))
+
+    with closing(Target(cluster.access(), s3=True)) as target:
+        await for_each(target, keys, put)
