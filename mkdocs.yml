@@ -97,6 +97,7 @@ nav:
       - internals/consensus.md
       - internals/raft-snapshots.md
       - internals/corruption.md
+      - internals/mirrors.md
       - internals/bucket-snapshots.md
       - internals/garbage-collection.md
       - internals/repair.md

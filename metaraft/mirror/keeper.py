@@ -49,9 +49,10 @@ RESOLVE_S = 60.0
 ENTRIES_BYTES_MIN = 64 * MIB
 """Fewer entries are no reason for a new base, however small that is (chosen)."""
 
-ERASED_S_MIN, ERASED_S_MAX = 60.0, 12 * 3600.0
+ERASED_S_MIN, ERASED_S_MAX = 900.0, 12 * 3600.0
 ERASED_COPIES = 100
-"""After an erasure a new base waits as long as so many copies take, within these bounds, for further ones (chosen)."""
+"""After an erasure a new base waits as long as so many copies take, within these bounds, for further ones (chosen).
+The rows keep the results of commands, which may name what was erased, for less than the minimum."""
 
 CONTINUE_FAILURES_MAX = 3
 """After so many failures of a drive, a new base does not wait for another attempt to continue its mirror (chosen)."""

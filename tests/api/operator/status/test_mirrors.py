@@ -20,15 +20,19 @@ async def mirror_folder(w):
     return Path(facts["members"][0]["mirror"]["folder"])
 
 
+async def shows_fact(w, text):
+    await until(lambda: w.status("--all", "--strict"), lambda shown: shown[0] == 0 and text in shown[1])
+
+
 async def test_a_cluster_on_one_drive_is_ok_and_says_what_follows():
     async with watched(members=1) as w:
-        await w.shows("ok", 0, "no mirror of the metadata (there is no disk on another drive): only a backup")
+        await shows_fact(w, "no mirror of the metadata (there is no disk on another drive): only a backup")
 
 
 async def test_a_mirror_is_shown_and_so_is_its_hanging_drive(monkeypatch):
     drives = Drives(monkeypatch)
     async with watched(members=1) as w:
-        await w.shows("ok", 0, "mirrors of the metadata: meta-1 on chunk-1")
+        await shows_fact(w, "mirrors of the metadata: meta-1 on chunk-1")
         monkeypatch.setattr(mirrors, "FAILING_S", 0.3)
         drives.faults["chunk-1"] = threading.Event()
         await w.fill(1)
