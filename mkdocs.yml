@@ -76,6 +76,8 @@ nav:
       - runbook.md
       - troubleshooting.md
       - restore.md
+      - resume.md
+      - backup-schedules.md
       - members.md
       - manual-setup.md
   - Reference:

@@ -169,6 +169,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
     },
     "Maintenance": {
         "backup": _backup,
+        "resume": Lazy(".metadata.resume:resume", "Start the work that is paused after a restore."),
         "settings": Lazy(".settings.settings:settings", "Show and change the settings of all hosts."),
         "certificate": Lazy(".settings.certificate:certificate", "Replace the TLS certificate that clients see."),
         "check": Lazy(".check.command:check", "Verify that the disks have all objects, and repair them."),

@@ -12,7 +12,7 @@ import trio
 from msgspec.structs import replace
 
 from cluster.config import ChunkdConfig, Config, address
-from cluster.errors import Refused
+from cluster.errors import Refused, TrilithError
 from cluster.ports import host_of
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Disk, SpaceInfo
@@ -23,6 +23,9 @@ METADATA_SHARE = 0.9
 
 The rest lets an error reach the client in time.
 """
+
+PAUSE_POLL_S = 1.0
+"""How often paused work looks whether the cluster was resumed (chosen)."""
 
 
 def disks_in_use(info: SpaceInfo) -> list[Disk]:
@@ -79,6 +82,19 @@ class SpaceView:
             return info
         finally:
             self._lock.release()
+
+    async def is_paused(self) -> bool:
+        """Whether the cluster waits for `trilith resume`. A pause never returns, so this reads nothing after its end.
+        Raises Unavailable."""
+        return (self._info is None or self._info.paused) and (await self.read()).paused
+
+    async def wait_resumed(self) -> None:
+        """Return once the cluster is known not to be paused."""
+        while True:
+            with suppress(TrilithError):
+                if not await self.is_paused():
+                    return
+            await trio.sleep(PAUSE_POLL_S)
 
     def _known(self, oldest: float) -> SpaceInfo | None:
         return self._info if self._read_at >= oldest else None

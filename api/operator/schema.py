@@ -160,7 +160,7 @@ class ServiceFacts(msgspec.Struct):
 
 class WorkerFacts(msgspec.Struct):
     """A loop of background work in a `process`, with its last success and its last error (Unix time). `state` is
-    `starting`, `ok`, `retrying`, `failing` or `stuck`."""
+    `starting`, `paused`, `ok`, `retrying`, `failing` or `stuck`."""
 
     name: str
     process: str
@@ -352,6 +352,24 @@ class JobFacts(msgspec.Struct):
     obstacle: str
 
 
+class BackupFacts(msgspec.Struct):
+    """The backups to one destination, which has a schedule if there is an `every_s`.
+
+    The last good backup began `age_s` ago. Unless it is `full`, it is `outdated` once some of its objects were
+    rewritten. `error` is that of the last of the `failures` since then. A running backup has a `progress` from 0 to 1.
+    """
+
+    destination: str
+    every_s: int | None = None
+    age_s: int | None = None
+    full: bool = False
+    outdated: bool = False
+    lost_chunks: int = 0
+    failures: int = 0
+    error: str = ""
+    progress: float | None = None
+
+
 class StatusFacts(msgspec.Struct):
     """The response to `GET /status`.
 
@@ -369,7 +387,8 @@ class StatusFacts(msgspec.Struct):
     `protection` is None while the metadata is unavailable.
 
     `notes` say what an operator should know although it does not affect the state. `clock_unconfirmed_s` is
-    `Clock.unconfirmed_ms` in seconds.
+    `Clock.unconfirmed_ms` in seconds. `backups` is None below level 4. A restored cluster is `paused` until it is
+    resumed.
     """
 
     cluster_id: str
@@ -411,6 +430,8 @@ class StatusFacts(msgspec.Struct):
     workers: list[WorkerFacts] = []
     findings: list[Finding] = []
     unknown: list[str] = []
+    backups: list[BackupFacts] | None = None
+    paused: bool | None = None
 
 
 class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

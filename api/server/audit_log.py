@@ -10,7 +10,7 @@ import errno
 import os
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 
@@ -91,16 +91,25 @@ class Line(msgspec.Struct, omit_defaults=True):
 
 
 class AuditLog:
-    """The audit log of one API process. `now` is the wall clock."""
+    """The audit log of one API process. `now` is the wall clock. Lines for the webhook wait in their queue until
+    `wait_resumed` returns."""
 
-    def __init__(self, config: AuditConfig, folder: Path, name: str, now: Callable[[], float] = time.time) -> None:
+    def __init__(
+        self,
+        config: AuditConfig,
+        folder: Path,
+        name: str,
+        now: Callable[[], float] = time.time,
+        wait_resumed: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
         self._now = now
         self._destinations: list[_Destination] = []
         if config.enabled:
             self._destinations.append(_Destination("file", partial(_append, folder / f"{name}.jsonl")))
             if config.webhook:
                 # A post has its own event loop in the thread, so that the end of `run` does not abort it.
-                self._destinations.append(_Destination("webhook", lambda lines: trio.run(_post, config.webhook, lines)))
+                post = partial(trio.run, _post, config.webhook)
+                self._destinations.append(_Destination("webhook", post, wait_resumed))
         self.workers = [destination.state for destination in self._destinations]
 
     def note(self, request: Request, status: int, code: str) -> None:
@@ -121,9 +130,12 @@ class AuditLog:
 
 
 class _Destination:
-    """The file or the webhook, with its queue. `write` runs in a thread."""
+    """The file or the webhook, with its queue. `write` runs in a thread, and not before `wait` has returned."""
 
-    def __init__(self, name: str, write: Callable[[bytes], None]) -> None:
+    def __init__(
+        self, name: str, write: Callable[[bytes], None], wait: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
+        self._wait = wait
         self._name = name
         self._write = write
         self.state = WorkerState(f"audit_{name}")
@@ -143,6 +155,8 @@ class _Destination:
         self._queued.set()
 
     async def run(self) -> None:
+        if self._wait is not None:
+            await self._wait()
         try:
             while True:
                 await self._queued.wait()

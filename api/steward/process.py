@@ -3,6 +3,7 @@
 import os
 import signal
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 
 import trio
@@ -10,6 +11,7 @@ import trio
 from api.data.buffers import BufferPool
 from api.data.nodes import Nodes
 from api.data.reader import Reader
+from api.data.space import PAUSE_POLL_S
 from api.data.writer import Writer
 from api.events.notifications.delivery import Deliveries
 from api.host_sync.follower import HostSync
@@ -37,7 +39,7 @@ from api.steward.rewrites.content import StoredContent
 from api.steward.rewrites.worker import rewriting_worker
 from api.steward.stale_mirrors import remove_stale_mirrors
 from api.steward.subscriptions import Subscriptions
-from api.workers.worker import Worker, run_workers
+from api.workers.worker import Worker, note_paused, run_workers
 from cluster.config import Config, StewardConfig
 from cluster.exit_codes import RoleExit
 from cluster.identity import NodeIdentity
@@ -90,7 +92,11 @@ async def run_steward(
     replication = partial(replication_worker, config, meta, Reads(meta, reader, object_keys), keys.sealer)
     content = StoredContent(reader, writer, buffers, object_keys, config.timings)
     rewriting = partial(rewriting_worker, meta, nodes, content, config)
-    for_clients = partial(jobs_worker, config, meta, keys.sealer, reader.readability)
+    more: list[Callable[[int], Worker]] = [
+        lambda epoch: _pausable(replication(epoch), nodes),
+        lambda epoch: _pausable(rewriting(epoch), nodes),
+        partial(jobs_worker, config, meta, keys.sealer, reader.readability),
+    ]
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
         await nursery.start(HostSync(config, meta, me).run, nodes.workers)
@@ -102,7 +108,7 @@ async def run_steward(
         nursery.start_soon(start_new_members, config, meta)
         nursery.start_soon(remove_stale_mirrors, config, meta, nodes)
         task_status.started()
-        await maintain(config, node.name, meta, nodes, keys, [replication, rewriting, for_clients])
+        await maintain(config, node.name, meta, nodes, keys, more)
 
 
 async def maintain(
@@ -132,14 +138,14 @@ async def maintain(
         workers = [
             down_disks.worker(epoch),
             merging_worker(meta, nodes, timings),
-            orphans.worker(),
+            _pausable(orphans.worker(), nodes),
             *reconciler.workers(epoch),
             conversion.worker(epoch),
-            expiration.worker(epoch),
-            subscriptions.worker(epoch),
+            _pausable(expiration.worker(epoch), nodes),
+            _pausable(subscriptions.worker(epoch), nodes),
             feed_trimming.worker(epoch),
-            SnapshotTending(meta, timings).worker(epoch),
-            garbage.worker(epoch),
+            _pausable(SnapshotTending(meta, timings).worker(epoch), nodes),
+            _pausable(garbage.worker(epoch), nodes),
             *(worker(epoch) for worker in more),
             *([] if keys is None else Rewrapping(meta, keys, timings).workers(epoch)),
         ]
@@ -155,6 +161,17 @@ async def maintain(
         await nursery.start(deliveries.run)
         nursery.start_soon(run_workers, [sampling], timings, nodes.workers)
         await StewardLease(name, meta, timings).hold(work)
+
+
+def _pausable(worker: Worker, nodes: Nodes) -> Worker:
+    """A worker that reaches other systems or deletes data, and so does nothing until a restored cluster is resumed."""
+
+    async def step() -> float:
+        is_paused = await nodes.space.is_paused()
+        note_paused(is_paused=is_paused)
+        return PAUSE_POLL_S if is_paused else await worker.step()
+
+    return replace(worker, step=step)
 
 
 async def _sample(horizon: Horizon, meta: TimedMetadata, nodes: Nodes, timings: Timings) -> float:

@@ -26,15 +26,16 @@ class WorkerState(msgspec.Struct, array_like=True):
     failing_since: float | None = None
     due_at: float | None = None
     stuck_since: float | None = None
+    is_paused: bool = False
 
     @property
-    def condition(self) -> Literal["starting", "ok", "retrying", "failing", "stuck"]:
+    def condition(self) -> Literal["starting", "paused", "ok", "retrying", "failing", "stuck"]:
         """Only `failing` and `stuck` need an operator."""
         if self.stuck_since is not None:
             return "stuck"
         if self.failing_since is not None and self.error_at is not None:
             return "failing" if self.error_at - self.failing_since >= FAILING_S else "retrying"
-        return "starting" if self.succeeded_at is None else "ok"
+        return "paused" if self.is_paused else "starting" if self.succeeded_at is None else "ok"
 
     def note_success(self) -> None:
         self.succeeded_at, self.failures, self.failing_since = trio.current_time(), 0, None

@@ -79,6 +79,12 @@ def note_postponed() -> None:
         step.may_succeed = False
 
 
+def note_paused(*, is_paused: bool) -> None:
+    """Whether the step does nothing because the cluster is paused."""
+    if step := _step.get():
+        step.state.is_paused = is_paused
+
+
 def note_progress(pause_s: float = 0.0) -> None:
     """The step is not stuck, and continues after a pause. A step may take hours, so progress can count as a success."""
     if step := _step.get():

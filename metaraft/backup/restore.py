@@ -12,6 +12,7 @@
 * State time continues from the value in the rows. As usual, the first leader moves state time forward to its wall
   clock, if that clock is ahead.
 * Each subscription of a change feed keeps its cursor, and gets a gap.
+* The cluster is paused (`api.admin.check.resume`). Running and failed backups of the old cluster are forgotten.
 * The registry of keys and the shared files are removed. The new hosts register their own keys.
 * The disks lose their addresses, so that the new cluster never connects to a host of the old one.
 * The slots belong to the new members. The steward's lease is removed, so that the next steward need not wait for the
@@ -32,10 +33,12 @@ from cluster.local.restored import restored_run
 from metaraft.backup.backup_file import check_bytes, read_manifest
 from metaraft.protocol.feed import Gap
 from metaraft.protocol.model import DEFAULT_SPACE, UnderReplicated
+from metaraft.rows.backups import all_backups, put_backup
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.feeds import feeds_from, put_subscription, subscriptions_of
 from metaraft.rows.lookups import disks_of
 from metaraft.rows.node_keys import forget_hosts
+from metaraft.rows.pause import PAUSE_KEY
 from metaraft.rows.schema import LEASE_KEY, STATE_KEY, Kind, Rows, Space, State, disk_key, prefix, space_key, successor
 from metaraft.storage.database import ORIGIN_INDEX, Origin
 from metaraft.storage.member_folder import open_journal, prepare
@@ -80,6 +83,8 @@ def reset(rows: Rows) -> None:
         space.revision += REVISIONS_AHEAD
         rows.put(key, encode_row(space))
         note_restored(rows, int.from_bytes(key[1:]), 0 if state is None else _decode_state(state).date_ms)
+        _drop_runs(rows, int.from_bytes(key[1:]))
+    rows.put(PAUSE_KEY, b"")
     forget_hosts(rows)
     for disk in list(disks_of(rows)):
         rows.put(disk_key(disk.disk_id), encode_row(replace(disk, address="", down_since_ms=None)))
@@ -93,6 +98,11 @@ def _reset_without_disks(rows: Rows) -> None:
     for disk in list(disks_of(rows)):
         rows.delete(disk_key(disk.disk_id))
     rows.put(space_key(DEFAULT_SPACE, Kind.UNDER_REPLICATED), encode_row(UnderReplicated(0)))
+
+
+def _drop_runs(rows: Rows, space: int) -> None:
+    for record in all_backups(rows, space):
+        put_backup(rows, space, replace(record, running=None, failed=None, failures=0))
 
 
 def note_restored(rows: Rows, space: int, backup_ms: int) -> None:

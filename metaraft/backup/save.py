@@ -28,7 +28,10 @@ from cluster.local.setup import pack_setup
 from cluster.rpc.server import TransferPool, TransferStream
 from metaraft.backup.backup_file import FOOTER_BYTES, Manifest, check_bytes, encode_setup, finish, read_manifest
 from metaraft.backup.backup_stream import COPIED, RECORD
+from metaraft.backup.runs import record_run
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
+from metaraft.protocol.commands.backups import DESTINATION_BYTES_MAX
 from metaraft.protocol.messages import SERVICE, BackupRequest, Method, encode
 from metaraft.snapshot.snapshot_file import FileSink, SnapshotInfo, damaged, run_beside
 from trilith import __version__
@@ -67,20 +70,35 @@ class Watcher:
         """A member could not send a snapshot."""
 
 
-def save(config: Config, me: NodeIdentity, file: Path, *, replace: bool, watcher: Watcher) -> Manifest:
+def save(
+    config: Config, me: NodeIdentity, file: Path, *, replace: bool, watcher: Watcher, records: bool = False
+) -> Manifest:
     """Save a snapshot file of the running cluster. Blocking. Raises Refused (FileExists, SaveUnderWay, NoRoom),
-    Unavailable (NoQuorum, ...), Corrupt, OSError; an existing file is unchanged then."""
+    Unavailable (NoQuorum, ...), Corrupt, OSError; an existing file is unchanged then. With `records`, the cluster
+    records the file as its last backup."""
     if file.exists() and not replace:
         raise Refused("FileExists", f"{file} exists; --force replaces it")
     partial = file.with_name(file.name + PARTIAL)
+    client = MetaClient(config, me)
+    destination = os.fsencode(file.absolute())[-DESTINATION_BYTES_MAX:].decode(errors="ignore")
+
+    async def write() -> Manifest:
+        manifest = await _Save(config, me, client, partial, descriptor, watcher).run()
+        await trio.to_thread.run_sync(_publish, partial, file, replace)
+        return manifest
+
+    async def write_recorded() -> Manifest:
+        return await record_run(MetaCalls(client, config.timings), destination, lambda _run: write(), full=False)
+
     with _open_partial(partial) as descriptor:
-        client = MetaClient(config, me)
-        manifest = trio.run(run_beside, client.run, _Save(config, me, client, partial, descriptor, watcher).run)
-        if file.exists() and not replace:
-            raise Refused("FileExists", f"{file} was created meanwhile; --force replaces it")
-        partial.replace(file)
-        sync_directory(file.parent)
-    return manifest
+        return trio.run(run_beside, client.run, write_recorded if records else write)
+
+
+def _publish(partial: Path, file: Path, replace: bool) -> None:
+    if file.exists() and not replace:
+        raise Refused("FileExists", f"{file} was created meanwhile; --force replaces it")
+    partial.replace(file)
+    sync_directory(file.parent)
 
 
 @contextlib.contextmanager

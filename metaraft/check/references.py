@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import batched, chain
 
+from metaraft.check.backups import wrong_backups
 from metaraft.check.bucket_snapshots import wrong_snapshot_rows
 from metaraft.check.classes import wrong_classes
 from metaraft.check.feeds import wrong_feed_rows
@@ -76,6 +77,7 @@ def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
     found.lifecycle += _wrong_lifecycle_rows(rows, space)
     found.classes += wrong_classes(rows, space)
     found.rewrites += wrong_rewrites(rows, space)
+    found.backups += wrong_backups(rows, space)
     found.past += wrong_snapshot_rows(rows, space)
     for groups in batched(wrong, max(1, _AT_ONCE_MAX * len(sums) // max(1, chunks)), strict=False):
         for one in _count_each(rows, space, frozenset(groups)):

@@ -54,7 +54,7 @@ class WrongCounters(msgspec.Struct):
     first of these chunks. `access` describes wrong rows of access control, `quotas` wrong quotas, `feeds`
     wrong rows of change feeds, `replication` wrong backlogs, `rewrites` wrong rows of rewrites, `classes` wrong counts
     of storage classes, `past` wrong rows of snapshots and histories, and `lifecycle` buckets whose rows of lifecycle
-    rules are missing or left over."""
+    rules are missing or left over. `backups` describes wrong records of backups."""
 
     wrong_chunks: int = 0
     chunks: list[ChunkCount] = []
@@ -68,3 +68,4 @@ class WrongCounters(msgspec.Struct):
     replication: list[str] = []
     classes: list[str] = []
     past: list[str] = []
+    backups: list[str] = []

@@ -20,7 +20,8 @@ import msgspec
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.limits import Limits
 from metaraft.protocol.clock import Reading
-from metaraft.protocol.commands.steward import ConfirmClock, RaiseLevel
+from metaraft.protocol.commands.backups import SetBackupSchedule
+from metaraft.protocol.commands.steward import ConfirmClock, RaiseLevel, Resume
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, CommitResponse, encode
@@ -218,9 +219,11 @@ class ProposalQueue:
             return Refused("BadCommand", f"an idempotency key has 16 bytes, not {len(envelope.key)}")
         if envelope.not_after_ms > state_time_ms + NOT_AFTER_AHEAD_MS_MAX:
             return Refused("BadCommand", f"not_after is more than {NOT_AFTER_AHEAD_MS_MAX} ms ahead of state time")
-        if isinstance(envelope.command, RaiseLevel | ConfirmClock) and level_max is None:
-            message = "only a host that has the keys of a member may raise the level or confirm the clock"
+        if isinstance(envelope.command, RaiseLevel | ConfirmClock | Resume | SetBackupSchedule) and level_max is None:
+            message = "only an operator may raise the level, confirm the clock, resume a cluster or schedule backups"
             return Refused("NotAnOperator", message)
+        if isinstance(envelope.command, Resume) and max(level, level_max or 0) < 4:
+            return Refused("UnknownLevel", "some member runs a release that cannot resume, or not all members report")
         if isinstance(envelope.command, RaiseLevel) and envelope.command.level > max(level, level_max or 0):
             message = f"level {envelope.command.level} is unknown to some member, or not all members report"
             return Refused("UnknownLevel", message)

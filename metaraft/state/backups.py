@@ -38,7 +38,7 @@ def start_backup(counters: Counters, space: int, command: StartBackup) -> Result
 
 
 def report_backup(counters: Counters, space: int, command: ReportBackup) -> Result:
-    """Renew or end a run."""
+    """Renew or end a run. Files of the metadata alone often have dated names, so only the last one stays recorded."""
     record, state = _record(counters, space, command.destination), counters.state
     if record.running is None or record.running.revision != command.revision:
         if record.failed is not None and record.failed.revision == command.revision:
@@ -48,6 +48,9 @@ def report_backup(counters: Counters, space: int, command: ReportBackup) -> Resu
     if command.ended:
         code, message = command.code[:TEXT_CHARACTERS_MAX], command.message[:TEXT_CHARACTERS_MAX]
         record = with_ended(record, replace(run, ended_ms=state.date_ms, code=code, message=message))
+        for other in () if code or run.full else _records(counters, space):
+            if not (other.schedule or other.running or any(one.full for one in (other.good, other.failed) if one)):
+                counters.rows.delete(backup_key(space, other.destination))
     else:
         record = replace(record, running=run)
     put_backup(counters.rows, space, record)

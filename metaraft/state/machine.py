@@ -34,6 +34,7 @@ from metaraft.protocol.results import Failed, Result, refused
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.membership import Membership, decode_change
 from metaraft.rows.encoding import encode_row
+from metaraft.rows.pause import PAUSE_KEY, is_paused
 from metaraft.rows.results import KeptResults
 from metaraft.rows.schema import (
     LEVEL,
@@ -118,6 +119,12 @@ def _confirm_clock(counters: Counters, space: int, command: commands.steward.Con
     if clock is None or abs(clock.wall_ms - command.wall_ms) > TOLERANCE_MS:
         return refused("ClockChanged", "the leader's clock does not show the time that was confirmed; check all clocks")
     counters.state.clock = Clock(clock.wall_ms, clock.wall_ms)
+    return Done(counters.revision(space))
+
+
+def _resume(counters: Counters, space: int, _command: commands.steward.Resume) -> Result:
+    if is_paused(counters.rows):
+        counters.rows.delete(PAUSE_KEY)
     return Done(counters.revision(space))
 
 
@@ -252,6 +259,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.steward.AcquireLease: lease.acquire_lease,
     commands.steward.RaiseLevel: _raise_level,
     commands.steward.ConfirmClock: _confirm_clock,
+    commands.steward.Resume: _resume,
     commands.steward.Touch: _touch,
 }
 

@@ -236,6 +236,7 @@ async def running_cluster(
     s3: S3Config | None = None,
     metrics: MetricsConfig | None = None,
     apis: int = 1,
+    restored: bool = False,
     oidc: tuple[OidcConfig, ...] = (),
     **timings: float,
 ) -> AsyncIterator[WholeCluster]:
@@ -260,6 +261,8 @@ async def running_cluster(
         if members > 1:
             skip_idle_time()  # elections
         memory = None if members else MemoryMember(config, config.member[0])
+        if restored:
+            memory.restore()
         for member in config.member[:members]:
             prepare(config, member)
         apps = compose(

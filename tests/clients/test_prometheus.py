@@ -61,7 +61,8 @@ def expressions(cluster: LocalCluster) -> dict[str, str]:
     }
 
 
-def test_each_panel_shows_data(cluster: LocalCluster, prometheus: Prometheus) -> None:
+def test_each_panel_shows_data(cluster: LocalCluster, prometheus: Prometheus, tmp_path: Path) -> None:
+    cluster.command("backup", "add", str(tmp_path / "backup"), "--dir", str(cluster.folder))
     http = Http(cluster.access())
     waiting = expressions(cluster)
     assert len(waiting) > 30
@@ -308,6 +309,12 @@ CAUSES = {
     "TrilithRewriteStuck": {"trilith_rewrite_failed_versions": "1"},
     "TrilithFeedBacklog": {"trilith_feed_backlog_bytes": "600", "trilith_feed_cap_bytes": "1000"},
     "TrilithReplicationBehind": {'trilith_replication_lag_seconds{bucket="b",target="t"}': "7200"},
+    "TrilithNoBackup": {"trilith_backup_exists": "0", "trilith_objects": "1"},
+    "TrilithBackupOld": {
+        'trilith_backup_age_seconds{destination="/b"}': str(3 * _DAY),
+        'trilith_backup_interval_seconds{destination="/b"}': str(_DAY),
+    },
+    "TrilithPaused": {"trilith_paused": "1"},
     "TrilithClockUnconfirmed": {"trilith_clock_unconfirmed_seconds": "86400"},
     "TrilithQuotaNearlyFull": {
         'trilith_quota_used_bytes{kind="bucket",name="b"}': "95",
@@ -355,6 +362,20 @@ def test_each_alert_fires_for_its_cause_only(tmp_path: Path) -> None:
     assert rules == list(CAUSES)
     tests = [rule_test({}, []), *(rule_test(changed, [name]) for name, changed in CAUSES.items())]
     tests.append(rule_test({'trilith_member_clock_skew_seconds{member="meta-1"}': "-5"}, ["TrilithClocksDiffer"]))
+    by_hand = {
+        'trilith_backup_age_seconds{destination="/b"}': str(9 * _DAY),
+        'trilith_backup_full{destination="/b"}': "1",
+    }
+    tests.append(rule_test(by_hand, ["TrilithBackupOld"]))
+    paused = (
+        "LifecycleBacklog",
+        "SnapshotsLate",
+        "NotificationsLate",
+        "RewriteStuck",
+        "ReplicationBehind",
+        "BackupOld",
+    )
+    tests += [rule_test(CAUSES[f"Trilith{name}"] | CAUSES["TrilithPaused"], ["TrilithPaused"]) for name in paused]
     file = tmp_path / "tests.yaml"
     file.write_text(json.dumps({"rule_files": [str(ALERTS)], "evaluation_interval": "1m", "tests": tests}))
     done = subprocess.run([program("promtool"), "test", "rules", file], capture_output=True, text=True, check=False)

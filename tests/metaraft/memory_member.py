@@ -14,6 +14,7 @@ from cluster.config import Config, MemberConfig
 from cluster.identity import NodeIdentity
 from cluster.rpc.server import Reply, Request, Service, serve
 from cluster.volumes import volume_of
+from metaraft.backup.restore import reset
 from metaraft.protocol.addresses import listen_address
 from metaraft.protocol.messages import SERVICE, MemberStatus, Method, encode
 from metaraft.query.dispatch import run_query
@@ -44,6 +45,11 @@ class MemoryMember:
         self._clock = StateClock()
         self._index = 0
         self._wake = WakeEvent()
+
+    def restore(self) -> None:
+        """Change the rows as a restore does."""
+        reset(self._rows)
+        self._machine = Machine(self._rows)
 
     async def run(self, *, task_status: trio.TaskStatus[object]) -> None:
         """Serve on the member's socket until cancelled."""

@@ -220,7 +220,7 @@ def test_a_restored_cluster_accepts_writes_with_far_higher_revisions_and_can_be_
 
 
 def test_only_orphans_are_deleted_from_the_disks_after_a_restore(restored: Restored) -> None:
-    """The chunks written after the snapshot are orphans. They are deleted once the horizon has passed the restore."""
+    """The chunks written after the snapshot are orphans. They are deleted once the cluster is resumed."""
     site, disks = restored.site, restored.site.folder.parent / "o"
     referenced: int = json.loads(site.trilith("snapshot", "check", site.folder, "--json"))["chunks"]
 
@@ -229,6 +229,8 @@ def test_only_orphans_are_deleted_from_the_disks_after_a_restore(restored: Resto
         assert site.http("PUT", "/objects/inline", b"x").status in (200, 201)
         return len({path.name for path in chunk_files(disks)}) == referenced + 2  # the stripe has three files
 
+    assert not orphans_deleted()
+    assert "garbage collection" in site.trilith("resume", "--yes", "--dir", site.folder)
     block_until(orphans_deleted, logs=site.logs)
     restored.content.check(site)
 

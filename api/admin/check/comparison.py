@@ -66,7 +66,7 @@ class Report(msgspec.Struct):
     * `beyond` counts further chunks that lack replicas but were not examined.
     * `silent` names the daemons that did not respond, so their replicas are unknown.
     * `unchecked` says what else could not be compared, and why.
-    * `orphans_compared` is false while the steward moves replicas.
+    * `orphans_compared` is false while the steward moves replicas, and while a restored cluster is paused.
     * `made` counts the replicas that a repair made, and `added` the existing replicas that it added to the metadata.
     * `deleted` lists the versions and uploads that were deleted because their chunks are lost.
     * `read` says which stored bytes were verified, and is None if none were. `damaged` lists the first chunks that had
@@ -112,7 +112,7 @@ class Report(msgspec.Struct):
         wrong = counters.wrong_chunks or counters.usage or counters.access or counters.quotas or counters.lifecycle
         of_chunks = self.faulty or self.beyond or self.crowded or self.orphans or self.disagreeing
         of_jobs = counters.feeds or counters.replication or counters.rewrites or counters.classes or counters.past
-        return not (of_chunks or wrong or of_jobs or counters.named_keys.any or self.mirrors)
+        return not (of_chunks or wrong or of_jobs or counters.named_keys.any or counters.backups or self.mirrors)
 
 
 class Comparison:
@@ -148,7 +148,7 @@ class Comparison:
         await self._trace()
         if report.crowded:
             report.wrong_zones = list(check.layout.wrong_zones(1))
-        report.orphans_compared = not replicas_move(space)
+        report.orphans_compared = not replicas_move(space) and not space.paused
         if report.orphans_compared:
             await self._find_orphans()
         reads_all = report.read is not None and not report.read.scope

@@ -36,7 +36,8 @@ def remove_with_snapshots(client: Client, bucket: str) -> None:
                 say(f"waiting until {kept:,} former objects are freed")
                 left, deadline = kept, time.monotonic() + _STALLED_S
             elif time.monotonic() > deadline:
-                raise
+                hint = "if the cluster was restored, nothing is freed before `trilith resume`"
+                raise Unavailable(error.code, f"{error.message}; {hint}") from error
             time.sleep(1)
         else:
             return

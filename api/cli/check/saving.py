@@ -12,10 +12,10 @@ from metaraft.backup.backup_file import Manifest
 from metaraft.backup.save import Watcher, save
 
 
-def save_snapshot(config: Config, file: Path, progress: Meter, *, replace: bool) -> Manifest:
+def save_snapshot(config: Config, file: Path, progress: Meter, *, replace: bool, records: bool = False) -> Manifest:
     """Save the metadata of the running cluster to a file. Raises as `metaraft.backup.save.save`."""
     quiet()
-    return save(config, operator_identity(config), file, replace=replace, watcher=_Progress(progress))
+    return save(config, operator_identity(config), file, replace=replace, watcher=_Progress(progress), records=records)
 
 
 class _Progress(Watcher):

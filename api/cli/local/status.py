@@ -122,7 +122,7 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: b
     for title, lines in sections.items():
         if lines:
             click.echo("\n  ".join((title, *map(shown, lines))))
-    for line in (*_nodes(facts, stopped, in_full=in_full), *_layout(facts)):
+    for line in (*_nodes(facts, stopped, in_full=in_full), *_backups(facts), *_layout(facts)):
         click.echo(line)
     if local := [process for process in local if in_full or process["state"] != "running"]:
         click.echo("processes of this host:")
@@ -172,6 +172,23 @@ def _nodes(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iterator[
     for service in facts.services:
         if in_full or service.state != "up":
             yield f"  {service.name:<10} {service.state:<10}{f' on {service.host}' if service.host else ''}".rstrip()
+
+
+def _backups(facts: StatusFacts) -> Iterator[str]:
+    """A line for each destination of backups, and one if there is no full backup."""
+    if facts.backups is None:
+        if 0 < facts.level < 4:
+            yield "backup: not recorded below level 4"
+        return
+    for one in facts.backups:
+        kind = "incomplete" if one.lost_chunks else "full" if one.full else "only metadata"
+        last = "none yet" if one.age_s is None else f"{kind}, {human_seconds(one.age_s)} old"
+        every = f"; every {human_seconds(one.every_s)}" if one.every_s else ""
+        running = "" if one.progress is None else f"; running, {min(99, int(100 * one.progress))} % done"
+        if one.age_s is not None or every or running:
+            yield f"backup: {last}, in {shown(one.destination)}{every}{running}"
+    if not any(one.full or one.every_s or one.progress is not None for one in facts.backups):
+        yield "backup: no full backup; `trilith backup add FOLDER --full --every 1d` makes one each day"
 
 
 def _layout(facts: StatusFacts) -> Iterator[str]:

@@ -82,22 +82,27 @@ groups:
           runbook_url: docs/troubleshooting.md#log-events
       - alert: TrilithLifecycleBacklog
         expr: >-
-          max without (instance) (trilith_lifecycle_stalled_seconds) > 900
-          or max without (instance) (trilith_lifecycle_backlog_seconds) > 86400
+          (max without (instance) (trilith_lifecycle_stalled_seconds) > 900
+          or max without (instance) (trilith_lifecycle_backlog_seconds) > 86400)
+          unless ignoring (instance) trilith_paused == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: Lifecycle scans do not advance, or take more than a day, so data expires late. Check that a steward runs, and read its log.
           runbook_url: docs/lifecycle.md#watch-it
       - alert: TrilithSnapshotsLate
-        expr: max without (instance) (trilith_snapshots_late_seconds) > 300
+        expr: >-
+          max without (instance) (trilith_snapshots_late_seconds) > 300
+          unless ignoring (instance) trilith_paused == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "A scheduled snapshot is {{ $value | humanizeDuration }} late. `trilith status` names its bucket. Check that a steward runs, and read its log."
           runbook_url: docs/snapshots.md#take-snapshots-by-a-schedule
       - alert: TrilithNotificationsLate
-        expr: max without (instance) (trilith_notification_lag_seconds) > 300
+        expr: >-
+          max without (instance) (trilith_notification_lag_seconds) > 300
+          unless ignoring (instance, target) trilith_paused == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -105,8 +110,9 @@ groups:
           runbook_url: docs/notifications.md#a-target-is-down
       - alert: TrilithRewriteStuck
         expr: >-
-          max without (instance) (trilith_rewrite_failed_versions) > 0
-          or max without (instance) (trilith_rewrite_waiting_buckets) > 0
+          (max without (instance) (trilith_rewrite_failed_versions) > 0
+          or max without (instance) (trilith_rewrite_waiting_buckets) > 0)
+          unless ignoring (instance) trilith_paused == 1
         for: 30m
         labels: {severity: warning}
         annotations:
@@ -121,13 +127,39 @@ groups:
           runbook_url: docs/events.md#retention-and-the-cap
       - alert: TrilithReplicationBehind
         expr: >-
-          max without (instance) (trilith_replication_lag_seconds) > 3600
-          or max without (instance) (trilith_replication_failed_versions) > 0
+          (max without (instance) (trilith_replication_lag_seconds) > 3600
+          or max without (instance) (trilith_replication_failed_versions) > 0)
+          unless ignoring (instance, bucket, target) trilith_paused == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The target {{ $labels.target }} lacks versions of the bucket {{ $labels.bucket }}. `trilith replication list {{ $labels.bucket }}` says why.
           runbook_url: docs/replication.md#watch-it
+      - alert: TrilithNoBackup
+        expr: max without (instance) (trilith_backup_exists) == 0 and max without (instance) (trilith_objects) > 0
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster has objects and no full backup. Schedule one with `trilith backup add FOLDER --full --every 1d`.
+          runbook_url: docs/backup-schedules.md#watch-backups
+      - alert: TrilithBackupOld
+        expr: >-
+          (max without (instance) (trilith_backup_age_seconds > 2 * trilith_backup_interval_seconds)
+          or min without (instance, destination) (trilith_backup_age_seconds and trilith_backup_full == 1) > 8 * 86400
+          unless count without (instance, destination) (trilith_backup_interval_seconds))
+          unless ignoring (instance, destination) trilith_paused == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last good backup is {{ $value | humanizeDuration }} old. `trilith status` shows its destination and the last error."
+          runbook_url: docs/backup-schedules.md#watch-backups
+      - alert: TrilithPaused
+        expr: max without (instance) (trilith_paused) == 1
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: This restored cluster replicates nothing, makes no backups and frees no space. Run `trilith resume`, unless it is a practice.
+          runbook_url: docs/resume.md#what-is-paused
       - alert: TrilithClockUnconfirmed
         expr: max without (instance) (abs(trilith_clock_unconfirmed_seconds)) > 0
         for: 5m

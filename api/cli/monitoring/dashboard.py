@@ -121,6 +121,16 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             colours=_A_WEEK_EXPECTED,
         ),
     ),
+    "Backups": (
+        _number(
+            "Has a full backup", "max(trilith_backup_exists)", "bool_yes_no", colours=(("red", None), ("green", 1))
+        ),
+        _graph("Age of the last good backup", "s", "max by (destination) (trilith_backup_age_seconds)"),
+        _graph(
+            "Running backups", "percentunit", "max by (destination) (trilith_backup_progress_ratio) or on () vector(0)"
+        ),
+        _number("Paused after a restore", "max(trilith_paused)", "bool_yes_no", colours=_NONE_EXPECTED),
+    ),
     "Repair": (
         _graph(
             "Chunks",

@@ -25,6 +25,7 @@ from api.operator.adapter import NO_STORE
 from api.operator.process import Process
 from api.operator.schema import Finding, Severity, StatusFacts, UnderReplicatedFacts
 from api.operator.status import (
+    backups,
     bucket_snapshots,
     certificates,
     classes,
@@ -40,6 +41,7 @@ from api.operator.status import (
     members,
     mirrors,
     notifications,
+    pause,
     protection,
     quotas,
     replicas,
@@ -82,6 +84,8 @@ OF_METADATA = {
     "quotas": quotas.read,
     "host_sync": host_sync.read,
     "edges": edges.read,
+    "backups": backups.read,
+    "pause": pause.read,
 }
 
 SUBJECTS = (*OF_NODES, *OF_METADATA)
@@ -208,6 +212,9 @@ async def _read_subjects(survey: Survey, reports: Mapping[str, Report]) -> dict[
         async with trio.open_nursery() as nursery:
             for name in OF_METADATA:
                 nursery.start_soon(read, name)
+    for name in pause.SILENCED if space.paused else ():
+        reports[name].findings.clear()
+        reports[name].seen.clear()
     return causes
 
 

@@ -26,9 +26,9 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     day_s = survey.config.timings.lifecycle_day_s
     found = await due_scans(survey.calls, round(day_s * 1000))
     survey.facts.lifecycle = facts = lifecycle_facts(found, round(day_s * 1000))
-    if facts.backlog and facts.stalled_s >= STALLED_S:
+    if not space.paused and facts.backlog and facts.stalled_s >= STALLED_S:
         report.add_stalled(lifecycle_note(facts, day_s), found.passed_ms - 1000 * facts.stalled_s)
-    elif facts.buckets:
+    elif not space.paused and facts.buckets:
         report.add("fact", lifecycle_note(facts, day_s))
     if space.clock is not None and space.clock.unconfirmed_ms:
         survey.facts.clock_unconfirmed_s = space.clock.unconfirmed_ms // 1000

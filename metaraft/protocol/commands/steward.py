@@ -59,6 +59,13 @@ class ConfirmClock(Command[Done], frozen=True, tag="confirm_clock"):
     level_min, heavy, grows = 3, False, False
 
 
+class Resume(Command[Done], frozen=True, tag="resume"):
+    """End the pause of a restored cluster. A restore keeps the level of its backup, so this works at any level. Below
+    level 4 the leader refuses it (UnknownLevel) unless all members know level 4, and with it this command."""
+
+    level_min, heavy, grows = 1, False, False
+
+
 class Touch(Command[Done], frozen=True, tag="touch"):
     """Write a log entry that changes nothing. It advances state time and proves that a majority commits."""
 
@@ -67,4 +74,4 @@ class Touch(Command[Done], frozen=True, tag="touch"):
     level_min, heavy, grows = 1, False, False
 
 
-type StewardCommand = AcquireLease | ReportRepair | CountUnderReplicated | RaiseLevel | ConfirmClock | Touch
+type StewardCommand = AcquireLease | ReportRepair | CountUnderReplicated | RaiseLevel | ConfirmClock | Resume | Touch

@@ -32,7 +32,7 @@ MEANINGS = """
 --encrypt             | encrypt new objects                             | bucket cp put
 --endpoint            | the URL to which the command sends requests     | *
 --expires             | how long a key, link or token is valid          | host key share user
---force               | do what is otherwise refused                    | backup bucket disk host policy process target
+--force               | do what is otherwise refused | backup bucket disk host policy process resume target
 --insecure-listen     | allow plain HTTP beyond loopback                | autojoin backup edge init up
 --jobs                | the number of transfers at a time               | import put
 --json                | print JSON                                      | *
@@ -45,7 +45,7 @@ MEANINGS = """
 --name                | the name of what the command is about           | backup disk policy
 --no-wait             | end without waiting                             | bucket kms mv watch
 --password-file       | the secret for signing in at a target           | notification target
---plan                | print what would happen, and change nothing     | bucket disk host import mv
+--plan                | print what would happen, and change nothing     | bucket disk host import mv resume
 --port                | the number of the object port                   | backup edge init up
 --prefix              | only keys that begin with this                  | bucket lifecycle notification replication
 --public-url          | where clients reach the cluster                 | autojoin backup host init up

@@ -195,6 +195,19 @@ async def test_a_failing_webhook_is_logged_once_until_it_works_and_gets_the_numb
     assert "hunter2" not in logged
 
 
+async def test_the_lines_for_the_webhook_wait_until_the_cluster_is_resumed(tmp_path: Path) -> None:
+    resumed = trio.Event()
+    with receiver() as hook:
+        log = AuditLog(AuditConfig(webhook=hook.url), tmp_path, "api-1", wait_resumed=resumed.wait)
+        log.note(request(), 200, "")
+        await written(log)
+        assert (len(lines(tmp_path / "api-1.jsonl")), hook.bodies) == (1, [])
+        resumed.set()
+        await written(log)
+        await until(lambda: hook.bodies)
+    assert b"".join(hook.bodies) == (tmp_path / "api-1.jsonl").read_bytes()
+
+
 async def test_a_hanging_webhook_does_not_delay_the_file_and_has_a_bounded_queue(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from api.data.nodes import NodeState
 from api.http.conditions import NO_CONDITION
 from api.operations.values import Changes, NewObject, Source
 from api.steward import garbage_collector
@@ -14,6 +15,7 @@ from api.steward.garbage_collector import Tally
 from api.steward.horizon import Horizon
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.command_and_query import Command
+from metaraft.protocol.commands.backups import BackupProgress, ReportBackup, StartBackup
 from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
 from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.commands.uploads import AbortUpload
@@ -380,3 +382,22 @@ async def test_the_next_round_completes_an_interrupted_one(tmp_path: Path, kind:
         assert replicas(o) == Counter()
         assert rows(o) == {}
         assert await s.round() == Tally()
+
+
+async def test_a_backup_holds_deleted_chunks_until_they_fill_a_disk(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("metaraft.rows.backups.HOLD_MS", 100 * HOUR_MS)
+    async with steward(tmp_path) as (o, s):
+        await stored(o, "before")
+        await stored(o, "during")
+        await delete(o, "before")
+        await s.round()
+        report = ReportBackup("/b", o.meta.state.do(StartBackup("/b", "host", full=True)).revision, BackupProgress())
+        monkeypatch.setattr(NodeState, "nearly_full", True)
+        await s.rounds()
+        monkeypatch.setattr(NodeState, "nearly_full", False)
+        await delete(o, "during")
+        await s.rounds()
+        assert sorted(replicas(o).values()) == [3]
+        monkeypatch.setattr(NodeState, "nearly_full", True)
+        assert await s.round() == Tally(deleted=3)
+        assert "is nearly full" in o.meta.state.do(report).message

@@ -38,6 +38,7 @@ def watch_cluster(visitor: Visitor) -> None:
     assert (stored[-2:], usable[-2:], lost) == ("iB", "iB", "No disk")
     assert objects == f"{sum(one['objects'] for one in status['classes']):,}"
     assert page.locator(".host li").count() == 3
+    visitor.see("No full backup")
     endpoint = visitor.field("Endpoint").input_value()
     fetch(f"{endpoint}/minio/health/live")
     for client in page.get_by_role("group", name="Client").get_by_role("button").all():

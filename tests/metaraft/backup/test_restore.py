@@ -19,6 +19,7 @@ from metaraft.protocol.commands.steward import AcquireLease, Touch
 from metaraft.protocol.model import DEFAULT_SPACE, Inline
 from metaraft.protocol.results import LeaseGranted, ObjectDone
 from metaraft.rows.memory import MemoryRows
+from metaraft.rows.pause import PAUSE_KEY
 from metaraft.rows.schema import LEASE_KEY, MEMBERSHIP_KEY, Kind, Reader, Space, space_key
 from metaraft.storage.database import ORIGIN_INDEX, Store
 from metaraft.storage.member_folder import initial_membership, journal_directory, prepare, store_directory
@@ -61,7 +62,7 @@ def space_of(rows: Reader) -> Space:
     return msgspec.msgpack.decode(row, type=Space)
 
 
-def test_the_rows_are_the_old_ones_except_for_the_revision_and_the_lease(tmp_path: Path) -> None:
+def test_the_rows_are_the_old_ones_except_for_the_revision_the_lease_and_the_pause(tmp_path: Path) -> None:
     file = some_snapshot(tmp_path, last=[MarkGarbage(3, 10), AcquireLease("old", 0)])
     config = config_in(tmp_path)
     prepare_from(file, config, config.member[0])
@@ -71,6 +72,7 @@ def test_the_rows_are_the_old_ones_except_for_the_revision_and_the_lease(tmp_pat
         before, after = rows_of(old), rows_of(new)
         assert before.pop(LEASE_KEY)
         assert LEASE_KEY not in after
+        assert after.pop(PAUSE_KEY) == b""
         with old.reader() as rows, new.reader() as new_rows:
             was, now = space_of(rows), space_of(new_rows)
         assert (now.revision, now.horizon) == (was.revision + REVISIONS_AHEAD, was.horizon)
@@ -179,7 +181,7 @@ def test_the_revisions_of_all_spaces_are_raised_with_or_without_a_lease() -> Non
     for number, space in ((1, Space(10, 3)), (7, Space(20, 20))):
         rows.insert(space_key(number), msgspec.msgpack.encode(space))
     reset(rows)
-    found = [msgspec.msgpack.decode(value, type=Space) for _, value in rows.items()]
+    found = [msgspec.msgpack.decode(value, type=Space) for key, value in rows.items() if key[0] == Kind.SPACE]
     assert [(space.revision, space.horizon) for space in found] == [
         (10 + REVISIONS_AHEAD, 3),
         (20 + REVISIONS_AHEAD, 20),

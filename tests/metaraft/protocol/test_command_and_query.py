@@ -33,6 +33,7 @@ AddEdge               3  light  always     all
 RemoveEdge            3  light  never      all
 ReportEdge            3  light  never      none
 SetCaching            3  light  never      all
+Resume                1  light  never      all
 StartBackup           4  light  never      all
 ReportBackup          4  light  never      none
 SetBackupSchedule     4  light  never      all

@@ -15,7 +15,7 @@ from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
 from metaraft.protocol.commands.objects import CopyObject, PutObject, SetAcl
-from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair, Touch
+from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair, Resume, Touch
 from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart, CreateUpload, PutPart
 from metaraft.protocol.iam.commands import (
@@ -264,6 +264,7 @@ FIELDS_OF_4 = {
     "SetBackupSchedule": ["destination", "schedule"],
     "BackupSchedule": ["every_s", "keep"],
     "ForgetBackup": ["destination"],
+    "Resume": [],
 }
 
 CRC, NEW = {"CRC32": Checksum(b"1234")}, {"XXHASH64": Checksum(b"12345678")}
@@ -382,7 +383,7 @@ def test_random_commands_need_the_level_that_the_last_release_computed() -> None
     for _ in range(10_000):
         command = drawn(AnyCommand, draw)
         if type(command).__name__ in FIELDS_OF_4.keys() - FIELD_NAMES_OF_1 - FIELDS_OF_2.keys() - FIELDS_OF_3.keys():
-            assert version_needed(command) == 4, command
+            assert version_needed(command) == (1 if command == Resume() else 4), command
             continue
         if isinstance(command, SetTarget) and (command.target.virtual_host or command.target.losses):
             assert version_needed(command) == 4, command

@@ -8,7 +8,7 @@ from cluster.limits import Limits
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
 from metaraft.protocol.commands.objects import SetAcl
-from metaraft.protocol.commands.steward import RaiseLevel
+from metaraft.protocol.commands.steward import RaiseLevel, Resume
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.iam.commands import (
     AttachPolicy,
@@ -163,6 +163,13 @@ def test_only_operators_raise_the_level() -> None:
         body = encode(Envelope(1, 1, b"k" * 16, 1000, RaiseLevel(level)))
         assert add(commits, body, level_max=None).refusal == ("refused", "NotAnOperator")
         assert add(commits, body, level_max=2).open
+
+
+def test_only_operators_resume_and_only_if_all_members_know_the_command() -> None:
+    commits, body = ProposalQueue(Limits()), encode(Envelope(1, 1, b"k" * 16, 1000, Resume()))
+    assert add(commits, body, level_max=None).refusal == ("refused", "NotAnOperator")
+    assert add(commits, body, level_max=3).refusal == ("refused", "UnknownLevel")
+    assert add(commits, body, level_max=4).open
 
 
 def test_while_space_is_short_only_commands_that_do_not_grow_are_accepted() -> None:

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from metaraft.check.references import compare
 from metaraft.protocol.check import WrongCounters
+from metaraft.protocol.commands.backups import BackupProgress, ReportBackup, StartBackup
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketEncryption, SetScheme, SetVersioning
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.feeds import SwitchFeed
@@ -16,6 +17,7 @@ from metaraft.protocol.commands.steward import AcquireLease
 from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Inline, Part, Parts, Replicated
 from metaraft.protocol.named_keys import WrappedKey
+from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.objects import GetObject, GetParts
 from metaraft.protocol.queries.rewrites import ListRewrites, SurveyBucket
@@ -262,3 +264,15 @@ def test_a_survey_sums_what_a_change_would_do_page_by_page(metadata):
         2 * MIB + 4,
         1000,
     )
+
+
+@pytest.mark.parametrize(("full", "is_saved"), [(False, True), (False, False), (True, True)])
+def test_a_swap_outdates_a_backup_that_has_only_the_metadata_of_the_version(metadata, full, is_saved):
+    put_large(metadata, "k", [ref("x")])
+    started = metadata.do(StartBackup("/b", "host", full))
+    metadata.do(ReportBackup("/b", started.revision, BackupProgress(), ended=True))
+    if not is_saved:
+        put_large(metadata, "k", [ref("x")])
+    change(metadata, SetScheme("b", CODED))
+    done(metadata, stage(metadata, [ref("x")]), swap(metadata))
+    assert bool(metadata.ask(ListBackups()).records[0].good.outdated_ms) == (is_saved and not full)

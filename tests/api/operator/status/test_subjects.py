@@ -19,7 +19,7 @@ from api.app import compose
 from api.host_sync.items import SETTING
 from api.http.timestamps import iso_time, parse_iso_ms
 from api.kms.registry import reseal_named_keys
-from api.operator.status import bucket_snapshots, jobs, lifecycle, report
+from api.operator.status import backups, bucket_snapshots, jobs, lifecycle, report
 from api.operator.status.handler import FINDINGS_MAX, OF_METADATA, SUBJECTS
 from api.origin import facts as edge_facts
 from api.server import audit_log
@@ -31,6 +31,13 @@ from cluster.limits import Limits
 from cluster.local.public import CERTIFICATE
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.commands.backups import (
+    BackupProgress,
+    BackupSchedule,
+    ReportBackup,
+    SetBackupSchedule,
+    StartBackup,
+)
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.edges import EdgeReport
@@ -332,6 +339,51 @@ async def an_edge_falls_silent(patch):
         await w.shows("ok", 0, "the edge near has never reported")
         await w.cluster.apps.edges.report("near", EdgeReport(), trio.current_time() + PATIENCE_S)
         patch.setattr(edge_facts, "SILENT_S", 0)
+        yield w
+
+
+async def record_backup(w, progress, **end):
+    meta = MetaCalls(w.cluster.apps.meta, w.cluster.config.timings)
+    started = await meta.commit(StartBackup("/mnt/b", "host", full=True))
+    await meta.commit(ReportBackup("/mnt/b", started.revision, progress, **end))
+
+
+@breaks("backups", "the backup to /mnt/b has failed 1 time, last on host: NoRoom", "backup add /mnt/b", is_dated=True)
+async def a_scheduled_backup_fails(_patch):
+    async with watched() as w:
+        await w.shows("ok", 0, "backup: no full backup; `trilith backup add FOLDER --full")
+        await record_backup(w, BackupProgress(1, 4))
+        await w.shows("ok", 0, "backup: none yet, in /mnt/b; running, 25 % done")
+        await record_backup(w, BackupProgress(), ended=True)
+        await w.commit(SetBackupSchedule("/mnt/b", BackupSchedule(86400)))
+        await w.shows("ok", 0, "backup: full, ", " old, in /mnt/b; every 24 hours")
+        await record_backup(w, BackupProgress(), ended=True, code="NoRoom")
+        yield w
+
+
+@breaks("backups", "the scheduled backup to /mnt/b is", "backup add /mnt/b --full", is_dated=True)
+async def no_host_starts_a_scheduled_backup(patch):
+    patch.setattr(backups, "LATE_S", 0)
+    async with watched() as w:
+        await w.commit(SetBackupSchedule("/mnt/b", BackupSchedule(86400)))
+        yield w
+
+
+@breaks("backups", "lacks 2 chunks", "backup add /mnt/b --full", "advice", is_dated=True)
+async def a_backup_lacks_chunks(_patch):
+    async with watched() as w:
+        await record_backup(w, BackupProgress(lost_chunks=2), ended=True)
+        yield w
+
+
+@breaks("pause", "garbage collection are paused", "resume", "advice")
+async def a_restored_cluster_has_undelivered_events(patch):
+    patch.setattr(backups, "LATE_S", 0)
+    async with dead_webhook(restored=True) as w:
+        await w.commit(SetBackupSchedule("/mnt/b", BackupSchedule(86400)))
+        await until(w.facts, lambda facts: any(one["state"] == "paused" for one in facts["workers"]))
+        patch.setattr(report, "STALLED_S", 0.0)
+        patch.setattr("api.operator.status.notifications.LATE_S", 0)
         yield w
 
 

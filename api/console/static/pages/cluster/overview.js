@@ -5,6 +5,7 @@ import { Connect } from "../../parts/connect.js";
 import { Waiting } from "../../parts/fields.js";
 import { count, plural, size } from "../../parts/format.js";
 import { to } from "../../parts/route.js";
+import { Backups } from "./backups.js";
 import { Charts } from "./charts.js";
 import { Attention } from "./findings.js";
 import { Hosts } from "./hosts.js";
@@ -45,7 +46,7 @@ export function Overview({ status }) {
       <header class="title"><h1>Overview</h1><a href=${to(["cluster"])}>The cluster in detail</a></header>
       <${Waiting} loaded=${status}>${(found) => html`
         <${Attention} loaded=${status} />
-        ${!status.error && html`<${Figures} status=${found} /><${Hosts} status=${found} />`}
+        ${!status.error && html`<${Figures} status=${found} /><${Hosts} status=${found} /><${Backups} status=${found} />`}
         <h2 class="heading">Connect a client</h2>
         <div class="card"><${Connect} /></div>
         <${Charts} />

@@ -1,0 +1,49 @@
+"""`trilith resume`: starts the work that is paused in a restored cluster."""
+
+from functools import partial
+
+import click
+
+from api.admin.check.resume import ResumePlan, apply_resume, plan_resume
+from api.cli.options import config_of, dir_option, json_option, plan_option, yes_option
+from api.cli.output import confirm, print_json, say
+from api.cli.session import administer
+from api.client.progress import shown
+from api.operator.status.report import listed
+
+
+@click.command()
+@plan_option
+@click.option("--force", is_flag=True, help="Do not look for objects that lack content, and give those up.")
+@yes_option
+@json_option
+@dir_option()
+def resume(plan: bool, force: bool, yes: bool, as_json: bool, directory: str | None) -> None:
+    """Start the work that is paused after a restore or a recovery.
+
+    Until then the cluster sends nothing to its targets, and deletes nothing on its disks. The command first shows what
+    will start. Do not resume a practice: it has the targets of the real cluster.
+    """
+    config = config_of(directory)
+    found = administer(config, partial(plan_resume, checks=not force))
+    if found.work:
+        (say if as_json else click.echo)(_describe(found))
+    for warning in found.warnings:
+        say(f"warning: {warning}")
+    found.refuse_risk()
+    if resumes := bool(found.work) and not plan:
+        if not yes:
+            confirm()
+        administer(config, partial(apply_resume, plan=found))
+    if as_json:
+        print_json({"resumed": resumes, "work": found.work, "warnings": found.warnings})
+    else:
+        click.echo("resumed" if resumes else "nothing was changed" if found.work else "nothing is paused")
+
+
+def _describe(plan: ResumePlan) -> str:
+    lines = ["this will start:"]
+    for one in plan.work:
+        buckets = f" of {listed(one.buckets)}" if one.buckets else ""
+        lines.append(shown(f"  {one.kind}{buckets}{one.target and ' to '}{one.target}"))
+    return "\n".join([*lines, "garbage collection also deletes all content that only a newer state would know"])

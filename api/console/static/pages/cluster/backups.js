@@ -1,0 +1,41 @@
+// The last good backup of each destination, and the command that makes a full one if there is none.
+
+import { html } from "../../vendor/preact.js";
+import { Badge, CopyButton } from "../../parts/fields.js";
+import { duration } from "../../parts/format.js";
+
+const COMMAND = "trilith backup add FOLDER --full --every 1d";
+
+function contentOf({ full, outdated, lost_chunks: lost }) {
+  if (full) return lost ? ["warn", "incomplete"] : ["good", "full"];
+  return ["warn", outdated ? "outdated metadata" : "only metadata"];
+}
+
+function Destination({ backup, paused }) {
+  const { destination, age_s: age, every_s: every, progress, error } = backup;
+  const [kind, content] = contentOf(backup);
+  return html`
+    <tr>
+      <th scope="row" class="break">${destination}</th>
+      <td data-name="Last good backup"><span>${age === null ? "none yet" : html`${duration(age)} old <${Badge} kind=${kind}>${content}<//>`}</span></td>
+      <td data-name="Schedule">${every ? `every ${duration(every)}${paused ? ", paused" : ""}` : "none"}</td>
+      <td data-name="Latest run" class="break">${progress === null ? error || (age === null ? "–" : "completed") : html`<progress aria-label="Backup" value=${progress} max="1" />`}</td>
+    </tr>
+  `;
+}
+
+export const Backups = ({ status: { backups, paused } }) => backups && html`
+  <h2 class="heading">Backups</h2>
+  <div class="card">
+    ${backups.length > 0 && html`
+      <table class="stacked">
+        <thead><tr><th scope="col">Destination</th><th scope="col">Last good backup</th><th scope="col">Schedule</th><th scope="col">Latest run</th></tr></thead>
+        <tbody>${backups.map((backup) => html`<${Destination} key=${backup.destination} backup=${backup} paused=${paused} />`)}</tbody>
+      </table>
+    `}
+    ${!backups.some((one) => one.full || one.every_s || one.progress !== null) && html`
+      <p><${Badge} kind="warn">No full backup<//> This command, on a host of the cluster, makes one each day:</p>
+      <div class="snippet"><pre class="code">${COMMAND}</pre><${CopyButton} quiet text=${COMMAND} /></div>
+    `}
+  </div>
+`;

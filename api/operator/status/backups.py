@@ -1,0 +1,96 @@
+"""Backups in the status: the last good one of each destination, runs in progress, and schedules that fail."""
+
+from api.http.counters import Row
+from api.operator.schema import BackupFacts, Severity
+from api.operator.status.report import Report, Survey
+from cluster.text import human_bytes, human_seconds, plural
+from metaraft.protocol.commands.backups import BackupRecord, BackupRun
+from metaraft.protocol.model import SpaceInfo
+from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+
+LATE_S = 300
+"""A scheduled run that no host has started for this long is overdue (chosen: all hosts have tried by then)."""
+
+STEP_S = 4 * 3600
+"""Further time without progress before a run is stuck (chosen: saving the metadata shows none, and may take hours)."""
+
+_ALL: tuple[Row[list[BackupFacts]], ...] = (
+    ("trilith_backup_exists", "Whether a full backup is recorded.", lambda found: any(one.full for one in found)),
+)
+_EACH: tuple[Row[BackupFacts], ...] = (
+    ("trilith_backup_age_seconds", "Time since the start of the last good backup.", lambda one: one.age_s),
+    ("trilith_backup_full", "Whether that backup has the contents of objects.", lambda one: one.full),
+    ("trilith_backup_outdated", "Whether it has only metadata that rewrites have outdated.", lambda one: one.outdated),
+    ("trilith_backup_lost_chunks", "Chunks that it lacks, because no disk had them.", lambda one: one.lost_chunks),
+    ("trilith_backup_interval_seconds", "The interval of the schedule.", lambda one: one.every_s),
+    ("trilith_backup_failures", "Failed runs since the last good one.", lambda one: one.failures),
+    ("trilith_backup_progress_ratio", "The share of a running backup that is done.", lambda one: one.progress),
+)
+
+
+async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+    """Report each destination. Below level 4 nothing is known about backups."""
+    found = await survey.calls.read_or(ListBackups(), BackupsFound())
+    if not found.is_recorded:
+        return
+    survey.facts.backups = facts = [_facts(record, found.now_ms) for record in found.records]
+    report.measure(_ALL, [facts])
+    report.measure(_EACH, facts, destination="destination")
+    newest = max((one.good.revision for one in found.records if one.good is not None), default=0)
+    for record in found.records:
+        if record.running is not None:
+            _report_running(record.destination, record.running, report)
+        if record.good is not None and (record.good.revision == newest or record.schedule is not None):
+            _report_good(record.destination, record.good, report)
+        if not space.paused:
+            _report_missing(record, newest, found.now_ms, report)
+
+
+def _facts(record: BackupRecord, now_ms: int) -> BackupFacts:
+    facts = BackupFacts(record.destination, failures=record.failures)
+    if (good := record.good) is not None:
+        facts.age_s, facts.full = max(0, now_ms - good.began_ms) // 1000, good.full
+        facts.outdated, facts.lost_chunks = bool(good.outdated_ms), good.progress.lost_chunks
+    if (run := record.running) is not None:
+        facts.progress = min(1.0, run.progress.done_bytes / total) if (total := run.progress.total_bytes) else 0.0
+    if record.failed is not None:
+        facts.error = f"{record.failed.code}: {record.failed.message}"
+    if record.schedule is not None:
+        facts.every_s = record.schedule.every_s
+    return facts
+
+
+def _report_running(destination: str, run: BackupRun, report: Report) -> None:
+    text = f"a backup to {destination} runs on {run.host}: {human_bytes(run.progress.sent_bytes)} sent"
+    if report.is_stalled(run.revision, run.progress, extra_s=STEP_S):
+        report.add("degraded", f"{text}; it does not advance", "backup", "list", destination)
+    else:
+        report.add("fact", text)
+
+
+def _report_good(destination: str, run: BackupRun, report: Report) -> None:
+    if run.outdated_ms:
+        text = f"the last backup, {destination}, has only metadata, and cannot restore the objects rewritten since"
+        report.add("advice", text, "backup", "add", "NEW_FOLDER", "--full", since_ms=run.outdated_ms)
+    if lost := run.progress.lost_chunks:
+        text = f"the last backup to {destination} lacks {plural(lost, 'chunk')} that no disk could serve"
+        report.add("advice", text, "backup", "add", destination, "--full", since_ms=run.ended_ms)
+
+
+def _report_missing(record: BackupRecord, newest: int, now_ms: int, report: Report) -> None:
+    """Report a run that has failed or is overdue. Without a schedule, any later good backup settles a failure."""
+    destination, failed, due_ms = record.destination, record.failed, record.due_ms
+    words = ("backup", "add", destination, "--full")
+    if failed is not None and (due_ms is not None or failed.revision > newest):
+        severity: Severity = "advice" if due_ms is None else "degraded"
+        text = f"the backup to {destination} has failed {plural(record.failures, 'time')}, last on {failed.host}"
+        has_command = failed.full and record.running is None
+        report.add(
+            severity,
+            f"{text}: {failed.code}: {failed.message}",
+            *(words if has_command else ()),
+            since_ms=failed.ended_ms,
+        )
+    elif due_ms is not None and record.running is None and (late_s := (now_ms - due_ms) // 1000) >= LATE_S:
+        text = f"the scheduled backup to {destination} is {human_seconds(late_s)} late"
+        report.add("degraded", text, *words, since_ms=due_ms)
