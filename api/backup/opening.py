@@ -22,6 +22,7 @@ from api.events import senders
 from api.events.registry import read_targets
 from api.events.targets import destination_of
 from api.replication.client import TargetClient
+from api.steward.backups import ROOT
 from cluster.config import Config
 from cluster.disk import lock_file
 from cluster.errors import Refused
@@ -29,9 +30,6 @@ from cluster.identity import read_cluster_keys
 from cluster.outside_proxy import set_proxy
 from cluster.sealing import ClusterKeys, Sealer
 from metaraft.protocol.targets import Target
-
-ROOT = "trilith-backup"
-"""The folder of a destination that has all its files. Nothing beside it is touched."""
 
 TARGET = "target:"
 

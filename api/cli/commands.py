@@ -70,6 +70,8 @@ _BACKUP = {
     "list": ".metadata.backup:show",
     "add": ".metadata.backup:save",
     "remove": ".metadata.full_backup:remove",
+    "schedules": ".metadata.schedules:schedules",
+    "unschedule": ".metadata.schedules:unschedule",
     "verify": ".metadata.backup:verify",
     "restore": ".metadata.restore:restore",
     "adopt": ".metadata.restore:adopt",
@@ -108,7 +110,7 @@ the cache at the other site."""
 _BACKUP_HELP = """Back up a cluster, and restore it.
 
 \b
-trilith backup add /mnt/backup --full --keep 7
+trilith backup add /mnt/backup --full --every 1d --keep 7
 trilith backup restore /mnt/backup /srv/new --cluster-key-file cluster.key
 
 A full backup has everything but cluster.key. Without --full, a backup is one file with only the metadata."""

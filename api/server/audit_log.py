@@ -108,8 +108,8 @@ class AuditLog:
             self._destinations.append(_Destination("file", partial(_append, folder / f"{name}.jsonl")))
             if config.webhook:
                 # A post has its own event loop in the thread, so that the end of `run` does not abort it.
-                post = partial(trio.run, _post, config.webhook)
-                self._destinations.append(_Destination("webhook", post, wait_resumed))
+                webhook = _Destination("webhook", lambda lines: trio.run(_post, config.webhook, lines), wait_resumed)
+                self._destinations.append(webhook)
         self.workers = [destination.state for destination in self._destinations]
 
     def note(self, request: Request, status: int, code: str) -> None:

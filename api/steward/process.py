@@ -19,6 +19,7 @@ from api.host_sync.restarts import wait_for_restart
 from api.kms.object_keys import ObjectKeys
 from api.kms.service import KeyService
 from api.operations.object_reads import Reads
+from api.steward.backups import ScheduledBackups
 from api.steward.bucket_snapshots import SnapshotTending
 from api.steward.cluster_keys import FileSealer
 from api.steward.conversion import BucketConversion
@@ -107,6 +108,8 @@ async def run_steward(
         nursery.start_soon(reader.notes.run)
         nursery.start_soon(start_new_members, config, meta)
         nursery.start_soon(remove_stale_mirrors, config, meta, nodes)
+        backups = _pausable(ScheduledBackups(config, meta, nursery).worker(), nodes)
+        nursery.start_soon(run_workers, [backups], config.timings, nodes.workers)
         task_status.started()
         await maintain(config, node.name, meta, nodes, keys, more)
 

@@ -15,6 +15,7 @@ import msgspec
 import trio
 
 from chaos.combined import account, faults, losses
+from chaos.combined.backups import Backups
 from chaos.combined.checks import RECOVERED_S_MAX, compare_usage, wait_recovered
 from chaos.combined.coded_objects import CodedObjects
 from chaos.combined.encrypted_objects import EncryptedObjects
@@ -101,7 +102,7 @@ async def run(
         coded, rewritten = CodedObjects(site), RewrittenObjects(site)
         await coded.store()
         await rewritten.store()
-        bank = await _open_bank(site)
+        bank, backups = await _open_bank(site), Backups(site)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(site.watch)
             notified = NotifiedObjects(site.roles.access(), context.run.seed)
@@ -117,13 +118,14 @@ async def run(
                 loading.start_soon(notified.write, 0, max(interval_s, NOTIFIED_S))
                 loading.start_soon(watched.run)
                 loading.start_soon(replicated.run)
+                loading.start_soon(backups.run)
                 loading.start_soon(bank.run, BANK_CLIENTS, max(interval_s, BANK_INTERVAL_S))
                 began = await _inject(site, kinds, minutes, pauses)
                 loading.cancel_scope.cancel()
             context.say("waiting for recovery")
             await wait_recovered(site)
             await compare_usage(site)
-            for objects in (permanent, shared, expiring, locked, coded, rewritten, encrypted):
+            for objects in (permanent, shared, expiring, locked, coded, rewritten, encrypted, backups):
                 await objects.check()
             await notified.check(RECOVERED_S_MAX, site.violation)
             await watched.check()

@@ -6,10 +6,12 @@ from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.backups import (
     DESTINATION_BYTES_MAX,
     DESTINATIONS_MAX,
+    EVERY_S_MAX,
     TEXT_CHARACTERS_MAX,
     BackupRecord,
     BackupRun,
     ForgetBackup,
+    NoteOldRuns,
     ReportBackup,
     SetBackupSchedule,
     StartBackup,
@@ -19,8 +21,6 @@ from metaraft.rows.backups import all_backups, backup_key, put_backup, with_ende
 from metaraft.rows.pause import is_paused
 from metaraft.rows.schema import REVISION_MAX
 from metaraft.state.counters import Counters
-
-EVERY_S_MAX = 366 * 86_400
 
 
 def start_backup(counters: Counters, space: int, command: StartBackup) -> Result:
@@ -71,6 +71,15 @@ def set_backup_schedule(counters: Counters, space: int, command: SetBackupSchedu
     else:
         record = replace(record, schedule=schedule, scheduled_ms=counters.state.date_ms)
     put_backup(counters.rows, space, record)
+    return Done(counters.revise(space))
+
+
+def note_old_runs(counters: Counters, space: int, command: NoteOldRuns) -> Result:
+    """Store why old runs remain."""
+    record = _record(counters, space, command.destination)
+    if record.good is not None:
+        good = replace(record.good, message=command.message[:TEXT_CHARACTERS_MAX])
+        put_backup(counters.rows, space, replace(record, good=good))
     return Done(counters.revise(space))
 
 

@@ -201,6 +201,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.backups.StartBackup: backups.start_backup,
     commands.backups.ReportBackup: backups.report_backup,
     commands.backups.SetBackupSchedule: backups.set_backup_schedule,
+    commands.backups.NoteOldRuns: backups.note_old_runs,
     commands.backups.ForgetBackup: backups.forget_backup,
     commands.edges.AddEdge: edges.add_edge,
     commands.edges.RemoveEdge: edges.remove_edge,

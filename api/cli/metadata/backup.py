@@ -10,7 +10,7 @@ from api.backup.opening import is_destination, is_remote, root_folder
 from api.cli.check.saving import save_snapshot
 from api.cli.metadata import full_backup
 from api.cli.metadata.verified import KEYS_SHOWN_MAX, Verified, needed_cluster_keys, verify_backup
-from api.cli.options import config_of, dir_option, json_option
+from api.cli.options import Duration, config_of, dir_option, json_option
 from api.cli.output import meter, print_json, say
 from api.client.progress import shown
 from cluster.errors import TrilithError
@@ -25,6 +25,7 @@ _FILE = click.Path(path_type=Path, dir_okay=False)
 @click.argument("file", metavar="DESTINATION")
 @dir_option()
 @click.option("--full", is_flag=True, help="Save the content too. Later runs send only new chunks.")
+@click.option("--every", type=Duration(), help="Then let the cluster repeat it at this interval, such as 1d.")
 @click.option("--keep", type=click.IntRange(1), metavar="N", help="Then remove all but the newest N runs.")
 @click.option("--read", is_flag=True, help="Verify the chunks that DESTINATION has, and send damaged ones again.")
 @full_backup.key_option
@@ -34,6 +35,7 @@ def save(
     file: str,
     directory: str | None,
     full: bool,
+    every: int | None,
     keep: int | None,
     read: bool,
     cluster_key_file: Path | None,
@@ -48,13 +50,15 @@ def save(
     Exit code 8: the run is saved, but lacks lost objects, or old runs could not be removed.
     """
     if full:
-        full_backup.add(config_of(directory), file, keep or 0, cluster_key_file, read=read, as_json=as_json)
+        full_backup.add(
+            config_of(directory), file, keep or 0, cluster_key_file, every_s=every, read=read, as_json=as_json
+        )
         return
-    if keep or read or cluster_key_file or is_destination(file):
-        raise click.UsageError("a folder, a bucket, --keep, --read and --cluster-key-file need --full")
+    if every or keep or read or cluster_key_file or is_destination(file):
+        raise click.UsageError("a folder, a bucket, --every, --keep, --read and --cluster-key-file need --full")
     config = config_of(directory)
     with meter() as progress:
-        manifest = save_snapshot(config, Path(file), progress, replace=force)
+        manifest = save_snapshot(config, Path(file), progress, replace=force, records=True)
     if as_json:
         print_json(manifest)
     else:

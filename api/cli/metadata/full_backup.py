@@ -16,6 +16,7 @@ from api.backup.locks import Lock
 from api.backup.opening import TARGET, is_remote, open_destination, root_folder
 from api.backup.remove import Removal, remove_runs, surplus
 from api.backup.verify import Verdict, verify_content
+from api.cli.metadata.schedules import check_schedule, set_schedule
 from api.cli.metadata.verified import Verified, verify_backup
 from api.cli.options import config_of, dir_option, json_option, yes_option
 from api.cli.output import confirm, meter, print_json, say, table
@@ -27,7 +28,7 @@ from cluster.exit_codes import CommandExit
 from cluster.identity import write_cluster_keys
 from cluster.log import quiet
 from cluster.text import human_bytes, plural
-from metaraft.protocol.commands.backups import ForgetBackup
+from metaraft.protocol.commands.backups import BackupSchedule, ForgetBackup
 
 key_option = click.option(
     "--cluster-key-file",
@@ -37,9 +38,14 @@ key_option = click.option(
 run_option = click.option("--run", "run_name", metavar="RUN", help="This run of a full backup, not the newest.")
 
 
-def add(config: Config, text: str, keep: int, key_file: Path | None, *, read: bool, as_json: bool) -> None:
-    """Make a run and print it. Ends the command if the run lacks objects, or old runs could not be removed."""
+def add(
+    config: Config, text: str, keep: int, key_file: Path | None, *, every_s: int | None, read: bool, as_json: bool
+) -> None:
+    """Make a run, print it, and schedule further ones. Ends the command if the run lacks objects, or old runs could not
+    be removed."""
     quiet()
+    if every_s:
+        check_schedule(config, text, every_s)
     with meter() as progress:
         added = add_run(config, text, keep, read=read, key_file=key_file, progress=progress)
     run = added.run
@@ -53,6 +59,8 @@ def add(config: Config, text: str, keep: int, key_file: Path | None, *, read: bo
         need = "nothing can be restored" if is_remote(text) else "keys and encrypted objects cannot be restored"
         say(f"Keep a copy of {config.path(config.identity.cluster_key)} apart from this site and from the backup.")
         say(f"The backup does not contain it, and without it {need}.")
+    if every_s:
+        set_schedule(config, added.destination, BackupSchedule(every_s, keep))
     if added.not_removed:
         say(f"the run is saved, but the space of old runs was not freed: {shown(added.not_removed)}")
     if run.lost.objects:

@@ -11,6 +11,9 @@ from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 LATE_S = 300
 """A scheduled run that no host has started for this long is overdue (chosen: all hosts have tried by then)."""
 
+RESTARTS = 5
+"""Interruptions in a row that are no problem (chosen: a run may move to each host of a rolling upgrade)."""
+
 STEP_S = 4 * 3600
 """Further time without progress before a run is stuck (chosen: saving the metadata shows none, and may take hours)."""
 
@@ -72,6 +75,9 @@ def _report_good(destination: str, run: BackupRun, report: Report) -> None:
     if run.outdated_ms:
         text = f"the last backup, {destination}, has only metadata, and cannot restore the objects rewritten since"
         report.add("advice", text, "backup", "add", "NEW_FOLDER", "--full", since_ms=run.outdated_ms)
+    if run.message:
+        text = f"old runs in {destination} were not removed, which the next run tries again: {run.message}"
+        report.add("advice", text, "backup", "list", destination, since_ms=run.ended_ms)
     if lost := run.progress.lost_chunks:
         text = f"the last backup to {destination} lacks {plural(lost, 'chunk')} that no disk could serve"
         report.add("advice", text, "backup", "add", destination, "--full", since_ms=run.ended_ms)
@@ -82,7 +88,10 @@ def _report_missing(record: BackupRecord, newest: int, now_ms: int, report: Repo
     destination, failed, due_ms = record.destination, record.failed, record.due_ms
     words = ("backup", "add", destination, "--full")
     if failed is not None and (due_ms is not None or failed.revision > newest):
-        severity: Severity = "advice" if due_ms is None else "degraded"
+        # A restart interrupts a run, and a rolling upgrade must not wait until the next run is complete.
+        is_retried = record.running is not None or now_ms < (due_ms or 0) + 1000 * LATE_S
+        is_harmless = due_ms is None or (failed.code == "Interrupted" and record.failures <= RESTARTS and is_retried)
+        severity: Severity = "advice" if is_harmless else "degraded"
         text = f"the backup to {destination} has failed {plural(record.failures, 'time')}, last on {failed.host}"
         has_command = failed.full and record.running is None
         report.add(

@@ -13,6 +13,8 @@ DESTINATIONS_MAX = 16
 
 DESTINATION_BYTES_MAX = 1024
 
+EVERY_S_MAX = 366 * 86_400
+
 TEXT_CHARACTERS_MAX = 1000
 """Longer texts of a run are cut."""
 
@@ -124,6 +126,15 @@ class SetBackupSchedule(Command[Done], frozen=True, tag="set_backup_schedule"):
     level_min, heavy, grows = 4, False, False
 
 
+class NoteOldRuns(Command[Done], frozen=True, tag="note_old_runs"):
+    """Store, as the `message` of the last good run, why older runs could not be removed after it."""
+
+    destination: str
+    message: str
+
+    level_min, heavy, grows = 4, False, False
+
+
 class ForgetBackup(Command[Done], frozen=True, tag="forget_backup"):
     """Forget the last good run to a destination, because the run was removed there."""
 
@@ -132,4 +143,4 @@ class ForgetBackup(Command[Done], frozen=True, tag="forget_backup"):
     level_min, heavy, grows = 4, False, False
 
 
-type BackupCommand = StartBackup | ReportBackup | SetBackupSchedule | ForgetBackup
+type BackupCommand = StartBackup | ReportBackup | SetBackupSchedule | NoteOldRuns | ForgetBackup

@@ -37,6 +37,7 @@ Resume                1  light  never      all
 StartBackup           4  light  never      all
 ReportBackup          4  light  never      none
 SetBackupSchedule     4  light  never      all
+NoteOldRuns           4  light  never      all
 ForgetBackup          4  light  never      all
 SwitchFeed            3  light  never      all
 SetSubscriptions      3  light  sometimes  all

@@ -263,6 +263,7 @@ FIELDS_OF_4 = {
     "BackupProgress": ["done_bytes", "total_bytes", "sent_bytes", "lost_chunks"],
     "SetBackupSchedule": ["destination", "schedule"],
     "BackupSchedule": ["every_s", "keep"],
+    "NoteOldRuns": ["destination", "message"],
     "ForgetBackup": ["destination"],
     "Resume": [],
 }

@@ -34,6 +34,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.backups import (
     BackupProgress,
     BackupSchedule,
+    NoteOldRuns,
     ReportBackup,
     SetBackupSchedule,
     StartBackup,
@@ -348,7 +349,7 @@ async def record_backup(w, progress, **end):
     await meta.commit(ReportBackup("/mnt/b", started.revision, progress, **end))
 
 
-@breaks("backups", "the backup to /mnt/b has failed 1 time, last on host: NoRoom", "backup add /mnt/b", is_dated=True)
+@breaks("backups", "the backup to /mnt/b has failed 2 times, last on host: NoRoom", "backup add /mnt/b", is_dated=True)
 async def a_scheduled_backup_fails(_patch):
     async with watched() as w:
         await w.shows("ok", 0, "backup: no full backup; `trilith backup add FOLDER --full")
@@ -357,6 +358,9 @@ async def a_scheduled_backup_fails(_patch):
         await record_backup(w, BackupProgress(), ended=True)
         await w.commit(SetBackupSchedule("/mnt/b", BackupSchedule(86400)))
         await w.shows("ok", 0, "backup: full, ", " old, in /mnt/b; every 24 hours")
+        await w.commit(NoteOldRuns("/mnt/b", "busy"))
+        await record_backup(w, BackupProgress(), ended=True, code="Interrupted")
+        await w.shows("ok", 0, "old runs in /mnt/b were not removed", "Interrupted")
         await record_backup(w, BackupProgress(), ended=True, code="NoRoom")
         yield w
 

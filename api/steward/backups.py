@@ -1,0 +1,83 @@
+"""Starts scheduled backups, each as a process of its own (`api.backup.__main__`).
+
+Every steward does this, with or without the lease, because a folder may exist on only one host. The metadata gives a
+run to the first host that starts it, and a run whose host is lost expires (`metaraft.state.backups`).
+"""
+
+import os
+import socket
+import subprocess
+import sys
+from functools import partial
+
+import trio
+
+from api.workers.worker import Worker
+from cluster.config import Config
+from cluster.log import get_logger
+from cluster.process import end_with_parent
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.backups import DESTINATIONS_MAX, RETRY_MS, BackupRecord
+from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+
+ROOT = "trilith-backup"
+"""The folder of a destination that has all its files. Nothing beside it is touched."""
+
+POLL_S = 5.0
+"""How often a steward looks for runs that are due (chosen)."""
+
+AFTER_FAILURE_S = 20.0
+WITHOUT_FOLDER_S = 120.0
+"""How long a host leaves a due run to the others if its own last run has failed, and if it lacks the folder (chosen).
+A run without the folder writes nothing, and records the failure."""
+
+_log = get_logger("steward")
+
+
+class ScheduledBackups:
+    """The worker of one steward. The tasks that wait for its processes run in `nursery`."""
+
+    def __init__(self, config: Config, meta: Metadata, nursery: trio.Nursery) -> None:
+        self._config = config
+        self._meta = MetaCalls(meta, config.timings)
+        self._nursery = nursery
+        self._busy: set[str] = set()
+        self._threads = trio.CapacityLimiter(DESTINATIONS_MAX)
+
+    def worker(self) -> Worker:
+        return Worker("backups", self._step, POLL_S)
+
+    async def _step(self) -> float:
+        found = await self._meta.read_or(ListBackups(), BackupsFound())
+        for record in found.records:
+            is_idle = record.running is None and record.destination not in self._busy
+            if is_idle and record.due_ms is not None and record.due_ms <= found.now_ms:
+                self._busy.add(record.destination)
+                self._nursery.start_soon(self._attempt, record, (found.now_ms - record.due_ms) / 1000)
+        return POLL_S
+
+    async def _attempt(self, record: BackupRecord, late_s: float) -> None:
+        run = partial(self._run, record, late_s)
+        try:
+            await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=self._threads)
+        except (OSError, subprocess.CalledProcessError) as error:
+            reason = error.output or str(error) if isinstance(error, subprocess.CalledProcessError) else str(error)
+            _log.warning("backup_failed", destination=record.destination, reason=reason[-2000:])
+            await trio.sleep(RETRY_MS / 1000)  # a process that could not start has recorded no backoff
+        self._busy.remove(record.destination)
+
+    def _run(self, record: BackupRecord, late_s: float) -> None:
+        """Blocking. The process ends with this thread."""
+        assert record.schedule is not None
+        if late_s >= delay_s(record):
+            words = (self._config.base, record.destination, str(record.schedule.keep))
+            command = [sys.executable, "-P", "-m", "api.backup", *words]
+            subprocess.check_output(command, stderr=subprocess.STDOUT, errors="replace", preexec_fn=end_with_parent())  # noqa: S603 - ourselves
+
+
+def delay_s(record: BackupRecord) -> float:
+    """How long this host leaves a due run to the others. Blocks while the folder's file system hangs."""
+    if os.path.isabs(record.destination) and not os.path.isdir(os.path.join(record.destination, ROOT)):
+        return WITHOUT_FOLDER_S
+    return AFTER_FAILURE_S if record.failed is not None and record.failed.host == socket.gethostname() else 0.0

@@ -1,0 +1,56 @@
+"""Full backups under the faults. A run may fail, or name chunks that it could not read. At the end each run that has
+succeeded must be whole, and a last run must succeed."""
+
+import trio
+
+from chaos.combined.checks import RECOVERED_S_MAX
+from chaos.combined.site import Site
+
+PAUSE_S = 15.0
+"""The time between two runs (chosen: longer than garbage needs to be deleted)."""
+
+KEEP = 3
+
+
+class Backups:
+    """The backups of one site, in a folder beside it."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._place = (str(site.roles.folder.parent / "backup"), "--dir", str(site.roles.folder))
+        self._whole: list[str] = []
+
+    async def run(self) -> None:
+        """Make backups until cancelled. A run is completed first, because a killed one would hold garbage."""
+        while True:
+            failure = None
+            with trio.move_on_after(RECOVERED_S_MAX, shield=True):
+                failure = await self._add("--keep", str(KEEP))
+            self._site.context.run.count("backups" if failure == "" else "failed backups")
+            await trio.sleep(PAUSE_S)
+
+    async def check(self) -> None:
+        """Verify every byte of the runs that are kept, before a last run could send what they lack."""
+        _, listed = await self._site.run_command("backup", "list", *self._place)
+        for name in self._whole:
+            if name.encode() in listed:
+                await self._verify("--run", name)
+        if failure := await self._add():
+            self._site.violation(f"the backup after the faults has failed: {failure}")
+        await self._verify()
+
+    async def _add(self, *options: str) -> str:
+        """Returns the output of a run that has failed."""
+        code, output = await self._site.run_command("backup", "add", *self._place, "--full", *options)
+        if b"Traceback" in output:
+            self._site.violation(f"a backup has crashed: {output.decode()}")
+        if code:
+            return f"exit code {code}, {output.decode()}"
+        self._whole.append(output.decode().removeprefix("saved run ").split()[0])
+        return ""
+
+    async def _verify(self, *options: str) -> None:
+        code, output = await self._site.run_command("backup", "verify", *self._place, "--read", *options)
+        self._site.context.run.count("verified backups")
+        if code:
+            self._site.violation(f"a backup that has succeeded is not whole: {output.decode()}")
