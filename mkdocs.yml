@@ -75,6 +75,7 @@ nav:
   - Failures and rare cases:
       - runbook.md
       - troubleshooting.md
+      - recovery.md
       - restore.md
       - resume.md
       - backup-schedules.md

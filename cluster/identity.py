@@ -45,6 +45,9 @@ else:  # nodes on Unix sockets have no certificates
 _VALID = timedelta(days=20 * 365)
 """Lifetime of certificates (chosen: nodes run for years, and nobody remembers to renew certificates)."""
 
+AUTHORITY_NAME = "Trilith cluster"
+"""Begins the name of a cluster's CA, which ends with the id of the cluster."""
+
 OPERATOR_NAME = "operator"
 """The peer name of an operator's command on Unix sockets, where no certificate proves a name."""
 
@@ -238,7 +241,7 @@ def make_ca(folder: Path, cluster_id: str) -> None:
     if (folder / "ca.key").exists():
         return
     key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(oid.NameOID.COMMON_NAME, f"Trilith cluster {cluster_id}"[:64])])
+    name = x509.Name([x509.NameAttribute(oid.NameOID.COMMON_NAME, f"{AUTHORITY_NAME} {cluster_id}"[:64])])
     certificate = sign_certificate(name, name, key.public_key(), key, is_ca=True)
     write_file(folder / "ca.pem", certificate.public_bytes(serialization.Encoding.PEM), 0o644)
     write_file(folder / "ca.key", _pem(key), 0o600)

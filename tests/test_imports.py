@@ -35,7 +35,7 @@ metaraft.rows < metaraft.state.iam < metaraft.state
 metaraft.rows < metaraft.state.feed < metaraft.state
 metaraft.journal, metaraft.state, metaraft.query < metaraft.storage < metaraft.snapshot < metaraft.backup
 metaraft.state < metaraft.check
-metaraft.backup < metaraft.mirror < metaraft.server < metaraft
+metaraft.backup < metaraft.mirror < metaraft.recovery, metaraft.server < metaraft
 metaraft.query < metaraft.direct < metaraft.storage
 metaraft.storage < metaraft.members
 chunkd.protocol < chunkd.store < chunkd
@@ -77,7 +77,7 @@ api.operations.permissions < api.operations.jobs < api.native, api.steward
 api.operations.jobs < api.operator.status
 api.cli.local < api.cli.settings
 api.steward < api.admin < api.admin.check < api.admin.disks < api.admin.hosts < api.cli
-api.admin.check < api.backup < api.cli
+api.admin.check < api.backup, api.recovery < api.cli
 api.cli < api.cli.check < api.cli.disks < api.cli.hosts
 api.cli.local < api.cli.metadata, api.cli.disks
 api.cli.check < api.cli.metadata < api.cli.hosts
@@ -190,7 +190,7 @@ def violation(importer: str, module: str) -> str | None:
         return "only the Raft core uses pysyncobj, and the simulator, which removes its guards"
     if top in ("click", "rich") and within(importer, ("cluster", "metaraft", "chunkd", "api.admin")):
         return "commands belong to the command line"
-    if within(importer, (COMMAND_LINE, "api.backup")) and top in ("metaraft", "chunkd"):
+    if within(importer, (COMMAND_LINE, "api.backup", "api.recovery")) and top in ("metaraft", "chunkd"):
         return None
     if top in TOPS and not within(module, TOPS[package]):
         return f"of our packages, {package} may import only {', '.join(TOPS[package])}"

@@ -171,6 +171,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
     },
     "Maintenance": {
         "backup": _backup,
+        "recover": Lazy(".metadata.recover:recover", "Make a working cluster from what is left of a lost one."),
         "resume": Lazy(".metadata.resume:resume", "Start the work that is paused after a restore."),
         "settings": Lazy(".settings.settings:settings", "Show and change the settings of all hosts."),
         "certificate": Lazy(".settings.certificate:certificate", "Replace the TLS certificate that clients see."),

@@ -33,6 +33,14 @@ def disks_in_use(info: SpaceInfo) -> list[Disk]:
     return [disk for disk in info.disks if disk.state != "removed"]
 
 
+def awaited_disks(info: SpaceInfo, config: Config) -> list[Disk]:
+    """The disks of a restored cluster that no host has brought back yet."""
+    configured = {word for node in config.chunkd for word in (node.name, node.disk_id)}
+    return [
+        one for one in disks_in_use(info) if not one.address and configured.isdisjoint((one.node, one.disk_id.hex()))
+    ]
+
+
 def host_of_disk(disk: Disk) -> str:
     """The host in the registered address of a disk; empty if only its own machine reaches it."""
     with suppress(Refused):  # no address, or an invalid one

@@ -42,8 +42,10 @@ def make_copies(folder: str) -> str:
     return check(folder, "--repair")
 
 
-def recover(folder: str, disks: Iterable[str] = (), member_dirs: Iterable[str] = ()) -> str:
+def recover(
+    folder: str, disks: Iterable[str] = (), member_dirs: Iterable[str] = (), options: Iterable[str] = ()
+) -> str:
     """The command that makes a cluster from what is left of one."""
-    options = [word for disk in disks for word in ("--disk", disk)]
-    options += [word for one in member_dirs for word in ("--member-dir", one)]
-    return f"`{program()} recover {shlex.join((folder, *options))}`"
+    words = [word for disk in disks for word in ("--disk", disk)]
+    words += [word for one in member_dirs for word in ("--member-dir", one)]
+    return f"`{program()} recover {shlex.join((folder, *words, *options))}`"

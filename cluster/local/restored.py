@@ -11,6 +11,7 @@ import msgspec
 from cluster.config import ChunkdConfig, Config, TcpAddress, UnixAddress, address, invalid
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
+from cluster.local.hints import recover
 from cluster.local.hosts import local_nodes_only, own_host
 from cluster.local.sections import Document, edit_config
 from cluster.ports import free_ports, host_ports
@@ -18,6 +19,13 @@ from cluster.ports import free_ports, host_ports
 RESTORED_FILE = "restored.json"
 
 _RESTORING_FILE = "restoring"
+RECOVERING = "recovering"
+"""The work folder of `trilith recover`. Its `PLAN_FILE` becomes `MADE_FILE` when the new cluster may start."""
+
+PLAN_FILE, MADE_FILE = "plan.json", "made.json"
+
+JOINING_FILE = "joining.json"
+"""The state of an unfinished `trilith join`."""
 
 
 class OldDisk(msgspec.Struct, frozen=True):
@@ -28,6 +36,7 @@ class OldDisk(msgspec.Struct, frozen=True):
     zone: str
     weight: int
     state: str
+    host: str = ""
 
 
 class Snapshot(msgspec.Struct, frozen=True):
@@ -81,7 +90,7 @@ def read_restored(folder: Path) -> Restored:
 
 def restored_run(folder: Path) -> str:
     """The run of a full backup from which the cluster was created, or nothing. Raises as `read_restored`."""
-    return read_restored(folder).run if (folder / RESTORED_FILE).exists() else ""
+    return found.run if (found := find_restored(folder)) else ""
 
 
 def note_restoring(folder: Path, source: str) -> None:
@@ -99,6 +108,19 @@ def restoring_from(folder: Path) -> str:
     except FileNotFoundError:
         return ""
     return source if restored_run(folder) else ""
+
+
+def find_restored(folder: Path) -> Restored | None:
+    """As `read_restored`; None for a cluster that was not restored."""
+    return read_restored(folder) if (folder / RESTORED_FILE).exists() else None
+
+
+def refuse_unfinished_recovery(folder: Path) -> None:
+    """Raises Refused (RecoveryUnderWay) if the folder has parts of an old and of a new cluster."""
+    if (folder / RECOVERING / PLAN_FILE).exists():
+        raise Refused(
+            "RecoveryUnderWay", f"a recovery in {folder} is not finished; {recover(str(folder))} completes it"
+        )
 
 
 def place_disk(config: Config, disk: OldDisk, folder: Path, name: str | None, sockets: str) -> ChunkdConfig:

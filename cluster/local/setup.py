@@ -74,7 +74,7 @@ def unpack_setup(packed: bytes) -> Setup | None:
     """None if there is no setup, or none that this release can use."""
     with suppress(Refused, *UNDECODABLE):
         setup = msgspec.msgpack.decode(packed, type=Setup)
-        return setup if setup.config else None
+        return setup if setup.config.member else None  # `config` raises for unknown settings
     return None
 
 

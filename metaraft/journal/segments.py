@@ -226,11 +226,36 @@ def recover(disk: Disk, directory: Path, owner: Owner, spare: int) -> Recovered:
     return Recovered(replay.index, segments, replay.term, replay.voted_for)
 
 
-def read_incarnation(disk: Disk, directory: Path) -> str:
-    """Incarnation in the oldest segment's header; empty if that is missing or invalid, which `recover` reports."""
+def salvage(disk: Disk, directory: Path, owner: Owner) -> tuple[LogIndex, list[Segment], Corrupt | None]:
+    """The log up to its end or its first damage, and that damage. Changes nothing. Raises as `recover` if the first
+    header is unusable."""
+    found = sequences(disk, directory)
+    segments = [_check_header(disk, directory, owner, found[0])]
+    replay = _Replay(LogIndex(found[0], segments[0].header.first_index))
+    try:
+        for sequence in found[1:]:
+            try:
+                successor = _check_header(disk, directory, owner, sequence)
+            except Corrupt:
+                break  # the seal of the last good segment reports it
+            _replay_older(disk, segments[-1], successor, replay)
+            segments.append(successor)
+        _replay_newest(disk, segments[-1], replay)
+    except Corrupt as error:
+        return replay.index, segments, error
+    return replay.index, segments, None
+
+
+def read_owner(disk: Disk, directory: Path) -> Owner | None:
+    """The member in the oldest segment's header; None if that is missing or invalid."""
     found = sequences(disk, directory)
     header = _read_header(disk, segment_path(directory, found[0])) if found else None
-    return header.incarnation if isinstance(header, Header) else ""
+    return Owner(header.cluster_id, header.slot, header.incarnation) if isinstance(header, Header) else None
+
+
+def read_incarnation(disk: Disk, directory: Path) -> str:
+    """Incarnation in the oldest segment's header; empty if that is missing or invalid, which `recover` reports."""
+    return owner.incarnation if (owner := read_owner(disk, directory)) else ""
 
 
 @contextmanager

@@ -2,7 +2,6 @@
 
 import os
 import re
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -39,9 +38,8 @@ class Site(LocalCluster):
         for key, body in self.bodies.items():
             assert Http(self.access())("PUT", f"/objects/{key}", body).status == 201
 
-    def run(self, line: str, restored: Path | None = None) -> None:
+    def run(self, line: str) -> None:
         """Run a command of the page. Its folders are those of the test."""
-        line = line.replace("/srv/restored", str(restored))
         tools = Path(sys.executable).parent
         environment = os.environ | {"TRILITH_DIR": str(self.folder), "PATH": f"{tools}:{os.environ['PATH']}"}
         done = subprocess.run(
@@ -105,21 +103,14 @@ def test_a_corrupt_member_is_replaced(folder: Path) -> None:
         cluster.wait_ok()
 
 
-def test_a_lost_quorum_is_restored_from_a_backup(folder: Path) -> None:
-    with site(folder) as cluster:
-        cluster.run("trilith backup add metadata.snapshot")
-        for name in ("meta-1", "meta-2", "meta-3"):
-            shutil.rmtree(cluster.folder / name)
-        restored = folder.with_name("r")
-        try:
-            for line in commands("The quorum is lost"):
-                port = " --port 0 --admin-port 0" if line.startswith("trilith up") else ""
-                cluster.run(line + port, restored)
-            after = Site(restored)
-            after.bodies = cluster.bodies
-            after.wait_ok()
-        finally:
-            cluster.command("down", str(restored), check=False)
+def test_a_lost_quorum_is_recovered_from_the_last_member(folder: Path) -> None:
+    with site(patient(folder)) as cluster:
+        block_until(lambda: len({member["applied"] for member in cluster.status()["members"]}) == 1)
+        for name in ("meta-1", "meta-2"):
+            lose_disk(cluster, name)
+        for line in commands("The quorum is lost"):
+            cluster.run(f"{line} --yes")
+        cluster.wait_ok()
 
 
 def test_a_full_cluster_gets_another_disk(folder: Path) -> None:

@@ -25,7 +25,9 @@ async def trace(meta: MetaCalls, places: AbstractSet[Place], on_object: OnObject
             hit = {(reference.scheme, chunk_id) for chunk_id in reference.chunk_ids} & places
             if not hit:
                 continue
-            if last is None or _object(last) != _object(reference):  # an object may have many consecutive references
+            if last is None or object_of(last) != object_of(
+                reference
+            ):  # an object may have many consecutive references
                 if last is not None:
                     on_object(last, found)
                 last, found = reference, set()
@@ -39,5 +41,6 @@ def version_of(reference: Reference) -> str:
     return "" if reference.upload_id else version_id(reference.revision, reference.null)
 
 
-def _object(reference: Reference) -> tuple[str, str, int, bytes]:
+def object_of(reference: Reference) -> tuple[str, str, int, bytes]:
+    """A value that is equal for all references of one version or upload."""
     return reference.bucket, reference.key, reference.revision, reference.upload_id

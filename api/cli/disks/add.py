@@ -27,12 +27,18 @@ from api.cli.options import config_of, dir_option, plan_option
 from api.cli.output import say
 from api.cli.session import administer, operate
 from api.data.nodes import Nodes
-from api.data.space import disks_in_use
+from api.data.space import awaited_disks, disks_in_use
+from api.recovery.remains import Remains, find_sources
+from api.recovery.returning import is_old_disk, refuse_newer
+from chunkd.adopt import adopt
 from chunkd.protocol.client import ChunkClient
+from chunkd.store.layout import read_format
 from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, address
 from cluster.errors import Refused, Unavailable
 from cluster.identity import operator_identity, speaks_tcp
+from cluster.local.hints import recover
 from cluster.local.hosts import local_nodes_only
+from cluster.local.restored import find_restored
 from cluster.local.role_logs import last_reason
 from cluster.local.supervisor import PID_FILE, RUN_NAME, ask_to_start
 from cluster.ports import is_taken
@@ -42,6 +48,11 @@ from metaraft.protocol.model import Disk, SpaceInfo
 
 _LEVEL = 2
 """Feature level at which the metadata knows the addresses of disks."""
+
+
+discard_option = click.option(
+    "--discard-newer", is_flag=True, help="After a recovery: go on although old files have changes that it lacks."
+)
 
 
 @click.command(short_help="Add a chunk daemon on this host.")
@@ -60,6 +71,7 @@ _LEVEL = 2
 @click.option(
     "--remote", metavar="SOCKET", help="Only register the named disk, which is at this socket of another host."
 )
+@discard_option
 @plan_option
 @dir_option(name="directory_option")
 def add(
@@ -69,6 +81,7 @@ def add(
     weight: int,
     listen: str | None,
     remote: str | None,
+    discard_newer: bool,
     plan: bool,
     directory_option: str | None,
 ) -> None:
@@ -82,8 +95,37 @@ def add(
             raise click.UsageError("--remote needs the name of the disk")
         zone = zone or _zone_at(config, remote) or name
         _register(config, ChunkdConfig(name=name, disk_id="", listen=remote, directory="", zone=zone, weight=weight))
-    else:
+    elif directory is None or _adopt_old(config, config.path(directory), plan=plan, discard_newer=discard_newer):
         add_daemon(config, name, listen, zone, directory=directory, weight=weight, plan=plan)
+
+
+def _adopt_old(config: Config, folder: Path, *, plan: bool, discard_newer: bool) -> bool:
+    """Adopt the folder if it is a disk of the cluster from which this one was restored. Returns False if that was only
+    planned. Raises Refused (NewerState, DiskInUse)."""
+    restored = find_restored(Path(config.base))
+    if restored is None or not (folder / "format").exists():
+        return True
+    if (disk := read_format(folder)).cluster_id == config.cluster_id or not is_old_disk(disk, restored):
+        return True
+    if not discard_newer:
+        found = Remains(folder, None, {folder: disk})
+        found.sources = find_sources(found)
+        again = recover(config.base, [str(folder)], options=("--from", disk.cluster_id))
+        advice = f"--discard-newer drops them. To drop all since the recovery instead: `trilith down`, then {again}"
+        refuse_newer(found, config.cluster_id, restored.snapshot, advice)
+    if plan:
+        click.echo(f"{folder} is a disk of the old cluster, and would be adopted with its chunks")
+    else:
+        adopt(folder, config.cluster_id)
+    return not plan
+
+
+def _returning(config: Config, disks: list[Disk], directory: str | None) -> Disk | None:
+    """The one of these disks that is in the folder."""
+    with suppress(Refused, OSError):
+        disk_id = directory and read_format(config.path(directory)).disk_id
+        return next((disk for disk in disks if disk.disk_id.hex() == disk_id), None)
+    return None
 
 
 def _disk_folder(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
@@ -97,11 +139,13 @@ add_disk = variant(
     """Add a disk of this host, while the cluster runs.
 
     FOLDER is an empty folder on the disk, such as /mnt/disk-2; by default a new one in the cluster's folder. The data
-    spreads to the disk by itself. If the command was interrupted, run it again.
+    spreads to the disk by itself. After a recovery, FOLDER may be a disk of the old cluster.
+
+    If the command was interrupted, run it again.
     """,
     click.Argument(["directory"], required=False, metavar="[FOLDER]", callback=_disk_folder),
     click.Option(["--name"], help="Name of the disk (default: the next free chunk-N)."),
-    *("zone", "weight", "listen", "remote", "plan"),
+    *("zone", "weight", "listen", "remote", "discard_newer", "plan"),
 )
 
 
@@ -114,10 +158,17 @@ def add_daemon(
     directory: str | None = None,
     weight: int = 100,
     plan: bool = False,
+    is_admitted: bool = False,
 ) -> None:
-    """Add a chunk daemon on this host, as `trilith disk add` does."""
+    """Add a chunk daemon on this host, as `trilith disk add` does. A disk that `is_admitted` by an invitation may still
+    be registered for a lost host."""
     may_register = _may_register(config)
     info = _read_space(config) if may_register else None
+    if info and (
+        old := _returning(config, disks_in_use(info) if is_admitted else awaited_disks(info, config), directory)
+    ):
+        name, zone, weight = name or old.node, old.zone, old.weight
+        info = msgspec.structs.replace(info, disks=tuple(disk for disk in info.disks if disk != old))
     node = None if info is None else find_unfinished(config, info, name, directory)
     is_planned = node is not None
     if node is None:

@@ -12,15 +12,29 @@ Rules:
 import re
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
-from itertools import count, islice
+from itertools import count
+from pathlib import Path
 
 import msgspec
 import trio
 
 from api.admin.hosts.places import LostHost, MemberPlace, hosts_of_disks, member_to_move, read_members, weakened_by
-from api.cli.hosts.protocol import DISKS_MAX, PORTS, ROLES, Grant, Join, Joined, Noted, Request, Response
+from api.cli.hosts.protocol import (
+    DISKS_MAX,
+    PORTS,
+    ROLES,
+    ClusterOrigin,
+    GetOrigin,
+    Grant,
+    Join,
+    Joined,
+    Noted,
+    Request,
+    Response,
+)
 from api.data.coding.bucket_schemes import schemes_in_use
 from api.data.nodes import Nodes
+from api.data.space import awaited_disks, disks_in_use
 from api.host_sync.items import CERTIFICATE, read_item
 from api.host_sync.registration import own_gate, read_sync_state, register_keys, withdraw_host
 from api.host_sync.sharing import apply_shared, own_recipient, share
@@ -30,6 +44,7 @@ from cluster.errors import Refused
 from cluster.identity import certify, read_cluster_keys, read_credentials, read_public_key
 from cluster.local import public
 from cluster.local.hosts import local_nodes_only
+from cluster.local.restored import find_restored
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import HOST_PORT, HOST_PORTS, is_loopback, join_listen, parse_listen
 from metaraft.members.resize import next_name
@@ -45,12 +60,14 @@ _ZONE = re.compile(r"[!-~]{1,64}")
 
 
 class Place(msgspec.Struct, frozen=True):
-    """What was assigned to the host with these public `keys`. `number` is the suffix of the names of its nodes."""
+    """What was assigned to the host with these public `keys`. `number` is the suffix of the names of its nodes.
+    `returning` has the former names of the disks that it brings back."""
 
     keys: dict[str, str]
     number: int
+    chunkds: tuple[str, ...]
+    returning: frozenset[str]
     members: tuple[str, ...]
-    further_chunkds: tuple[str, ...] = ()
     new_member: str = ""
 
 
@@ -99,6 +116,8 @@ class Invitation:
 
     async def respond(self, request: Request) -> Response:
         """Raises Refused and Unavailable."""
+        if isinstance(request, GetOrigin):
+            return ClusterOrigin(self._config.cluster_id, find_restored(Path(self._config.base)))
         async with self._lock:
             if isinstance(request, Joined):
                 self._note_joined(request.address)
@@ -115,7 +134,7 @@ class Invitation:
     async def _grant(self, join: Join) -> Grant:
         _check(join)
         place = self._places.get(join.address)
-        if place is not None and (place.keys, len(place.further_chunkds)) != (join.keys, join.disks - 1):
+        if place is not None and (place.keys, len(place.chunkds)) != (join.keys, join.disks):
             raise Refused(
                 "InvitationUsed",
                 f"{join.address} is joining from another folder or with other disks. Repeat that, or invite again",
@@ -140,10 +159,11 @@ class Invitation:
                 f"has lost its folder, `trilith host replace {join.address}` invites it again",
             )
         if place is None:
+            returning = self._returning(join, info)
             if (lost := self._lost) is not None:  # before the new host is registered, which may have the same address
                 await self._require_disks(lost, join, info)
                 await withdraw_host(self._config, self._meta, {*lost.addresses, *lost.members}, lost.chunkds)
-            place = self._choose(join, members, [disk.node for disk in info.disks])
+            place = self._choose(join, members, [disk.node for disk in info.disks], returning)
             self._places[join.address] = place
             self._report(f"{join.address} is joining")
         grant = await trio.to_thread.run_sync(self._make_grant, join, place, members)
@@ -160,13 +180,28 @@ class Invitation:
                 advice = "Join with more disks, in a zone of their own, or invite with `trilith host replace --force`"
                 raise Refused("HostNeeded", f"with the disks of this host, {reason}. {advice}")
 
-    def _choose(self, join: Join, members: Collection[MemberPlace], chunkds: Iterable[str]) -> Place:
+    def _returning(self, join: Join, info: SpaceInfo) -> dict[int, str]:
+        """The names of the registered disks that the host brings, by their position. Raises Refused (DiskInUse)."""
+        names = {disk.disk_id.hex(): disk.node for disk in disks_in_use(info)}
+        found = {position: names[one] for position, one in enumerate(join.disk_ids) if one in names}
+        free = {*(disk.node for disk in awaited_disks(info, self._config)), *(self._lost.chunkds if self._lost else ())}
+        for name in found.values():
+            if name not in free or any(name in place.returning for place in self._places.values()):
+                advice = "if that host is lost, invite this one by `trilith host replace`"
+                raise Refused("DiskInUse", f"this host brings the disk {name}, which belongs to another host; {advice}")
+        return found
+
+    def _choose(
+        self, join: Join, members: Collection[MemberPlace], chunkds: Iterable[str], returning: dict[int, str]
+    ) -> Place:
         issued = self._config.path(self._config.identity.tls).glob("*.pem")
         taken = {*chunkds, *(node.name for node in self._config.nodes), *(file.stem for file in issued)}
         taken |= {entry.key.name for entry in own_gate(self._config).current().entries}
         number = next(number for number in count(1) if taken.isdisjoint(names_of(number)))
-        free = (name for later in count(number + 1) if (name := names_of(later)[0]) not in taken)
-        place = partial(Place, join.keys, number, further_chunkds=tuple(islice(free, join.disks - 1)))
+        free = (name for later in count(number) if (name := names_of(later)[0]) not in taken)
+        kept = {} if self._lost else returning  # the names of a lost host are locked out
+        names = tuple(kept.get(position) or next(free) for position in range(join.disks))
+        place = partial(Place, join.keys, number, names, frozenset(returning.values()))
         if self._lost is not None:
             return place(self._lost.members)
         reserved = {name: host for host, place in self._places.items() for name in place.members}
@@ -182,7 +217,7 @@ class Invitation:
         config = self._config
         folder = config.path(config.identity.tls)
         names = names_of(place.number)
-        roles = dict(zip(names, ROLES[1:], strict=True)) | dict.fromkeys(place.further_chunkds, CHUNK_DAEMON)
+        roles = dict(zip(names[1:], ROLES[2:], strict=True)) | dict.fromkeys(place.chunkds, CHUNK_DAEMON)
         marked = [*roles]
         roles |= dict.fromkeys(filter(None, (*place.members, place.new_member)), ROLES[0])
         certificates = {
@@ -197,11 +232,14 @@ class Invitation:
             certificates={name: certificate.decode() for name, certificate in certificates.items()},
             credentials=msgspec.json.encode(credentials).decode(),
             cluster_key=read_cluster_keys(config.path(config.identity.cluster_key)).encode().decode(),
-            chunkd=names[0],
+            chunkd=place.chunkds[0],
             members=place.members,
-            removed=() if self._lost is None else self._lost.chunkds,
-            further_chunkds=place.further_chunkds,
+            removed=()
+            if self._lost is None
+            else tuple(one for one in self._lost.chunkds if one not in place.returning),
+            further_chunkds=place.chunkds[1:],
             new_member=place.new_member,
+            restored=find_restored(Path(config.base)),
         )
 
 
@@ -225,7 +263,7 @@ def _check(join: Join) -> None:
     address(f"tcp:{join.address}:0")
     if not _ZONE.fullmatch(join.address) or not _ZONE.fullmatch(join.zone):
         raise Refused("BadRequest", "the address and the name of a host have 1 to 64 letters, digits and signs")
-    if not 0 < join.disks <= DISKS_MAX:
+    if not 0 < join.disks <= DISKS_MAX or len(join.disk_ids) > join.disks:
         raise Refused("BadRequest", f"a host joins with 1 to {DISKS_MAX} disks")
     if len(join.ports) != (ports := PORTS + join.disks - 1) or not all(0 < port <= 65535 for port in join.ports):
         raise Refused("BadRequest", f"this host must offer {ports} ports, from 1 to 65535")

@@ -2,6 +2,7 @@
 
 Steps, each of which can be repeated:
 
+0. If the cluster was recovered from the one that this host belonged to, stop that one and set its files aside.
 1. Get the certificates, keys and configuration from the inviting host, and store them in `joining.json`. The later
    steps do not need the invitation.
 2. Write the files of this host; cluster.toml comes last.
@@ -11,6 +12,7 @@ Steps, each of which can be repeated:
 5. Remove the disks of a lost host, as `trilith disk remove` does. The steward makes new replicas.
 """
 
+import os
 import re
 import socket
 import ssl
@@ -28,12 +30,13 @@ import msgspec
 import trio
 
 from api.admin.hosts.places import MemberPlace, describe_survival, read_members
-from api.cli.disks.add import add_daemon
+from api.cli.disks.add import add_daemon, discard_option
 from api.cli.disks.remove import remove_daemon
 from api.cli.grammar import Renamed
 from api.cli.hosts.exchange import connected
 from api.cli.hosts.invite import follow_members
 from api.cli.hosts.protocol import PORTS, ROLES, Grant, Join, Joined, Token, decode_token
+from api.cli.hosts.returning import check_returning, leave_old_cluster
 from api.cli.local.first_start import disk_option, public_endpoint
 from api.cli.local.up import start_detached
 from api.cli.metadata.member import replace_member
@@ -42,7 +45,8 @@ from api.cli.options import directory_argument
 from api.cli.output import say
 from api.cli.session import operate
 from api.client.endpoint import directory_of
-from chunkd.store.layout import require_empty
+from chunkd.adopt import adopt
+from chunkd.store.layout import read_format, require_empty
 from cluster.config import FILE_NAME, Config, MemberConfig, TcpAddress, load
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
@@ -52,12 +56,13 @@ from cluster.local.create import ensure_private_folder, require_utf8_path
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import status
 from cluster.local.public import PUBLIC_FILES
+from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery, write_restored
 from cluster.local.supervisor import PID_FILE, RUN_NAME
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import host_ports, listen_address, require_reachable_name
 from cluster.process import read_pid
 
-STATE_FILE = "joining.json"
+STATE_FILE = JOINING_FILE
 
 RETRIED_S = 600.0
 """How long a step is retried. Another host may join at the same time, and members move one by one."""
@@ -72,7 +77,8 @@ _ERROR = re.compile(r"^trilith: (\w+): (.*)", re.MULTILINE | re.DOTALL)
 
 
 class State(msgspec.Struct, frozen=True):
-    """An unfinished join. `keys`: private and public keys (PEM) by role. `disks`: the folders that were given."""
+    """An unfinished join. `keys`: private and public keys (PEM) by role. `disks`: the folders that were given.
+    `disk_ids`: the ids of those that return with their chunks."""
 
     keys: dict[str, tuple[str, str]]
     address: str = ""
@@ -80,6 +86,7 @@ class State(msgspec.Struct, frozen=True):
     ports: tuple[int, ...] = ()
     grant: Grant | None = None
     disks: tuple[str, ...] = ()
+    disk_ids: dict[str, str] = {}
 
     def __repr__(self) -> str:
         return f"State({self.address!r}, [hidden])"
@@ -96,28 +103,45 @@ class State(msgspec.Struct, frozen=True):
 )
 @disk_option
 @click.option("--zone", cls=Renamed, formerly="--name", help="The failure zone of its disks (default: its address).")
-def join(token: str, directory: str | None, address: str | None, disks: tuple[str, ...], zone: str | None) -> None:
+@discard_option
+def join(
+    token: str,
+    directory: str | None,
+    address: str | None,
+    disks: tuple[str, ...],
+    zone: str | None,
+    discard_newer: bool,
+) -> None:
     """Make this host part of the cluster that printed TOKEN (`trilith host add`), with its files in DIRECTORY
     (default ./data).
+
+    After a recovery, and in place of a lost host, --disk also takes the old disks with their data.
 
     If it was interrupted, run it again. With - as TOKEN it is read from standard input: other users of this host can
     see command lines.
     """
     known = decode_token(sys.stdin.readline().strip() if token == _STDIN else token)
-    if not join_cluster(known, directory_of(directory), address, zone, disks):
+    if not join_cluster(known, directory_of(directory), address, zone, disks, discard_newer=discard_newer):
         sys.exit(CommandExit.INCOMPLETE)
 
 
-def join_cluster(token: Token, folder: Path, listen: str | None, zone: str | None, disks: tuple[str, ...] = ()) -> bool:
+def join_cluster(
+    token: Token,
+    folder: Path,
+    listen: str | None,
+    zone: str | None,
+    disks: tuple[str, ...] = (),
+    *,
+    discard_newer: bool = False,
+) -> bool:
     """Join the cluster as `trilith join` does, or resume an interrupted join. Returns whether all processes run."""
     folder = folder.resolve()
     require_utf8_path(folder)
+    refuse_unfinished_recovery(folder)
     state = _read_state(folder)
-    if state.grant is None:
-        for disk in disks:
-            require_empty(Path(disk))
-        state = _ask(token, folder, msgspec.structs.replace(state, disks=disks), listen, zone)
-    elif disks and disks != state.disks:
+    if state is None or state.grant is None:
+        state = _ask(token, folder, _prepare(token, folder, state, disks, discard_newer=discard_newer), listen, zone)
+    elif not {*map(os.path.realpath, disks)} <= {*map(os.path.realpath, state.disks)}:
         raise Refused("ShapeFixed", "this host began to join with other disks; leave out --disk to continue with those")
     assert state.grant is not None
     _write_files(folder, state, state.grant)
@@ -156,29 +180,44 @@ def _failed_services(config: Config) -> dict[str, str]:
     return {}
 
 
-def _read_state(folder: Path) -> State:
-    """Read the state of an interrupted join, or create and store a new state with new keys. Raises Refused
-    (ClusterExists, FolderNotEmpty), Corrupt (BadState)."""
-    file = folder / STATE_FILE
-    if file.exists():
-        try:
-            return msgspec.json.decode(file.read_bytes(), type=State)
-        except UNDECODABLE as error:
-            raise Corrupt("BadState", f"{file} cannot be read: {error}; empty the folder, and join again") from error
-    if (folder / FILE_NAME).exists():
-        raise Refused("ClusterExists", f"{folder} has a cluster already; `trilith up {folder}` starts its processes")
-    if found := [name for name in _WRITTEN if (folder / name).exists()]:
+def _read_state(folder: Path) -> State | None:
+    """The state of an interrupted join. Raises Corrupt (BadState)."""
+    try:
+        return msgspec.json.decode((file := folder / STATE_FILE).read_bytes(), type=State)
+    except FileNotFoundError:
+        return None
+    except UNDECODABLE as error:
+        raise Corrupt("BadState", f"{file} cannot be read: {error}; empty the folder, and join again") from error
+
+
+def _prepare(token: Token, folder: Path, state: State | None, disks: tuple[str, ...], *, discard_newer: bool) -> State:
+    """Check the folder and the disks, and store a state with keys. Raises Refused (FolderNotEmpty, DiskNotEmpty), and
+    as `check_returning`."""
+    disks = tuple(dict.fromkeys((*(state.disk_ids if state else ()), *disks)))
+    used = [disk for disk in disks if Path(disk, "format").exists()]
+    new = [disk for disk in disks if disk not in used]
+    for disk in new:
+        require_empty(Path(disk))
+    old = check_returning(token, folder, used, discard_newer=discard_newer)
+    if old is None and (found := [name for name in _WRITTEN if (folder / name).exists()]):
         raise Refused("FolderNotEmpty", f"{folder} has {', '.join(found)} of something else; name another folder")
     ensure_private_folder(folder)
-    keys = {role: make_key() for role in ROLES}
-    return _store(
-        folder, State({role: (private.decode(), public.decode()) for role, (private, public) in keys.items()})
+    pairs = {role: make_key() for role in ROLES}
+    keys = (
+        state.keys
+        if state
+        else {role: (private.decode(), public.decode()) for role, (private, public) in pairs.items()}
     )
+    disk_ids = {str(path): one.disk_id for path, one in old.disks.items()} if old else {}
+    state = _store(folder, State(keys, disks=(*disk_ids, *new), disk_ids=disk_ids))
+    if old is not None:
+        leave_old_cluster(old)
+    return state
 
 
 def is_admitted(folder: Path) -> bool:
     """Whether an interrupted join has stored its grant, so that it can continue without the invitation."""
-    return (folder / STATE_FILE).exists() and _read_state(folder).grant is not None
+    return (state := _read_state(folder)) is not None and state.grant is not None
 
 
 def _store(folder: Path, state: State) -> State:
@@ -191,6 +230,7 @@ def _ask(token: Token, folder: Path, state: State, listen: str | None, zone: str
     """Request a grant from the inviting host, and store it. Raises the errors of `connected` and
     `Connection.request`."""
     public = {role: key for role, (_, key) in state.keys.items()}
+    disk_ids = tuple(state.disk_ids.get(disk, "") for disk in state.disks)
 
     async def ask() -> State:
         async with connected(token) as connection:
@@ -200,10 +240,12 @@ def _ask(token: Token, folder: Path, state: State, listen: str | None, zone: str
             disks = max(1, len(state.disks))
             ports = tuple(host_ports(address, PORTS + disks - 1))
             with listening(address, ports):  # the inviting host checks that it reaches these ports
-                grant = await connection.request(Join(address, zone or address, ports, public, disks))
+                grant = await connection.request(Join(address, zone or address, ports, public, disks, disk_ids))
         if not isinstance(grant, Grant):
             raise Refused("BadResponse", "the inviting host sent something else; install the same version on both")
-        return State(state.keys, address, zone or address, ports, grant, state.disks)
+        old = filter(None, map(grant.restored.find, disk_ids) if grant.restored else ())
+        usual = next((disk.zone for disk in old), address)  # new disks join the zone of those that return
+        return State(state.keys, address, zone or usual, ports, grant, state.disks, state.disk_ids)
 
     return _store(folder, trio.run(ask))
 
@@ -239,6 +281,8 @@ def _write_files(folder: Path, state: State, grant: Grant) -> None:
         (folder / "cluster.key", grant.cluster_key, 0o600),
         (folder / FILE_NAME, grant.config, 0o644),
     ]
+    if grant.restored is not None:
+        write_restored(folder, grant.restored)
     for file, content, mode in files:
         if not file.exists():
             write_file(file, content.encode(), mode)
@@ -248,10 +292,13 @@ def _start(folder: Path, state: State, grant: Grant) -> None:
     """Start the processes of this host, and add its disks."""
     say("starting the processes of this host")
     _retried(partial(_start_supervisor, folder))
+    cluster_id = load(folder / FILE_NAME).cluster_id
     names, ports = (grant.chunkd, *grant.further_chunkds), (state.ports[0], *state.ports[PORTS:])
     for name, port, disk in zip(names, ports, state.disks or [None], strict=True):
         say(f"adding its disk, {name}")
-        add = partial(add_daemon, directory=disk)
+        if disk in state.disk_ids and read_format(Path(disk)).cluster_id != cluster_id:
+            adopt(Path(disk), cluster_id)
+        add = partial(add_daemon, directory=disk, is_admitted=True)
         _retried(partial(_run, add, folder, name, str(TcpAddress(state.address, port)), state.zone))
 
 

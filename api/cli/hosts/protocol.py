@@ -15,6 +15,7 @@ import hmac
 import msgspec
 
 from cluster.errors import UNDECODABLE, Refused, WireError
+from cluster.local.restored import Restored
 from cluster.ports import HOST_PORTS
 
 PREFIX = "trilith1."
@@ -57,7 +58,8 @@ class Join(msgspec.Struct, frozen=True, tag="join"):
     """A host's request to join.
 
     `address` is where the other nodes reach the host. `ports` has free ports for so many `disks`, on which the host
-    listens during the request. `keys` has a public key (PEM) for each of `ROLES`.
+    listens during the request. `keys` has a public key (PEM) for each of `ROLES`. `disk_ids` has the id of each
+    disk that returns with its chunks, and an empty text for each new one.
     """
 
     address: str
@@ -65,6 +67,7 @@ class Join(msgspec.Struct, frozen=True, tag="join"):
     ports: tuple[int, ...]
     keys: dict[str, str]
     disks: int = 1
+    disk_ids: tuple[str, ...] = ()
 
 
 class Joined(msgspec.Struct, frozen=True, tag="joined"):
@@ -73,7 +76,18 @@ class Joined(msgspec.Struct, frozen=True, tag="joined"):
     address: str
 
 
-type Request = Join | Joined
+class GetOrigin(msgspec.Struct, frozen=True, tag="get_origin"):
+    """Precedes `Join` if the host has disks or files of a cluster."""
+
+
+type Request = Join | Joined | GetOrigin
+
+
+class ClusterOrigin(msgspec.Struct, frozen=True, tag="origin"):
+    """The id of the cluster, and what it was `restored` from."""
+
+    cluster_id: str
+    restored: Restored | None
 
 
 class Grant(msgspec.Struct, frozen=True, tag="grant"):
@@ -95,6 +109,7 @@ class Grant(msgspec.Struct, frozen=True, tag="grant"):
     further_chunkds: tuple[str, ...] = ()
     new_member: str = ""
     tls_files: dict[str, bytes] = {}
+    restored: Restored | None = None
 
     def __repr__(self) -> str:
         return f"Grant({self.chunkd!r}, [hidden])"
@@ -110,7 +125,7 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
     error: WireError
 
 
-type Response = Grant | Noted | Failure
+type Response = Grant | ClusterOrigin | Noted | Failure
 
 
 def encode_token(token: Token) -> str:

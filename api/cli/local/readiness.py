@@ -60,6 +60,9 @@ def missing(facts: Facts, own: Collection[str], failed: Mapping[str, str]) -> Mi
     if facts["leader"] is None:
         down = ", ".join(member["name"] for member in facts["members"] if not member["up"])
         cluster = "no quorum: " + (f"no response from {down}" if down else "the members have elected no leader")
+        for one in facts.get("findings", ()):
+            if (one["subject"], one["severity"]) == ("members", "advice") and one["command"]:
+                cluster += f"\n  {one['text']}: `{one['command']}`"
     elif facts["state"] == "unavailable":
         cluster = facts["reasons"][0]
     else:

@@ -39,6 +39,7 @@ from cluster.local.create import STEWARD_NAME, Shape, create
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, read_endpoints
 from cluster.local.hints import program
 from cluster.local.hosts import local_nodes_only, own_host
+from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, Supervisor, locked
 from cluster.local.systemd import unit
 from cluster.log import configure, redirect
@@ -69,6 +70,7 @@ def init(directory: str | None, **shape: Any) -> None:
 def create_cluster(folder: Path, shape: dict[str, Any]) -> None:
     """Create a cluster. `shape` has the given options of `trilith init`."""
     with locked(folder / RUN_NAME):
+        refuse_unfinished_recovery(folder)
         made = create(folder, new_shape(shape))
     click.echo(f"made cluster {made.cluster_id} in {made.base}")
     if own_host(made):
@@ -149,15 +151,7 @@ def up(directory: str | None, detach: bool, **shape: Any) -> None:
     if shape["chunkds"] is not None:
         _refuse_if_running(folder)
     if detach:
-        try:
-            start_detached(folder, shape)
-        except subprocess.CalledProcessError as exited:
-            say(exited.output)
-            sys.exit(max(exited.returncode, CommandExit.REFUSED))
-        endpoints = read_endpoints(folder, needs_api=False)
-        _print_outcome(folder, endpoints)
-        _say_advice(load(folder / FILE_NAME))
-        sys.exit(readiness.exit_code(endpoints.missing))
+        sys.exit(start_and_report(folder, shape))
     with locked(folder / RUN_NAME), _supervisor_log(folder):
         whole = _config(folder, shape)
         config = local_nodes_only(whole)
@@ -229,6 +223,7 @@ def _config(folder: Path, shape: dict[str, Any]) -> Config:
 
     Ports and listen addresses may differ at each start, and chunk daemons may be added. The rest of the shape is fixed.
     """
+    refuse_unfinished_recovery(folder)
     if not (folder / FILE_NAME).exists():
         return create(folder, new_shape(shape))
     config = _with_chunkds(load(folder / FILE_NAME), shape["chunkds"])
@@ -301,6 +296,19 @@ def _listen(configured: str, host: str | None, port: int | None) -> str:
 def supervisor_command(folder: Path, shape: dict[str, Any]) -> list[str]:
     """The command line that runs `trilith up` with these options in the foreground."""
     return [sys.executable, "-P", "-m", "api.cli.main", "up", *_options(shape), "--", str(folder)]
+
+
+def start_and_report(folder: Path, shape: dict[str, Any]) -> int:
+    """Start this host in the background, and print the outcome. Returns the exit code. Exits if the supervisor does."""
+    try:
+        start_detached(folder, shape)
+    except subprocess.CalledProcessError as exited:
+        say(exited.output)
+        sys.exit(max(exited.returncode, CommandExit.REFUSED))
+    endpoints = read_endpoints(folder, needs_api=False)
+    _print_outcome(folder, endpoints)
+    _say_advice(load(folder / FILE_NAME))
+    return readiness.exit_code(endpoints.missing)
 
 
 def start_detached(folder: Path, shape: dict[str, Any]) -> None:

@@ -18,13 +18,12 @@ from api.cli.options import dir_option, directory_argument, json_option, shape_o
 from api.cli.output import print_json
 from api.client.endpoint import directory_of
 from api.client.progress import shown
-from chunkd.adopt import adopt as adopt_disk
+from api.recovery.steps import adopt_disk
 from chunkd.adopt import look
-from cluster import identity
-from cluster.config import FILE_NAME, Config, Identity, TcpAddress, address, load, role_of
+from cluster.config import FILE_NAME, Config, Identity, load
 from cluster.errors import Refused
-from cluster.local.create import Origin, create, require_utf8_path, socket_folder
-from cluster.local.restored import Restored, Snapshot, place_disk, read_restored, write_disk
+from cluster.local.create import Origin, create, require_utf8_path
+from cluster.local.restored import Restored, Snapshot, read_restored
 from cluster.local.setup import unpack_setup
 from cluster.local.supervisor import RUN_NAME, locked
 from metaraft.backup.backup_file import read_setup
@@ -143,7 +142,6 @@ def adopt(folder: Path, directory: str | None, name: str | None, owner: str | No
         config = load(base / FILE_NAME)
         found = look(folder)
         restored = read_restored(Path(config.base))
-        disk = restored.disk(found.disk_id, config)
         owners = (owner or restored.snapshot.cluster_id, config.cluster_id)
         if found.cluster_id not in owners and restored.find(found.disk_id) is None:
             raise Refused("UnknownDisk", f"the restored metadata knows neither the disk in {folder} nor its cluster")
@@ -153,12 +151,7 @@ def adopt(folder: Path, directory: str | None, name: str | None, owner: str | No
                 f"the disk in {folder} is cluster {found.cluster_id}'s, not {owners[0]}'s; if that cluster is to lose "
                 f"it: --from {found.cluster_id}",
             )
-        sockets = socket_folder(Path(config.base), config.cluster_id)
-        node = place_disk(config, disk, folder, name, sockets)
-        if isinstance(address(node.listen, config.base), TcpAddress):
-            identity.make_node_certificate(config.path(config.identity.tls), node.name, role_of(node))
-        done = adopt_disk(folder, config.cluster_id)
-        write_disk(config.base, node)
+        node, done = adopt_disk(config, folder, name)
     if as_json:
         print_json({"name": node.name, "directory": node.directory, **msgspec.structs.asdict(done)})
         return

@@ -7,6 +7,7 @@ import msgspec
 
 from api.cli.output import meter, say
 from api.client.progress import Meter, shown
+from api.data.space import host_of_disk
 from api.kms.material import opens, sealed_with
 from cluster.errors import Corrupt, Refused
 from cluster.identity import read_cluster_keys
@@ -53,7 +54,7 @@ def verify_backup(file: Path, cluster_key_file: Path | None, bar: Meter | None =
         progress.start(f"verifying {file.name}", read_manifest(file).size)
         manifest, contents = verify(file, progress.add)
     disks = tuple(
-        OldDisk(disk.disk_id.hex(), disk.node, disk.zone, disk.weight, disk.state)
+        OldDisk(disk.disk_id.hex(), disk.node, disk.zone, disk.weight, disk.state, host_of_disk(disk))
         for disk in sorted(contents.disks, key=lambda disk: disk.node)
     )
     keys = [Key(key.access_key, key.user, _opens(sealer, key) if sealer else None) for key in contents.access_keys]

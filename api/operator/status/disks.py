@@ -2,7 +2,7 @@
 
 from api.data.layout import name_order
 from api.data.nodes import Nodes, NodeState
-from api.data.space import disks_in_use, host_of_disk, is_absent
+from api.data.space import awaited_disks, disks_in_use, host_of_disk, is_absent
 from api.http.counters import Row
 from api.operator.schema import ChunkdFacts, Severity
 from api.operator.status.hosts import nodes_of_down_hosts, tcp_host
@@ -51,7 +51,14 @@ def read(survey: Survey, report: Report) -> None:
     of_classes = {disk.disk_id.hex() for disk in (() if space is None else space.disks) if disk.pool}
     if lack := too_few_disks([one for one in disks if one.disk_id not in of_classes], space, survey.config.copies):
         report.add(*lack)
-    covered = nodes_of_down_hosts(facts)
+    awaited = sorted((one.node for one in awaited_disks(space, survey.config)), key=name_order) if space else []
+    for name in awaited:
+        text = (
+            f"{name} is missing since the restore. Bring it back by `trilith disk add FOLDER`, or with its host by "
+            "`trilith host add`. If it is lost, remove it"
+        )
+        report.add("degraded", text, "disk", "remove", name)
+    covered = nodes_of_down_hosts(facts).union(awaited)
     for disk in disks:
         if disk.state != "ok" and disk.name not in covered:
             elsewhere = "; its replicas are made on other disks" if disk.absent else ""

@@ -46,6 +46,8 @@ def read(survey: Survey, report: Report) -> None:
     leaders = [one for one in facts.members if one.name == facts.leader]
     if survey.space is None:
         report.add("unavailable", "no leader has a majority of the members")
+        if 2 * sum(one.up for one in facts.members) <= len(facts.members):
+            report.add("advice", "first start the other members; only if most are lost for good, recover", "recover")
     elif any(one.refusal for one in leaders):
         report.add("unavailable", "the leader refuses changes that need space")
     differing = {slot for one in survey.members for slot in one.differing}

@@ -50,5 +50,5 @@ def _report_faults(member: MemberFacts, mirror: MirrorStatus, report: Report) ->
     for folder in mirror.ahead:
         add(
             f"the folder of {name} was set back, and the mirror {folder} has later changes: to get them, stop the "
-            "cluster and run `trilith recover`; otherwise delete that mirror"
+            f"cluster and run `trilith recover DIRECTORY --from {folder}`; otherwise delete that mirror"
         )

@@ -10,9 +10,9 @@ from tests.api.cli.listed import listed_commands, listed_options
 
 MEANINGS = """
 --access-key          | an access key of a user                         | key policy user
---address             | where other hosts reach this host               | backup host init join up
+--address             | where other hosts reach this host               | backup host init join recover up
 --admin-listen        | the address that the operator port binds        | autojoin backup edge init up
---admin-port          | the number of the operator port                 | backup edge init up
+--admin-port          | the number of the operator port                 | backup edge init recover up
 --all                 | all, not only the usual part                    | settings status target
 --apis                | the number of API processes                     | backup init up
 --bucket              | the bucket that it is limited to                | group key policy target user
@@ -21,18 +21,22 @@ MEANINGS = """
 --certificate         | the client certificate for a target             | notification target
 --chunkds             | the number of disks in the cluster's folder     | backup init up
 --class               | the storage class of new objects                | cp put
+--cluster-key-file    | the cluster key of the old cluster              | backup recover
 --coded               | erasure coding                                  | bucket class
 --copies              | the number of replicas                          | bucket class
+--credentials-file    | the root key of the old cluster                 | backup recover
 --customer-key        | the client's own key of an object               | cat cp get put stat
 --days                | how long it lasts                               | lock thaw
 --delete              | delete what the source lacks                    | sync website
 --description         | what a key is for                               | key user
 --dir                 | the folder of the cluster on this host          | *
---disk                | the folder of a disk                            | autojoin backup init join up
+--discard-newer       | drop changes that a recovery lacks              | disk join
+--disk                | the folder of a disk                            | autojoin backup init join recover up
 --encrypt             | encrypt new objects                             | bucket cp put
 --endpoint            | the URL to which the command sends requests     | *
 --expires             | how long a key, link or token is valid          | host key share user
---force               | do what is otherwise refused | backup bucket disk host policy process resume target
+--force               | do what is otherwise refused | backup bucket disk host policy process recover resume target
+--from                | where the data comes from                       | backup recover
 --insecure-listen     | allow plain HTTP beyond loopback                | autojoin backup edge init up
 --jobs                | the number of transfers at a time               | import put
 --json                | print JSON                                      | *
@@ -40,13 +44,14 @@ MEANINGS = """
 --key                 | a key of `trilith kms`                          | bucket cp put
 --login               | the name for signing in at a target             | notification target
 --lose-chunks         | accept the loss of data                         | backup disk host
---member-dir          | a folder for members                            | backup init up
+--lose-encrypted      | accept the loss of encrypted objects            | backup recover
+--member-dir          | a folder for members                            | backup init recover up
 --members             | the number of members                           | backup host init up
 --name                | the name of what the command is about           | backup disk policy
 --no-wait             | end without waiting                             | bucket kms mv watch
 --password-file       | the secret for signing in at a target           | notification target
---plan                | print what would happen, and change nothing     | bucket disk host import mv resume
---port                | the number of the object port                   | backup edge init up
+--plan                | print what would happen, and change nothing     | bucket disk host import mv recover resume
+--port                | the number of the object port                   | backup edge init recover up
 --prefix              | only keys that begin with this                  | bucket lifecycle notification replication
 --public-url          | where clients reach the cluster                 | autojoin backup host init up
 --quota               | the most bytes                                  | bucket user

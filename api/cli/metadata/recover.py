@@ -1,0 +1,280 @@
+"""`trilith recover`: makes a working cluster from whatever is left (docs/recovery.md)."""
+
+import dataclasses
+import os
+import shlex
+import shutil
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, redirect_stdout
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+
+from api.backup.opening import canonical, is_destination, open_destination
+from api.cli.local.first_start import absolute_folders
+from api.cli.local.up import start_and_report, stop_cluster
+from api.cli.metadata.recovery_report import Findings, next_steps, print_findings
+from api.cli.metadata.verified import check_named_keys, verify_backup
+from api.cli.options import directory_argument, json_option, plan_option, yes_option
+from api.cli.output import confirm, say
+from api.client.endpoint import directory_of
+from api.recovery import steps
+from api.recovery.census import take_census
+from api.recovery.plan import choose_setup, choose_sources, key_file, member_dirs, old_shape, refuse_quorum
+from api.recovery.quorum import find_voters
+from api.recovery.remains import Remains, find_disks, find_sources, free_aside, require_unused
+from cluster.config import FILE_NAME, load
+from cluster.disk import lock_folder
+from cluster.errors import Refused, Unavailable
+from cluster.exit_codes import CommandExit
+from cluster.identity import read_cluster_keys, read_credentials, write_cluster_keys
+from cluster.local import hints
+from cluster.local.create import Shape, require_utf8_path
+from cluster.local.hosts import is_this_host
+from cluster.local.restored import MADE_FILE, PLAN_FILE, RECOVERING, Restored, Snapshot
+from cluster.local.supervisor import PID_FILE, RUN_NAME, locked
+from cluster.ports import require_reachable_name
+from cluster.process import read_pid
+from metaraft.recovery.rebuild import rebuild
+from metaraft.recovery.sources import Source, examine
+
+_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+_PORT = click.IntRange(0, 65535)
+
+
+@dataclasses.dataclass(frozen=True)
+class _Options:
+    disks: tuple[str, ...]
+    member_dir: tuple[str, ...]
+    backup: str | None
+    cluster_key_file: Path | None
+    credentials_file: Path | None
+    lose_encrypted: bool
+    owner: str | None
+    address: str | None
+    port: int | None
+    admin_port: int | None
+    force: bool
+    plan: bool
+    yes: bool
+    as_json: bool
+
+
+@click.command()
+@directory_argument(required=True)
+@click.option(
+    "--disk",
+    "disks",
+    multiple=True,
+    metavar="FOLDER",
+    callback=absolute_folders,
+    help="A disk of the old cluster, unless DIRECTORY knows it; once for each.",
+)
+@click.option(
+    "--member-dir",
+    multiple=True,
+    metavar="FOLDER",
+    callback=absolute_folders,
+    help="A folder for metadata members, which may have old ones; once for each drive.",
+)
+@click.option("--backup", metavar="DEST", help="A backup file or a full backup, for what this host lacks.")
+@click.option("--cluster-key-file", type=_FILE, help="The old cluster.key, unless DIRECTORY has it.")
+@click.option("--credentials-file", type=_FILE, help="The old credentials.json, if the cluster key is lost.")
+@click.option("--lose-encrypted", is_flag=True, help="Go on although encrypted objects will be unreadable.")
+@click.option(
+    "--from", "owner", metavar="SOURCE", help="Use the metadata with this cluster id or path, and not the newest."
+)
+@click.option("--address", help="Where other hosts reach this one (default: as before).")
+@click.option("--port", type=_PORT, help="S3 and native objects (default: as before).")
+@click.option("--admin-port", type=_PORT, help="Operator API (default: as before).")
+@click.option("--force", is_flag=True, help="Go on although a majority of the members looks intact.")
+@plan_option
+@yes_option
+@json_option
+def recover(directory: str, **given: Any) -> None:
+    """Make a working cluster in DIRECTORY from what is left of a lost one, and start it.
+
+    It takes the newest metadata among the members, the mirrors on the disks and a backup. It first shows what comes
+    back, and asks. The old files are kept. If it was interrupted, run it again.
+
+    \b
+    Exit codes: 0 all disks and objects are back; 8 some are missing.
+    """
+    options, folder = _Options(**given), directory_of(directory).resolve()
+    for path in (folder, *options.disks, *options.member_dir):
+        require_utf8_path(Path(path))
+    if options.address is not None:
+        require_reachable_name(options.address)
+        if not is_this_host(options.address):
+            raise Refused("BadAddress", f"{options.address} is not an address of this host")
+    with _work_folder(folder):
+        if (plan := steps.stored_plan(folder)) is not None:
+            _continue(folder, plan, options)
+        else:
+            plan = _made_before(folder, options) or _begin(folder, options)
+        code = 0
+        if not options.plan:
+            with redirect_stdout(sys.stderr if options.as_json else sys.stdout):
+                code = _start(folder, plan, options)
+    sys.exit(code or (CommandExit.OK if plan.is_whole else CommandExit.INCOMPLETE))
+
+
+@contextmanager
+def _work_folder(folder: Path) -> Iterator[None]:
+    """Lock out other recoveries. The work folder stays only if it has a plan. Raises Refused (RecoveryUnderWay)."""
+    work, existed = folder / RECOVERING, folder.exists()
+    work.mkdir(mode=0o700, parents=True, exist_ok=True)
+    try:
+        lock = lock_folder(work)
+    except BlockingIOError:
+        raise Refused("RecoveryUnderWay", f"another `trilith recover` runs in {folder}") from None
+    try:
+        yield
+    finally:
+        if not any((work / name).exists() for name in (PLAN_FILE, MADE_FILE)):
+            shutil.rmtree(work)
+        if not existed and not any(folder.iterdir()):
+            folder.rmdir()
+        os.close(lock)
+
+
+def _continue(folder: Path, plan: steps.Recovery, options: _Options) -> None:
+    if options.plan or not {*map(os.path.realpath, options.disks)} <= {*plan.disks, *plan.unused_disks}:
+        advice = f"{hints.recover(str(folder))} completes it, and `trilith disk add` adds further disks then"
+        raise Refused("RecoveryUnderWay", f"a recovery in {folder} was interrupted; {advice}")
+    say("continuing the interrupted recovery")
+    with locked(folder / RUN_NAME):
+        steps.carry_out(folder, plan)
+
+
+def _made_before(folder: Path, options: _Options) -> steps.Recovery | None:
+    """The plan of a recovery that lacks only its start, unless that cluster was lost in its turn."""
+    plan = steps.stored_plan(folder, MADE_FILE)
+    if plan is None or options.plan or options.force or options.owner not in (None, plan.facts.snapshot.cluster_id):
+        return None
+    found = find_disks(folder, ())
+    found.sources = find_sources(found)
+    voters = found.config and find_voters(found, found.config)
+    return plan if voters and len(voters.running | voters.intact) >= voters.needed else None
+
+
+def _begin(folder: Path, options: _Options) -> steps.Recovery:
+    """Show what comes back. Unless only the plan is wanted, ask, and create the cluster."""
+    steps.clear_work(folder)
+    found = find_disks(folder, map(Path, options.disks))
+    if not found.disks and found.config is None and options.backup and is_destination(options.backup):
+        command = f"{hints.program()} backup restore {shlex.join((canonical(options.backup), str(folder)))}"
+        raise Refused(
+            "NoDisk", f"give the old disks by --disk. If none is left, run `{command}`, with new disks by --disk"
+        )
+    if found.config is not None:  # before the database of a cluster that works is read
+        refuse_quorum(find_voters(found, found.config), found, "", force=True)
+    key, root = (
+        key_file(found, options.cluster_key_file, "cluster_key"),
+        key_file(found, options.credentials_file, "credentials"),
+    )
+    for read, file in ((read_cluster_keys, key), (read_credentials, root)):
+        if file is not None:
+            read(file)
+    findings = _examine(found, options, key, has_root=root is not None)
+    print_findings(findings, as_json=options.as_json)
+    check_named_keys(findings.state, key, may_lose=options.lose_encrypted or options.plan)
+    snapshot = msgspec.convert(findings.state.snapshot, Snapshot, from_attributes=True)
+    plan = steps.Recovery(
+        facts=Restored(snapshot, findings.state.disks),
+        shape=findings.shape,
+        disks=tuple(map(str, findings.disks.values())),
+        unused_disks=tuple(str(one) for one in found.disks if one not in findings.disks.values()),
+        members=tuple(map(str, found.members)),
+        aside=str(free_aside(folder)),
+        advice=tuple(next_steps(findings)),
+        is_whole=not findings.missing_disks
+        and not findings.census.unreadable
+        and all(one.opens for one in findings.state.named_keys),
+    )
+    if options.plan:
+        return plan
+    if not options.yes:
+        confirm("nothing was changed; --yes goes on without this question")
+    _stop_old(findings)
+    with locked(folder / RUN_NAME):
+        require_unused(found.members, found.disks)
+        steps.begin(folder, plan, findings.key_file, root)
+        steps.carry_out(folder, plan)
+    return plan
+
+
+def _examine(found: Remains, options: _Options, given_key: Path | None, *, has_root: bool) -> Findings:
+    work = found.folder / RECOVERING
+    with _opened_backup(options.backup, work, given_key) as (backups, chunk_ids, key):
+        say("looking for the metadata")
+        found.sources = find_sources(found, [*map(Path, options.member_dir)], backups)
+        sources = choose_sources(found, options.owner)
+        packed, setup = choose_setup(found, sources[0].cluster_id)
+        voters = setup and find_voters(found, setup.config)
+        if setup and voters:
+            refuse_quorum(voters, found, setup.host, force=options.force or options.owner is not None)
+        say("rebuilding the newest state")
+        rebuild(sources, packed, file := work / steps.METADATA_FILE)
+        state = verify_backup(file, key)
+        removed = {disk.disk_id for disk in state.disks if disk.state == "removed"}
+        disks = {one.disk_id: path for path, one in found.disks.items() if one.disk_id not in removed}
+        say("comparing it with the disks")
+        census = take_census(file, disks, chunk_ids, work / "census")
+    shape = _with_ports(old_shape(setup, voters, state.snapshot.level, options.address), options)
+    shape = dataclasses.replace(shape, member_dir=member_dirs(found, options.member_dir))
+    secrets = setup and setup.secrets(key)
+    return Findings(found, state, disks, census, setup, secrets, voters, shape, key, has_root, options.backup)
+
+
+def _with_ports(shape: Shape, options: _Options) -> Shape:
+    ports: dict[str, Any] = {"port": options.port, "admin_port": options.admin_port}
+    return dataclasses.replace(shape, **{name: port for name, port in ports.items() if port is not None})
+
+
+@contextmanager
+def _opened_backup(
+    text: str | None, work: Path, key: Path | None
+) -> Iterator[tuple[list[Path], Iterable[bytes], Path | None]]:
+    """The file with the metadata of a backup, the ids of its chunks, and a file with the cluster keys. A full backup
+    knows the former keys that it needs."""
+    if text is None:
+        yield [], (), key
+    elif is_destination(text):
+        with open_destination(text, work, key_file=key) as destination:
+            run = destination.choose(None)
+            destination.fetch_metadata(run, work / "backup")
+            if (keys := destination.keys_of(run)) is not None:
+                write_cluster_keys(key := work / "backup.key", keys)
+            yield [work / "backup"], destination.chunk_ids(run), key
+    else:
+        yield [Path(text).resolve(strict=True)], (), key
+
+
+def _stop_old(findings: Findings) -> None:
+    """End this host's old processes. Raises Refused (HasQuorum) or Unavailable (ChangedElsewhere) if other hosts have
+    returned while the operator was reading."""
+    found, setup = findings.found, findings.setup
+    if setup is not None:
+        refuse_quorum(find_voters(found, setup.config), found, setup.host, force=True)
+    if read_pid(found.folder / RUN_NAME / PID_FILE) is not None:
+        with redirect_stdout(sys.stderr):
+            stop_cluster(found.folder)
+    for one in found.sources:
+        if one.kind == "member" and examine(Source("member", one.path)).changes_after(one.end)[0]:
+            raise Unavailable("ChangedElsewhere", f"{one.path} has got further changes meanwhile; run this again")
+
+
+def _start(folder: Path, plan: steps.Recovery, options: _Options) -> int:
+    code = 0
+    click.echo(f"made cluster {load(folder / FILE_NAME).cluster_id} in {folder}")
+    if os.path.exists(plan.aside):
+        click.echo(f"the old configuration and keys are in {plan.aside}")
+    if read_pid(folder / RUN_NAME / PID_FILE) is None:
+        code = start_and_report(folder, {"port": options.port, "admin_port": options.admin_port})
+    click.echo("\n".join(("Next:", *plan.advice)))
+    (folder / RECOVERING / MADE_FILE).unlink()
+    return code

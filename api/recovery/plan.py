@@ -1,0 +1,138 @@
+"""Decides what a recovery uses, and which processes the new cluster has. Blocking, and changes nothing."""
+
+import os
+import shlex
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Literal
+
+from api.recovery.quorum import Voters
+from api.recovery.remains import Remains
+from cluster.config import ApiConfig, Identity
+from cluster.errors import Corrupt, Refused
+from cluster.identity import speaks_tcp
+from cluster.local.create import Shape, default_apis
+from cluster.local.hints import program
+from cluster.local.hosts import is_this_host
+from cluster.local.setup import Setup
+from cluster.ports import is_loopback, parse_listen
+from metaraft.raft.membership import RESIZE_LEVEL
+from metaraft.recovery.sources import Source
+
+
+def choose_sources(found: Remains, wanted: str | None) -> list[Source]:
+    """The sources with the `wanted` cluster id or path, or else those of the newest cluster. Clusters that were
+    restored from each other share disk ids, and the later one has the higher revisions.
+
+    Raises Refused (NothingFound, OtherCluster), Corrupt (NoMetadata).
+    """
+    usable = [one for one in found.sources if one.start is not None]
+    if not found.sources:
+        raise Refused(
+            "NothingFound",
+            f"{', '.join(map(str, (found.folder, *found.disks)))}: there is no member and no mirror of the metadata. "
+            "Give each disk of this host by --disk, folders with members by --member-dir, and a backup by --backup",
+        )
+    if not usable:
+        reasons = "; ".join(f"{one.path}: {one.damage}" for one in found.sources)
+        raise Corrupt("NoMetadata", f"no source has usable metadata: {reasons}. Try another host, or give --backup")
+    newest = max(
+        (one for one in usable if wanted in (None, one.cluster_id, str(one.path))),
+        key=lambda one: one.revision,
+        default=None,
+    )
+    if newest is None:
+        known = ", ".join(sorted({one.cluster_id for one in usable}))
+        raise Refused(
+            "OtherCluster", f"no source has the cluster id or the path {wanted}; there is metadata of {known}"
+        )
+    chosen = [one for one in found.sources if one.cluster_id == newest.cluster_id]
+    disk_ids = {disk_id for one in chosen for disk_id in one.disk_ids}
+    related = {newest.cluster_id, *(one.cluster_id for one in usable if one.disk_ids & disk_ids)}
+    owners = {one.path: one.cluster_id for one in usable}
+    owners |= {disk: one.cluster_id for disk, one in found.disks.items() if one.disk_id not in disk_ids}
+    for path, cluster_id in owners.items():
+        if cluster_id not in related:
+            raise Refused(
+                "OtherCluster",
+                f"{path} belongs to cluster {cluster_id}, and {newest.path} to cluster {newest.cluster_id}; give only "
+                "the folders and the backup of one cluster",
+            )
+    return [newest] if wanted == str(newest.path) else chosen
+
+
+def choose_setup(found: Remains, cluster_id: str) -> tuple[bytes, Setup | None]:
+    """The newest setup of this host, or else of any host, packed and unpacked."""
+    setups = [*found.setups(cluster_id)]
+    own = (pair for pair in setups if not pair[1].host or is_this_host(pair[1].host))
+    return next(own, setups[0] if setups else (b"", None))
+
+
+def refuse_quorum(voters: Voters, found: Remains, host: str, *, force: bool) -> None:
+    """Raises Refused (HasQuorum) if the old cluster works, or would work after a start. `host` is this host's old
+    address. `force` is for members that look intact and do not start."""
+    folder = shlex.quote(str(found.folder))
+    if len(voters.running) >= voters.needed:
+        advice = f"`{program()} status {folder}` shows what to mend"
+        if found.config is None:
+            disks = shlex.join(word for disk in found.disks for word in ("--disk", str(disk)))
+            others = f"Run `trilith host replace {host}` on another host, and add `{disks}` to the line that it prints"
+            advice = others if host else "Stop it first"
+        names = ", ".join(sorted(voters.running))
+        raise Refused(
+            "HasQuorum", f"the cluster needs no recovery, because a majority of its members runs ({names}). {advice}"
+        )
+    if len(usable := voters.running | voters.intact) >= voters.needed and not force:
+        raise Refused(
+            "HasQuorum",
+            f"a majority of the members looks intact ({', '.join(sorted(usable))}), so nothing has to be lost: "
+            f"start this host with `{program()} up {folder} --detach`. If they do not start, add --force",
+        )
+
+
+def old_shape(setup: Setup | None, voters: Voters | None, level: int, address: str | None) -> Shape:
+    """Processes and ports like those that this host had. `address` replaces its former address.
+
+    If other hosts had members, the new cluster starts with one, and gets the others as hosts join.
+    """
+    if setup is None or voters is None:
+        return Shape(chunkds=0, apis=default_apis(), address=address or "", transport="tcp" if address else "unix")
+    old = setup.config
+    host = address or (setup.host if setup.host and is_this_host(setup.host) else "")
+    apis = [one for one in old.api if one.name in setup.nodes] or [ApiConfig(name="")]
+    members = len(voters.hosts) | 1
+    if len({*voters.hosts.values()}) > 1:
+        members = 1 if level >= RESIZE_LEVEL and host else Shape.members
+
+    def listen(text: str) -> tuple[str, int]:
+        where, port = parse_listen(text)
+        if not is_loopback(where) and not apis[0].insecure_listen:  # opened again once it has its certificate
+            return Shape.listen, port
+        return (where if is_this_host(where) else host or Shape.listen), port
+
+    (objects, port), (admin, admin_port) = listen(apis[0].object_listen), listen(apis[0].operator_listen)
+    return Shape(
+        members=members,
+        chunkds=0,
+        apis=len(apis),
+        transport="tcp" if host or (speaks_tcp(old) and not setup.host) else "unix",
+        listen=objects,
+        port=port,
+        admin_listen=admin,
+        admin_port=admin_port,
+        insecure_listen=apis[0].insecure_listen,
+        address=host,
+    )
+
+
+def member_dirs(found: Remains, given: Iterable[str]) -> tuple[str, ...]:
+    """Where the new members go: into the given folders, or else on the drives that have old members."""
+    mounts = [one for one in found.folder.glob("meta-*") if os.path.ismount(one)]
+    parents = [one.parent for one in found.members if one.parent != found.folder and not os.path.ismount(one)]
+    return tuple(given) or tuple(str(one) for one in dict.fromkeys((*mounts, *parents)) if os.access(one, os.W_OK))
+
+
+def key_file(found: Remains, given: Path | None, name: Literal["cluster_key", "credentials"]) -> Path | None:
+    """The given file, or else the one that the cluster's folder has."""
+    own = found.folder / getattr(found.config.identity if found.config else Identity(), name)
+    return given or (own if own.exists() else None)

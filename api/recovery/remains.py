@@ -1,0 +1,129 @@
+"""Finds what is left of a cluster on this host, and sets its files aside. Blocking."""
+
+import os
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import count
+from pathlib import Path
+
+from api.host_sync.envelope import KEY_FILE
+from api.host_sync.sharing import APPLIED_FILE
+from chunkd.store.layout import FolderFormat, read_format
+from cluster.config import FILE_NAME, Config, Identity, load
+from cluster.disk import lock_folder, sync_directory
+from cluster.errors import Refused
+from cluster.local.restored import RESTORED_FILE
+from cluster.local.setup import Setup, pack_setup, unpack_setup
+from metaraft.journal.segments import SUFFIX
+from metaraft.members.folders import lock_journal, set_aside
+from metaraft.mirror.reader import find_mirrors
+from metaraft.protocol.addresses import MEMBERS_FILE
+from metaraft.recovery.sources import Source, examine
+from metaraft.rows.lmdb import DATA_FILE
+
+_ASIDE = "before-recovery"
+_USUAL = Identity()
+_OWN_FILES = (
+    *(_USUAL.tls, _USUAL.cluster_key, _USUAL.credentials, f"{_USUAL.credentials}.accepted"),
+    *(KEY_FILE, APPLIED_FILE, MEMBERS_FILE, RESTORED_FILE, "*.replacing", FILE_NAME),
+)
+
+
+@dataclass
+class Remains:
+    """`config` is that in `folder`, if it can be read. `unreadable` says why configured disks are missing in
+    `disks`."""
+
+    folder: Path
+    config: Config | None
+    disks: dict[Path, FolderFormat] = field(default_factory=dict)
+    sources: list[Source] = field(default_factory=list)
+    unreadable: list[str] = field(default_factory=list)
+
+    @property
+    def members(self) -> list[Path]:
+        """The folders of the members that were not set aside before."""
+        return [one.path for one in self.sources if one.kind == "member" and "retired-" not in one.path.name]
+
+    def setups(self, cluster_id: str) -> Iterator[tuple[bytes, Setup]]:
+        """The setups of a cluster's hosts, packed and unpacked, the newest first."""
+        newest_first = sorted(self.sources, key=lambda one: one.end, reverse=True)
+        packed = [*([pack_setup(self.config)] if self.config else []), *(one.setup() for one in newest_first)]
+        found = [(one, setup) for one in packed if (setup := unpack_setup(one))]
+        yield from sorted(found, key=lambda pair: pair[1].config.cluster_id != cluster_id)
+
+
+def find_disks(folder: Path, given: Iterable[Path]) -> Remains:
+    """The given disks, and those of a cluster's folder. Raises Refused (NoDisk, BadFormat, SameDisk)."""
+    found = Remains(folder, None, {disk.resolve(): read_format(disk) for disk in given})
+    with suppress(Refused):
+        found.config = load(folder / FILE_NAME)
+    if (config := found.config) is None:
+        others = [file.parent for file in sorted(folder.glob("*/format"))]
+    else:
+        others = [config.path(node.directory) for node in config.chunkd]
+    for disk in others:
+        try:
+            if (format_ := read_format(disk)).disk_id not in {one.disk_id for one in found.disks.values()}:
+                found.disks[disk] = format_
+        except (Refused, OSError) as error:
+            found.unreadable.append(str(error))
+    first: dict[str, Path] = {}
+    for disk, format_ in found.disks.items():
+        if first.setdefault(format_.disk_id, disk) != disk:
+            raise Refused("SameDisk", f"{disk} and {first[format_.disk_id]} are copies of one disk; give one of them")
+    return found
+
+
+def find_sources(found: Remains, member_dirs: Sequence[Path] = (), backups: Iterable[Path] = ()) -> list[Source]:
+    """The members in the cluster's folder, on its disks and in `member_dirs`; the mirrors; and these backups."""
+    config = found.config
+    configured = [] if config is None else [config.path(node.directory) for node in config.member]
+    members, mirrors = [*configured, *member_dirs], []
+    for parent in (found.folder, *found.disks, *member_dirs, *(one.parent for one in configured)):
+        members += [*sorted(parent.glob("meta-*")), *sorted(parent.glob("retired-*"))]
+    for disk in found.disks:
+        try:
+            mirrors += find_mirrors(disk)
+        except OSError as error:
+            found.unreadable.append(str(error))
+    sources = [Source("member", one) for one in dict.fromkeys(map(Path.resolve, members)) if _is_member(one)]
+    sources += [Source("mirror", one.folder, one) for one in mirrors]
+    return [*map(examine, [*sources, *(Source("backup", file) for file in backups)])]
+
+
+def _is_member(folder: Path) -> bool:
+    return any(folder.glob(f"journal/*{SUFFIX}")) or os.path.exists(folder / "store" / DATA_FILE)
+
+
+def free_aside(folder: Path) -> Path:
+    """A new name for the folder of the old files."""
+    return next(path for number in count(1) if not (path := folder / f"{_ASIDE}-{number}").exists())
+
+
+def require_unused(members: Iterable[Path], disks: Iterable[Path]) -> None:
+    """Raises Refused (DiskInUse) if a process uses one of the folders."""
+    for member in members:
+        with suppress(OSError):  # a failed drive
+            if (lock := lock_journal(member)) is None:
+                raise Refused("DiskInUse", f"a member runs in {member}; stop its cluster with `trilith down`")
+            lock.close()
+    for disk in disks:
+        try:
+            os.close(lock_folder(disk))
+        except BlockingIOError:
+            raise Refused("DiskInUse", f"a daemon uses {disk}; stop its cluster with `trilith down`") from None
+
+
+def set_files_aside(folder: Path, aside: Path, members: Iterable[Path]) -> None:
+    """Make room for a new cluster in `folder`, and delete nothing. Members are renamed on their own drives. Can be
+    repeated."""
+    for member in {*members, *(one for one in folder.glob("meta-*") if one.is_dir() and not one.suffix)}:
+        if os.access(member.parent, os.W_OK):
+            set_aside(member)
+    for path in [path for pattern in _OWN_FILES for path in folder.glob(pattern)]:
+        aside.mkdir(mode=0o700, exist_ok=True)
+        path.rename(aside / path.name)
+        sync_directory(aside)
+    sync_directory(folder)

@@ -1,0 +1,201 @@
+"""A source of the metadata: the folder of a member, a mirror, or a backup file. Blocking, and changes nothing.
+
+Each source has a database and the log entries that follow it. Either may be damaged while the other is still of use.
+A member contributes its whole journal, because entries beyond its commit index may have been acknowledged.
+"""
+
+import multiprocessing
+from collections.abc import Callable, Iterator
+from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+import msgspec
+
+from cluster.disk import FULL, Disk
+from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
+from cluster.limits import MIB
+from cluster.process import end_with_parent
+from metaraft.backup.backup_file import read_manifest, read_setup
+from metaraft.journal.segment_reader import SegmentReader
+from metaraft.journal.segments import Owner, read_owner, salvage
+from metaraft.mirror.reader import Mirror
+from metaraft.protocol.commands import chunks, disks, edges, node_keys, steward
+from metaraft.protocol.envelope import Batch, Envelope
+from metaraft.protocol.iam.commands import ReportKeyUse
+from metaraft.protocol.model import DEFAULT_SPACE
+from metaraft.raft.log import Entry
+from metaraft.raft.membership import CHANGE, NO_MEMBERS, Membership, decode_change, is_batch
+from metaraft.rows.lmdb import DATA_FILE, LmdbReader
+from metaraft.rows.lookups import disks_of, state_of
+from metaraft.rows.schema import Space, space_key
+from metaraft.snapshot.install import MARKER_FILE, next_file
+from metaraft.snapshot.snapshot_file import open_snapshot
+from metaraft.state.machine import UnknownMeaning, membership
+from metaraft.storage.inspect import read_stored
+from metaraft.storage.quarantine import refuse_quarantined
+
+_UPKEEP = (
+    chunks.AddHolders,
+    disks.RegisterDisk,
+    edges.ReportEdge,
+    node_keys.SetHostState,
+    node_keys.SetRegistry,
+    node_keys.SetSharedFiles,
+    ReportKeyUse,
+    steward.AcquireLease,
+    steward.Touch,
+)
+"""What an idle cluster commits, beside the commands of its steward."""
+
+_decode_batch = msgspec.msgpack.Decoder(Batch).decode
+_decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
+_decode_space = msgspec.msgpack.Decoder(Space).decode
+
+
+class Position(NamedTuple):
+    """A log entry. Within a cluster, the log that ends at the highest position has all committed entries of the others
+    (Raft, 5.4.1). The highest revision would not do: a deposed leader may have many entries that were never committed.
+    """
+
+    term: int = 0
+    entry: int = 0
+
+
+class _ReadOnly(Disk):
+    """For a drive that has turned read-only."""
+
+    def open(self, path: Path) -> int:
+        return self.open_readonly(path)
+
+
+@dataclass
+class Source:
+    """`examine` fills in all but the first three fields. `start` and `revision` are those of the database, and `start`
+    is None if that is unusable. `end` and `time_ms` are those of the last valid entry."""
+
+    kind: Literal["member", "mirror", "backup"]
+    path: Path
+    mirror: Mirror | None = None
+    owner: Owner | None = None
+    cluster_id: str = ""
+    start: Position | None = None
+    revision: int = 0
+    end: Position = field(default_factory=Position)
+    time_ms: int = 0
+    disk_ids: frozenset[str] = frozenset()
+    members: Membership = field(default_factory=lambda: NO_MEMBERS)
+    damage: str = ""
+
+    @property
+    def database(self) -> Path:
+        if self.kind != "member":
+            return self.mirror.base if self.mirror else self.path
+        is_installing = (self.path / MARKER_FILE).exists() and next_file(self.path).exists()
+        return next_file(self.path) if is_installing else self.path / "store" / DATA_FILE
+
+    def setup(self) -> bytes:
+        """The packed setup of the source's host, or no bytes."""
+        with suppress(TrilithError, OSError):
+            return self.mirror.setup() if self.mirror else read_setup(self.path)
+        return b""
+
+    def entries(self) -> Iterator[Entry]:
+        """The log up to its first damage, which is noted in `damage`. The first entry may lack its data."""
+        try:
+            if self.mirror is not None:
+                base = read_manifest(self.mirror.base)
+                yield Entry(base.index, base.term, b"")
+                yield from self.mirror.entries()
+            elif self.kind == "member":
+                yield from self._journal()
+        except (TrilithError, OSError) as error:
+            self.damage = self.damage or str(error)
+
+    def _journal(self) -> Iterator[Entry]:
+        disk, folder = _ReadOnly(), self.path / "journal"
+        self.owner = read_owner(disk, folder)
+        if self.owner is None:
+            raise Corrupt("JournalRot", f"{folder} has no valid journal")
+        log, segments, damage = salvage(disk, folder, self.owner)
+        with closing(SegmentReader(disk, log, {one.header.sequence: one for one in segments})) as reader:
+            index = log.first_index
+            while index < log.next_index:
+                yield from (entries := reader.read(index, log.next_index, MIB))
+                index += len(entries)
+        if damage is not None:
+            raise damage
+
+    def changes_after(self, position: Position) -> tuple[int, bool]:
+        """How many commands of clients and operators follow a position, and whether the log reaches back to it."""
+        count, first = 0, self.end
+        for entry in self.entries():
+            first = min(first, here := Position(entry.term, entry.index))
+            if here > position and is_batch(entry.data):
+                count += sum(map(_is_change, _decode_batch(entry.data).envelopes))
+        return count, first <= position
+
+
+def examine(source: Source) -> Source:
+    """Find out how far a source reaches. Reads its log, but only a few rows."""
+    if isinstance(found := isolated(_with_database, source), str):
+        source.damage = found
+    else:
+        source = found
+    batch = b""
+    for entry in source.entries():
+        if source.start is None or entry.index > source.start.entry:
+            source.end = Position(entry.term, entry.index)
+            batch = entry.data if is_batch(entry.data) else batch
+            if entry.data[:1] == CHANGE and source.members != NO_MEMBERS:
+                source.members = source.members.changed(decode_change(entry.data), entry.index)
+    if batch:
+        source.time_ms = _decode_batch(batch).state_time_ms
+    if writer := source.owner or source.mirror:
+        source.cluster_id = source.cluster_id or writer.cluster_id
+    return source
+
+
+def _with_database(source: Source) -> Source:
+    if source.kind == "member":
+        refuse_quarantined(source.path / "store")
+    else:
+        read_manifest(source.database)
+    with open_snapshot(source.database) as txn:
+        stored = read_stored(rows := LmdbReader(txn), source.database)
+        source.cluster_id, source.time_ms = stored.cluster_id, state_of(rows).state_time_ms
+        source.start = source.end = Position(stored.term, stored.index)
+        source.revision = _decode_space(rows.get(space_key(DEFAULT_SPACE)) or b"").revision
+        source.disk_ids = frozenset(disk.disk_id.hex() for disk in disks_of(rows))
+        source.members = membership(rows) or NO_MEMBERS
+    return source
+
+
+def _is_change(envelope: msgspec.Raw) -> bool:
+    with suppress(*UNDECODABLE):
+        command = _decode_envelope(envelope).command
+        return not isinstance(command, _UPKEEP) and not getattr(command, "epoch", 0)
+    return True
+
+
+def isolated[*Arguments, T](function: Callable[[*Arguments], T], *arguments: *Arguments) -> T | str:
+    """Call a function in a child process, because a damaged database can crash LMDB. Returns the reason if it fails.
+    Raises OSError for a full disk and Refused (NewerProgram), since another source would lose data for no reason."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork"), end_with_parent()) as child:
+        try:
+            return child.submit(_caught, function, arguments).result()
+        except BrokenExecutor:
+            return "its database is damaged, and crashed the process that read it"
+        except UnknownMeaning as error:
+            raise Refused("NewerProgram", f"{error}; install the release that the cluster ran") from None
+
+
+def _caught[T](function: Callable[..., T], arguments: tuple[object, ...]) -> T | str:
+    try:
+        return function(*arguments)
+    except (TrilithError, OSError, AssertionError, *UNDECODABLE) as error:  # assertions: rows are missing
+        if isinstance(error, OSError) and error.errno in FULL:
+            raise
+        return str(error) or "rows are missing in its database"

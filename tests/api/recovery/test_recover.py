@@ -1,0 +1,190 @@
+"""`trilith recover` on folders of a cluster that does not run: its report, its refusals, and its repetition."""
+
+import json
+import os
+import shutil
+import sys
+from functools import partial
+from itertools import count
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from api.cli.local.member_dirs import spread_members
+from api.cli.main import main
+from api.cli.metadata import recover as command
+from chunkd.store.layout import Layout, flat, prepare, read_format
+from cluster.config import FILE_NAME, load
+from cluster.local import create as creating
+from cluster.local.settings import change_settings
+from metaraft.backup.restore import prepare_from
+from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.model import Disk
+from metaraft.storage import member_folder
+from tests.metaraft.metadata import acks, chunk_id, disk_id, put, put_chunks
+from tests.metaraft.recovery.histories import BUCKET, log_of, write_member
+
+HOLDERS = {"here": (1, 2), "unlisted": (2, 3), "deleted": (1, 2), "elsewhere": (2, 3), "lost": (1, 2)}
+LOG = log_of(
+    BUCKET,
+    *(RegisterDisk(Disk(disk_id(number), f"chunk-{number}", f"zone-{number}", 100)) for number in (1, 2, 3)),
+    put("small"),
+    *(put_chunks(key, ["here", key], acks(*disks)) for key, disks in HOLDERS.items()),
+)
+
+
+@pytest.fixture(autouse=True)
+def no_processes(monkeypatch):
+    def prepare_all(_draft, config, origin):
+        for node in config.member:
+            member_folder.prepare(config, node) if origin is None else prepare_from(origin.snapshot, config, node)
+
+    monkeypatch.setattr(creating, "_prepare_all", prepare_all)
+    monkeypatch.setattr(command, "start_and_report", lambda *_: 0)
+
+
+def remains(root, members=1):
+    """A cluster's folder `c` with so many of its three members, and two of its three disks."""
+    config = creating.create(root / "c", creating.Shape(chunkds=0, port=7001))
+    values = {"s3.region": "north", "audit.webhook": "https://user:hidden@localhost/", "limits.free_bytes_min": 0}
+    config = change_settings(config, values | {"limits.journal_segment_bytes": 65536}, write=True)
+    for slot in (1, 2, 3):
+        write_member(config, slot, LOG) if slot <= members else shutil.rmtree(root / "c" / f"meta-{slot}")
+    for number in (1, 2):
+        prepare(root / f"d{number}", config.cluster_id, disk_id(number).hex())
+    layout = Layout(root / "d1")
+    (layout.trash / "1").mkdir()
+    for file in (
+        *(layout.chunk((1, chunk_id(key))) for key in ("here", "unlisted")),
+        layout.trash / "1" / flat((1, chunk_id("deleted"))),
+    ):
+        file.touch()
+    return config
+
+
+def run(*words, code, typed=""):
+    done = CliRunner().invoke(main, [*map(str, words)], input=typed, catch_exceptions=False)
+    assert done.exit_code == code, done.output
+    return done
+
+
+def recover(root, *options, code=8, typed=""):
+    return run("recover", root / "c", "--disk", root / "d1", "--disk", root / "d2", *options, code=code, typed=typed)
+
+
+def files(root):
+    return {file: file.read_bytes() for file in root.rglob("*") if file.is_file()}
+
+
+def check_recovered(root, old, keys):
+    new = load(root / "c" / FILE_NAME)
+    assert {read_format(root / name).cluster_id for name in ("d1", "d2")} == {new.cluster_id} != {old.cluster_id}
+    assert [node.name for node in new.chunkd] == ["chunk-1", "chunk-2"]
+    assert (new.s3, new.audit, new.limits, new.api) == (old.s3, old.audit, old.limits, old.api)
+    assert key_files(root) == keys
+    assert load(root / "c" / "before-recovery-1" / FILE_NAME).cluster_id == old.cluster_id
+    assert len([*root.glob("c/meta-1.retired-*/store")]) == 1
+    assert not (root / "c" / "recovering").exists()
+
+
+def key_files(root):
+    return [(root / "c" / name).read_bytes() for name in ("cluster.key", "credentials.json")]
+
+
+def test_the_report_names_what_cannot_come_back_before_anything_changes(tmp_path):
+    remains(tmp_path)
+    before = files(tmp_path)
+    report = json.loads(recover(tmp_path, "--plan", "--json").stdout)
+    assert (report["objects"], report["readable"]) == (6, 4)
+    assert {one["key"]: one["content"] for one in report["unreadable_objects"]} == {
+        "elsewhere": "other_disks",
+        "lost": "nowhere",
+    }
+    assert [one["node"] for one in report["missing_disks"]] == ["chunk-3"]
+    assert "b/lost version null" in recover(tmp_path, code=1, typed="n\n").stdout
+    assert files(tmp_path) == before
+
+
+def test_settings_and_keys_come_back_and_the_old_files_stay(tmp_path):
+    old, keys = remains(tmp_path), key_files(tmp_path)
+    assert "disk remove chunk-3" in recover(tmp_path, typed="y\n").stdout
+    check_recovered(tmp_path, old, keys)
+    assert not any(b"hidden" in content for content in files(tmp_path / "c" / "meta-1").values())
+
+
+def test_an_intact_majority_and_the_disk_of_another_cluster_are_refused(tmp_path):
+    remains(tmp_path, members=2)
+    assert "trilith up" in recover(tmp_path, "--yes", code=1).stderr
+    prepare(tmp_path / "other", "f" * 32, disk_id(9).hex())
+    assert "OtherCluster" in recover(tmp_path, "--yes", "--force", "--disk", tmp_path / "other", code=1).stderr
+
+
+@pytest.mark.slow
+def test_a_second_recovery_takes_a_newer_source_and_a_later_disk(tmp_path):
+    old = remains(tmp_path)
+    member_folder.prepare(old, old.member[1])
+    prepare(late := tmp_path / "late", old.cluster_id, disk_id(4).hex())
+    write_member(old, 2, log_of(put("newer"), after=LOG))[0].rename(late / "meta-2")
+    recover(tmp_path, "--yes")
+    refusal = run("disk", "add", late, "--dir", tmp_path / "c", code=1).stderr
+    assert "1 change that the recovered cluster lacks" in refusal
+    assert read_format(late).cluster_id == old.cluster_id
+    assert "5 of 7" in run(*refusal.split("`")[-2].split()[1:], "--yes", code=8).stdout
+    assert sorted(node.name for node in load(tmp_path / "c" / FILE_NAME).chunkd) == ["chunk-1", "chunk-2", "chunk-4"]
+
+
+def test_no_cluster_is_created_over_a_disk_with_data(tmp_path):
+    prepare(tmp_path / "d", "f" * 32, disk_id(1).hex())
+    refusal = run("init", tmp_path / "c", "--disk", tmp_path / "d", code=1).stderr
+    assert f"recover {tmp_path / 'c'} --disk {tmp_path / 'd'}`" in refusal
+    assert not (tmp_path / "c" / "cluster.key").exists()
+
+
+def killed_at(rename, function):
+    """Run a function in a child process that ends just before its nth rename. Returns whether it got that far."""
+    if (pid := os.fork()) == 0:
+        counter, own = count(1), os.getpid()
+
+        def hook(event, _arguments):
+            if event == "os.rename" and os.getpid() == own and next(counter) == rename:
+                os._exit(9)
+
+        sys.addaudithook(hook)
+        try:
+            function()
+            os._exit(0)
+        finally:
+            os._exit(1)
+    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    assert code in (0, 9)
+    return code == 9
+
+
+@pytest.mark.parametrize(
+    "step", [pytest.param(9, marks=pytest.mark.slow), pytest.param(1, marks=pytest.mark.exhaustive)]
+)
+def test_a_recovery_that_is_killed_at_any_step_can_be_repeated(tmp_path, step):
+    for rename in count(step, step):
+        old, keys = remains(root := tmp_path / str(rename)), key_files(root)
+        if not killed_at(rename, partial(recover, root, "--yes")):
+            break
+        if (root / "c" / "recovering" / "plan.json").exists():
+            assert "trilith recover" in run("init", root / "c", code=1).stderr
+        recover(root, "--yes")
+        check_recovered(root, old, keys)
+        shutil.rmtree(root)
+    assert rename > 20
+
+
+@pytest.mark.slow
+def test_members_move_to_their_drives_also_after_kills(tmp_path):
+    remains(tmp_path, members=3)
+    before = [sorted(files(tmp_path / "c" / f"meta-{slot}").values()) for slot in (1, 2, 3)]
+    drives = tuple(str(tmp_path / name) for name in ("d1", "d2", "d3"))
+    for rename in count(1):
+        if not killed_at(rename, lambda: spread_members(load(tmp_path / "c" / FILE_NAME), drives)):
+            break
+    folders = [Path(node.directory) for node in load(tmp_path / "c" / FILE_NAME).member]
+    assert tuple(str(one.parent) for one in folders) == drives
+    assert [sorted(files(one).values()) for one in folders] == before
