@@ -14,6 +14,7 @@ from cluster.identity import speaks_tcp
 from cluster.local.create import Shape, default_apis
 from cluster.local.hints import program
 from cluster.local.hosts import is_this_host
+from cluster.local.restored import find_restored
 from cluster.local.setup import Setup
 from cluster.ports import is_loopback, parse_listen
 from metaraft.raft.membership import RESIZE_LEVEL
@@ -72,6 +73,9 @@ def refuse_quorum(voters: Voters, found: Remains, host: str, *, force: bool) -> 
     """Raises Refused (HasQuorum) if the old cluster works, or would work after a start. `host` is this host's old
     address. `force` is for members that look intact and do not start."""
     folder = shlex.quote(str(found.folder))
+    anew = ""
+    if restored := find_restored(found.folder):
+        anew = f". To start over from the old cluster, stop this one and add --from {restored.snapshot.cluster_id}"
     if len(voters.running) >= voters.needed:
         advice = f"`{program()} status {folder}` shows what to mend"
         if found.config is None:
@@ -80,13 +84,14 @@ def refuse_quorum(voters: Voters, found: Remains, host: str, *, force: bool) -> 
             advice = others if host else "Stop it first"
         names = ", ".join(sorted(voters.running))
         raise Refused(
-            "HasQuorum", f"the cluster needs no recovery, because a majority of its members runs ({names}). {advice}"
+            "HasQuorum",
+            f"the cluster needs no recovery, because a majority of its members runs ({names}). {advice}{anew}",
         )
     if len(usable := voters.running | voters.intact) >= voters.needed and not force:
         raise Refused(
             "HasQuorum",
             f"a majority of the members looks intact ({', '.join(sorted(usable))}), so nothing has to be lost: "
-            f"start this host with `{program()} up {folder} --detach`. If they do not start, add --force",
+            f"start this host with `{program()} up {folder} --detach`. If they do not start, add --force{anew}",
         )
 
 

@@ -10,8 +10,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-import boto3
 import botocore.config
+import botocore.session
 from botocore.exceptions import BotoCoreError, ClientError
 
 from tests.folders import short_folder
@@ -93,7 +93,7 @@ class Site(Hosts):
     def s3(self, host):
         """A client with the first root key, which trusts only the first authority."""
         keys = json.loads((self.usb / "credentials.json").read_text())
-        client = boto3.client(
+        client = botocore.session.get_session().create_client(
             "s3",
             "us-east-1",
             endpoint_url=f"https://{address_of(host)}:9000",
