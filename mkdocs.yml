@@ -107,3 +107,4 @@ nav:
       - internals/rewrites.md
       - internals/fragments.md
       - internals/encryption-format.md
+      - internals/backup-format.md

@@ -6,6 +6,7 @@
 * If several packs have a chunk, the newest one counts. So a chunk that is sent again replaces a damaged one.
 """
 
+import errno
 import os
 import re
 import secrets
@@ -144,7 +145,13 @@ class Catalog:
     def read(self, entries: Sequence[Entry]) -> list[Content]:
         """Read chunks of one pack, given in their order, with one request. Damaged chunks are left out."""
         start = entries[0].offset
-        data = memoryview(self._destination.store.read(pack_name(entries[0].pack_id), start, entries[-1].end))
+        try:
+            data = memoryview(self._destination.store.read(pack_name(entries[0].pack_id), start, entries[-1].end))
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            # A bad sector costs only its chunk.
+            return [content for entry in entries for content in self.read([entry])] if len(entries) > 1 else []
         found = ((entry, self._open(data[entry.offset - start : entry.end - start])) for entry in entries)
         return [content for entry, content in found if content and content.chunk_id == entry.chunk_id]
 

@@ -55,7 +55,7 @@ def canonical(text: str) -> str:
         raise Refused("BadDestination", "the name of the destination is empty, or has unprintable characters")
     if not is_remote(text):
         return os.path.abspath(text).removesuffix(f"/{ROOT}") or "/"
-    text = text.rstrip("/")
+    text = text.rstrip("/").removeprefix("s3+")  # as `trilith target` writes it
     parts = text.split("/")
     is_url = not text.startswith(TARGET)
     names = parts[3:] if is_url else [parts[0].removeprefix(TARGET), *parts[1:]]

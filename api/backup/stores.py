@@ -59,11 +59,15 @@ class FolderStore(Store):
     def __init__(self, root: Path) -> None:
         self._root = root
         self._creating = threading.Lock()
+        self._has_written = False
 
     def write(self, name: str, pieces: Sequence[Buffer]) -> None:
         file, draft = self._root / name, self._root / UNFINISHED / secrets.token_hex(8)
         with self._creating:
+            if self._has_written:
+                draft.parent.stat()  # if the drive was unmounted, the rest must not go to the folder beneath it
             _create_folder(draft.parent)
+            self._has_written = True
             _create_folder(file.parent)
         try:
             with open(draft, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as opened:

@@ -53,7 +53,7 @@ def add(
         print_json(added)
     else:
         click.echo(f"saved run {run.name} to {added.destination}: {_size(run)}; sent {human_bytes(run.sent_bytes)}")
-        if added.removal is not None:
+        if added.removal is not None and added.removal != Removal():
             _print_removal(added.removal)
     if added.is_key_new:
         need = "nothing can be restored" if is_remote(text) else "keys and encrypted objects cannot be restored"

@@ -142,6 +142,8 @@ class FullRestore:
             sys.exit(CommandExit.INCOMPLETE)
         if short := report.thin + report.under_replicated:
             say(f"{plural(short, 'chunk has', 'chunks have')} fewer disks than the bucket asks for")
+        if report.thin:
+            say("such a bucket takes no writes until `trilith disk add` or `trilith bucket set NAME --copies N`")
         say(f"`trilith status {shlex.quote(str(self.folder))}` shows what the objects survive, and what is paused")
 
 

@@ -7,6 +7,7 @@ all hosts (`api.cli.sharing`).
 """
 
 import secrets
+import shlex
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -16,18 +17,20 @@ from pathlib import Path
 import click
 import msgspec
 
+from api.backup.opening import open_destination
 from api.cli.grammar import Verbs
 from api.cli.options import config_of, dir_option
 from api.cli.output import say
 from api.cli.session import operate
 from api.cli.sharing import Sharing
+from api.client.progress import shown
 from api.data.space import disks_in_use
 from api.events.registry import reseal_targets
 from api.host_sync.items import CLUSTER_KEY
 from api.iam.sts.credentials import USER_SESSION_S_MAX
 from api.kms.registry import reseal_named_keys
 from cluster.config import Config
-from cluster.errors import Corrupt, Refused
+from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.identity import read_cluster_keys, write_cluster_keys
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.key_files import wait_until_loaded
@@ -37,6 +40,7 @@ from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys, Sealer, key_id
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata, MetaClient, Metadata
 from metaraft.protocol.iam.commands import ReplaceSealedSecrets
+from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.users import GetAccessKey, ListUsers
 
@@ -149,10 +153,28 @@ def remove(directory: str | None, end_sessions: bool) -> None:
             )
             advice = "run `trilith cluster-key rotate` on each host where it did not run, then this again"
             raise Refused("KeyInUse", f"{message}; {advice}")
+        _pass_keys_to_backups(config)
         write_cluster_keys(file, replace(keys, former=()))
         sharing.spread(CLUSTER_KEY)
     click.echo(f"{file} has no former key; secrets and temporary credentials encrypted with one are refused")
-    click.echo("backups from before the rotation need the former key: keep the old copy of the file as long as them")
+    click.echo(
+        "backup files from before the rotation need the former key: keep the old copy of the file as long as them"
+    )
+
+
+def _pass_keys_to_backups(config: Config) -> None:
+    """Store the former keys in each full backup, because its next run may come after they are removed."""
+    found = _with_metadata(config, lambda meta: MetaCalls(meta, config.timings).read_or(ListBackups(), BackupsFound()))
+    for record in found.records:
+        if any(run and run.full for run in (record.good, record.running, record.failed)):
+            try:
+                with open_destination(record.destination, Path(config.base), config) as destination:
+                    if not any(destination.store.files("packs")):
+                        destination.choose(None)  # raises if the folder is that of another host
+                    destination.write_former_keys()
+            except (TrilithError, OSError) as error:
+                again = f"trilith backup add {shlex.quote(record.destination)} --full --cluster-key-file OLD_COPY"
+                say(shown(f"warning: {error}; that backup needs the old copy of the key until `{again}` has run"))
 
 
 async def encrypt_again(meta: Metadata, keys: ClusterKeys, config: Config) -> int:

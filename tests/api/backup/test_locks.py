@@ -1,0 +1,54 @@
+"""A removal never runs beside another use of a destination."""
+
+import os
+import shutil
+
+import pytest
+
+from api.backup import locks
+from api.backup.locks import EXPIRY_S, Lock
+from api.backup.stores import FolderStore
+from cluster.errors import Unavailable
+
+
+def can_lock(folder, exclusive):
+    try:
+        with Lock(FolderStore(folder), exclusive=exclusive).held():
+            return True
+    except Unavailable:
+        return False
+
+
+@pytest.mark.parametrize("first", [False, True])
+@pytest.mark.parametrize("second", [False, True])
+def test_only_shared_locks_are_held_together(tmp_path, first, second):
+    with Lock(FolderStore(tmp_path), exclusive=first).held():
+        assert can_lock(tmp_path, second) == (not first and not second)
+    assert can_lock(tmp_path, True)
+
+
+def test_a_lock_ends_with_its_process_on_this_machine_and_otherwise_by_its_age(tmp_path):
+    store = FolderStore(tmp_path)
+    store.write(f"locks/exclusive-{locks._machine()}-{os.getpid()}-1-0", [b"held"])
+    assert can_lock(tmp_path, False)
+    store.write(name := f"locks/exclusive-0-{os.getpid()}-1-0", [b"held"])
+    assert not can_lock(tmp_path, False)
+    os.utime(tmp_path / name, (0, (tmp_path / name).stat().st_mtime - EXPIRY_S - 1))
+    assert can_lock(tmp_path, False)
+
+
+def test_a_late_renewal_does_not_revive_a_lock(tmp_path, monkeypatch):
+    with Lock(FolderStore(tmp_path), exclusive=True).held() as lock:
+        later = locks._now() + 0.6 * EXPIRY_S
+        monkeypatch.setattr(locks, "_now", lambda: later)
+        lock._renew()
+        with pytest.raises(Unavailable, match="not renewed"):
+            lock.require()
+
+
+def test_a_folder_that_vanishes_during_a_run_is_not_created_again(tmp_path):
+    store = FolderStore(tmp_path / "drive")
+    store.write("packs/a", [b"a"])
+    shutil.rmtree(tmp_path / "drive")
+    with pytest.raises(FileNotFoundError):
+        store.write("runs/b", [b"b"])

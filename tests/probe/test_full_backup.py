@@ -1,0 +1,242 @@
+"""A full backup of a cluster that changes meanwhile comes back equal through the S3 API, on other hardware."""
+
+import json
+import os
+import signal
+import subprocess
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from hashlib import md5, sha256
+from random import Random
+
+import pytest
+
+from api.backup import add
+from api.backup.connection import connect
+from api.client.endpoint import Access
+from api.client.s3 import S3Client
+from api.client.s3_writes import md5_header
+from chaos.harness.local_cluster import LocalCluster
+from cluster.config import FILE_NAME, load
+from cluster.errors import Refused
+from cluster.limits import MIB
+from cluster.local.create import Shape
+from tests.clients.other_stores import minio
+from tests.load import load_in_threads
+from tests.patience import be_patient, patient
+from tests.polling import block_until
+from tests.probe.hosts import OK_S, Hosts
+from tests.probe.namespaces import NEEDED, address_of, command_line, connected_hosts, entered, trilith
+
+pytestmark = [pytest.mark.probe, pytest.mark.long]
+
+BUCKETS = ("plain", "coded", "encrypted", "locked")
+RETENTION = b"""<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>
+<Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>"""
+QUICK_COLLECTION = {"horizon_s": 10.0, "renew_s": 1.0, "trash_s": 0.0}
+
+
+class S3:
+    """Each request has its own connection, so threads may share this."""
+
+    def __init__(self, access):
+        self._access = access
+
+    def __call__(self, method, path, body=b"", query=None, **amz):
+        headers = {f"x-amz-{name.replace('_', '-')}": value for name, value in amz.items()}
+        with S3Client(self._access) as client:
+            response = client.send(method, path, body, query or {}, headers | md5_header(md5(body).digest()))
+            return response.headers, response.body()
+
+    def versions(self, bucket):
+        with S3Client(self._access) as client:
+            return client.document(f"/{bucket}", {"versions": ""})
+
+
+@contextmanager
+def s3_at(host, keys):
+    with entered(host):
+        yield S3(Access("http://127.0.0.1:9000", keys["access_key"], keys["secret_key"]))
+
+
+@pytest.fixture
+def hosts(folder):
+    with connected_hosts(4):
+        hosts = Hosts(folder)
+        try:
+            yield hosts
+        finally:
+            for host in (1, 2, 3, 4):
+                hosts.lose(host)
+
+
+def body_of(name, size):
+    return Random(name).randbytes(size)
+
+
+def populate(hosts, host, s3):
+    """Returns the buckets to compare, with the alias of a snapshot."""
+    hosts.run(host, "bucket", "add", "coded", "--coded", "2+1")
+    hosts.run(host, "bucket", "add", "encrypted", "--encrypt")
+    s3("PUT", "/plain")
+    s3("PUT", "/locked", bucket_object_lock_enabled="true")
+    for bucket in BUCKETS:
+        for size in (0, 100, 70_000, 9 * MIB):
+            s3("PUT", f"/{bucket}/{size}", body_of(f"{bucket}{size}", size), meta_of=bucket, tagging=f"size={size}")
+    until = f"{datetime.now(UTC) + timedelta(days=9):%Y-%m-%dT%H:%M:%SZ}"
+    s3("PUT", "/locked/70000", body_of("2", 70_000), object_lock_mode="COMPLIANCE", object_lock_retain_until_date=until)
+    s3("DELETE", "/locked/100")
+    alias = hosts.run(host, "bucket", "snapshot", "encrypted", "monday").split()[-1]
+    s3("DELETE", "/encrypted/70000")
+    return (*BUCKETS, alias)
+
+
+def state_of(s3, buckets):
+    found = []
+    for bucket in buckets:
+        found.append(s3("GET", f"/{bucket}", query={"versions": ""})[1])
+        for version in s3.versions(bucket).all("Version"):
+            path, which = f"/{bucket}/{version.value('Key')}", {"versionId": version.value("VersionId")}
+            headers, body = s3("GET", path, query=which)
+            for name in ("date", "x-amz-request-id", "x-request-id", "x-amz-id-2", "x-trace-id"):
+                del headers[name]
+            found += [*headers.items(), sha256(body).digest(), s3("GET", path, query=which | {"tagging": ""})[1]]
+    return found
+
+
+def back_up_under_changes(hosts, host, s3, destination):
+    """Between the saved state and its first chunk, objects are deleted and rewritten, and their chunks become due for
+    collection. Returns the number of a write that was acknowledged before the backup."""
+    config, catalog = load(hosts.folders[host] / FILE_NAME), add.Catalog
+
+    def change_first(*arguments, **options):
+        for size in (70_000, 9 * MIB):
+            s3("DELETE", f"/coded/{size}")
+        hosts.run(host, "bucket", "snapshot", "encrypted", "monday", "--remove")
+        hosts.run(host, "bucket", "set", "plain", "--encrypt", "--existing")
+        block_until(lambda: "x-amz-server-side-encryption" in s3("HEAD", f"/plain/{9 * MIB}")[0], timeout_s=OK_S)
+        with connect(config) as cluster:
+            changed = cluster.call(cluster.admin.space).revision
+            block_until(lambda: cluster.call(cluster.admin.space).horizon > changed, timeout_s=OK_S)
+        return catalog(*arguments, **options)
+
+    def write(number):
+        s3("PUT", "/default/busy", body_of(number, 20_000), meta_number=str(number))
+
+    with load_in_threads(write, pause_s=0.1) as rounds, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(add, "Catalog", change_first)
+        acknowledged = block_until(lambda: rounds[0])
+        assert not add.add_run(config, destination).run.lost.objects
+    return acknowledged
+
+
+def assert_restored(s3, buckets, state, acknowledged):
+    assert state_of(s3, buckets) == state
+    headers, body = s3("GET", "/default/busy")
+    number = int(headers["x-amz-meta-number"])
+    assert number >= acknowledged
+    assert body == body_of(number, 20_000)
+    locked = {"versionId": s3("HEAD", "/locked/70000")[0]["x-amz-version-id"]}
+    with pytest.raises(Refused, match="lock"):
+        s3("DELETE", "/locked/70000", query=locked)
+    for bucket in BUCKETS:
+        s3("PUT", f"/{bucket}/new", body_of("new", 2 * MIB))
+
+
+def start(hosts, host, *options):
+    """Returns the root key."""
+    hosts.run(host, "init", *options)
+    be_patient(hosts.folders[host], **QUICK_COLLECTION)
+    hosts.run(host, "up", "--detach")
+    return json.loads((hosts.folders[host] / "credentials.json").read_text())
+
+
+def use_keys(monkeypatch, access):
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", access.access_key)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", access.secret_key)
+
+
+@NEEDED
+@pytest.mark.clients
+def test_three_hosts_come_back_from_minio_on_one_machine_although_the_restore_is_killed(hosts, tmp_path, monkeypatch):
+    root = start(hosts, 1, "--address", address_of(1))
+    with hosts.invitation("--hosts", "2") as token:
+        hosts.join(token, 2, 3)
+    with s3_at(1, root) as s3, minio(tmp_path) as store:
+        (secret := tmp_path / "secret").write_text(store.secret_key)
+        login = ("--login", store.access_key, "--password-file", str(secret))
+        hosts.run(1, "target", "add", "offsite", f"s3+{store.endpoint}/ready", *login)
+        buckets = populate(hosts, 1, s3)
+        state = state_of(s3, buckets)
+        acknowledged = back_up_under_changes(hosts, 1, s3, "target:offsite/first")
+    for host in (1, 2, 3):
+        hosts.lose(host)
+    new = hosts.folders[4]
+    with s3_at(4, root) as s3, minio(tmp_path) as store:
+        use_keys(monkeypatch, store)
+        restore = [
+            "backup",
+            "restore",
+            f"{store.endpoint}/ready/first",
+            f"--cluster-key-file={hosts.folders[1]}/cluster.key",
+        ]
+        restore += [f"--disk={tmp_path}/{name}" for name in "wxyz"]
+        steps = (new.parent, ".*/metadata"), (new, "meta-1"), (new, "run/api-1.pid"), (tmp_path, "?/space-1/??/*")
+        for parent, pattern in steps:
+            with subprocess.Popen(command_line(4, *restore, str(new)), start_new_session=True) as process:
+                while not any(parent.glob(pattern)):
+                    with pytest.raises(subprocess.TimeoutExpired):
+                        process.wait(0.01)
+                os.killpg(process.pid, signal.SIGKILL)
+        assert "the restore has not finished" in str(hosts.status(4))
+        assert "all objects can be read" in hosts.run(4, *restore)
+        assert_restored(s3, buckets, state, acknowledged)
+    assert "the restore has not finished" not in str(hosts.status(4))
+    assert address_of(2) not in hosts.run(4, "disk", "list", "--json")
+    assert not any(new.parent.glob(".*"))
+    hosts.run(4, "check")
+
+
+@NEEDED
+def test_one_machine_comes_back_from_a_folder_on_three_hosts(hosts, tmp_path):
+    root = start(hosts, 4, "--chunkds=4", "--members=1")
+    with s3_at(4, root) as s3:
+        hosts.run(4, "class", "add", "ONEZONE_IA", "--disks", "chunk-4", "--copies", "1")
+        buckets = populate(hosts, 4, s3)
+        s3("PUT", "/locked/cold", body_of("cold", MIB), storage_class="ONEZONE_IA")
+        user = json.loads(hosts.run(4, "user", "add", "app", "--bucket", "plain", "--rights", "read", "--json"))
+        state = state_of(s3, buckets)
+        acknowledged = back_up_under_changes(hosts, 4, s3, str(tmp_path))
+    hosts.lose(4)
+    options = ("--address", address_of(1), "--hosts-first", f"--cluster-key-file={hosts.folders[4]}/cluster.key")
+    stopped = trilith(1, "backup", "restore", str(tmp_path), str(hosts.folders[1]), *options, check=False)
+    assert stopped.returncode == 8, stopped.stderr
+    with hosts.invitation("--hosts", "2") as token:
+        hosts.join(token, 2, 3)
+    trilith(1, *stopped.stderr.rpartition("This continues it: trilith")[2].split())
+    hosts.run(1, "check")
+    with s3_at(3, root) as s3:
+        assert_restored(s3, buckets, state, acknowledged)
+    hosts.lose(1)
+    with s3_at(2, user) as s3:
+        assert s3("GET", "/plain/70000")[1] == body_of("plain70000", 70_000)
+
+
+@pytest.mark.clients
+def test_minio_frees_all_versions_of_a_removed_run_and_keeps_a_locked_one(folder, tmp_path, monkeypatch):
+    with (
+        LocalCluster(patient(folder, Shape(members=1, chunkds=1))) as cluster,
+        minio(tmp_path) as store,
+    ):
+        use_keys(monkeypatch, store)
+        s3 = S3(store)
+        s3("PUT", "/vault", bucket_object_lock_enabled="true")
+        first, second = (add.add_run(cluster.config, f"{store.endpoint}/vault", 1) for _ in range(2))
+        assert second.removal.removed == [first.run.name]
+        listed = s3.versions("vault")
+        assert not listed.all("DeleteMarker")
+        assert {second.run.name in version.value("Key") for version in listed.all("Version")} == {True}
+        s3("PUT", "/vault", RETENTION, {"object-lock": ""})
+        third, fourth = (add.add_run(cluster.config, f"{store.endpoint}/vault", 1) for _ in range(2))
+        assert (fourth.removal.locked, fourth.not_removed) == ([third.run.name], "")
+        cluster.command("backup", "verify", f"{store.endpoint}/vault", "--run", third.run.name, "--dir", str(folder))
