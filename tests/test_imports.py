@@ -56,7 +56,7 @@ api.operator.metrics, api.s3.protocol < api.edge.server
 api.outbound < api.events.senders < api.events
 api.events, api.operations < api.events.notifications < api.operator, api.s3.protocol, api.steward
 api.access, api.data < api.operations < api.native, api.s3.protocol, api.steward
-api.operations.lifecycle, api.operations.replication < api.operations
+api.http < api.operations.lifecycle, api.operations.replication < api.operations
 api.access, api.encryption, api.outbound < api.kms < api.operations
 api.operations < api.operations.permissions, api.operations.settings < api.native, api.s3.protocol
 api.native, api.server < api.operator < api.operator.status < api.operator.metrics < api

@@ -11,6 +11,4 @@ def describe_lag(link: LinkState) -> str:
         states.append(
             f"{plural(link.waiting, 'version')} ({human_bytes(link.waiting_bytes)}) and {link.lag_s:,.0f} s behind"
         )
-    if link.failed:
-        states.append(f"{link.failed:,} failed")
-    return ", ".join(states) or "up to date"
+    return ", ".join(states + link.shortfalls) or ("nothing waits" if link.error else "up to date")

@@ -77,9 +77,12 @@ def md5_header(md5: bytes) -> dict[str, str]:
     return {"content-md5": b64encode(md5).decode()}
 
 
-def put_document(client: S3Client, path: str, query: dict[str, str], document: bytes, *, bypass: bool = False) -> None:
-    """Set the tags, the retention or the hold that `query` names. S3 requires a Content-MD5 for each."""
-    headers = md5_header(hashlib.md5(document, usedforsecurity=False).digest()) | ({BYPASS: "true"} if bypass else {})
+def put_document(
+    client: S3Client, path: str, query: dict[str, str], document: bytes, more: Mapping[str, str] = {}
+) -> None:
+    """Set the tags, the retention or the hold that `query` names, with `more` headers. S3 requires a Content-MD5 for
+    each."""
+    headers = md5_header(hashlib.md5(document, usedforsecurity=False).digest()) | dict(more)
     client.send("PUT", path, document, query, headers).body()
 
 
@@ -100,7 +103,9 @@ def lasting_lock(lock: Lock, now_ms: float) -> Lock:
     return Lock(lock.retention if lasts else None, lock.hold or None)
 
 
-def raise_lock(client: S3Client, path: str, which: dict[str, str], present: Lock, wanted: Lock) -> bool:
+def raise_lock(
+    client: S3Client, path: str, which: dict[str, str], present: Lock, wanted: Lock, more: Mapping[str, str] = {}
+) -> bool:
     """Raise the `present` lock of the copy that the query `which` names, and return whether it has changed.
 
     The copy gets the later date and the stricter mode of the retentions that still last. Its hold is lifted only if
@@ -112,18 +117,24 @@ def raise_lock(client: S3Client, path: str, which: dict[str, str], present: Lock
         new = Retention(old.mode if old.mode == "COMPLIANCE" else new.mode, max(old.until_ms, new.until_ms))
     changes_hold = wanted.hold not in (None, bool(present.hold))
     if changes_hold and wanted.hold:
-        put_document(client, path, which | {"legal-hold": ""}, write_hold(hold=True))
+        put_document(client, path, which | {"legal-hold": ""}, write_hold(hold=True), more)
     if new is not None and new != old:
         # No other change gets a bypass, because a bypass could shorten a retention that the key may not read.
         shown = present.retention
         bypass = shown is not None and shown.until_ms > now_ms and shown.mode == "GOVERNANCE" != new.mode
         try:
-            put_document(client, path, which | {"retention": ""}, write_retention(new), bypass=bypass)
+            put_document(
+                client,
+                path,
+                which | {"retention": ""},
+                write_retention(new),
+                {**more, BYPASS: "true"} if bypass else more,
+            )
         except Refused as error:
             if not bypass or status_of(error) not in ("400", "403"):
                 raise
             need = "a change from GOVERNANCE to COMPLIANCE needs the right s3:BypassGovernanceRetention at the target"
             raise Refused(error.code, f"{need}: {error.message}", detail=error.detail) from error
     if changes_hold and not wanted.hold:
-        put_document(client, path, which | {"legal-hold": ""}, write_hold(hold=False))
+        put_document(client, path, which | {"legal-hold": ""}, write_hold(hold=False), more)
     return changes_hold or new not in (None, old)

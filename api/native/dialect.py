@@ -359,6 +359,12 @@ def compose_native(
                 "DELETE": ("s3:PutReplicationConfiguration", replication.delete, ()),
             },
             "failures": {"GET": ("s3:ListBucketVersions", replication.failures, ())},
+            "replication_check": {"POST": ("s3:PutReplicationConfiguration", replication.check, ())},
+            "verification": {
+                "GET": ("s3:ListBucketVersions", replication.differences, ()),
+                "POST": ("s3:PutReplicationConfiguration", replication.verify, ()),
+                "DELETE": ("s3:PutReplicationConfiguration", replication.cancel, ("target",)),
+            },
             "website": {
                 "GET": ("s3:GetBucketWebsite", websites.get, ()),
                 "PUT": ("s3:PutBucketWebsite", websites.put, ()),

@@ -6,23 +6,27 @@ import msgspec
 
 from api.http.messages import Response
 from api.http.version_ids import version_id
-from api.native.bodies import json_response, read_whole
+from api.native.bodies import json_response, read_json, read_whole
 from api.native.request import NativeRequest
 from api.openapi.operations import described
 from api.operations.replication.configuration import DOCUMENT_BYTES_MAX, Configuration, parse
 from api.operations.replication.states import LinkState
 from api.operations.replications import Replications
 from cluster.errors import UNDECODABLE, Refused
+from cluster.limits import KIB
+from metaraft.protocol.commands.replication import VerifyLinks
+from metaraft.protocol.replication import DifferenceKind
 
 
 class BucketReplication(msgspec.Struct):
     """The rules of a bucket, and how far each target is. `tag` changes with the rules, and is what `If-Match` names.
-    `sends_kms` says whether any rule sends objects with SSE-KMS."""
+    `sends_kms` says whether any rule sends objects with SSE-KMS. A restored cluster is `paused` at first."""
 
     config: Configuration
     tag: str
     links: list[LinkState]
     sends_kms: bool
+    paused: bool = False
 
 
 class Failure(msgspec.Struct):
@@ -38,6 +42,32 @@ class Failures(msgspec.Struct):
     """Some failures for each target."""
 
     failures: list[Failure]
+
+
+class VerifyRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """Without a `target` all are compared. `read` compares the content too. `repair` sends again what is missing or
+    differs, and with `overwrite` also where the target has a newer object."""
+
+    target: str = ""
+    read: bool = False
+    repair: bool = False
+    overwrite: bool = False
+
+
+class ReplicaDifference(msgspec.Struct):
+    """A finding of a verification."""
+
+    target: str
+    kind: DifferenceKind
+    key: str
+    version_id: str
+    detail: str
+
+
+class ReplicaDifferences(msgspec.Struct):
+    """The first findings of each kind for each target."""
+
+    differences: list[ReplicaDifference]
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +90,34 @@ class ReplicationHandlers:
         found = await self.replications.failures(request.bucket, request.call)
         shown = [Failure(target, one.key, version_id(one.revision, one.null), one.error) for target, one in found]
         return json_response(200, Failures(shown))
+
+    @described("check_replication")
+    async def check(self, request: NativeRequest) -> Response:
+        """Check the targets and retry the failed versions at once: 204. The links are `checking` until that is done."""
+        await self.replications.check(request.bucket, request.call)
+        return Response(204)
+
+    @described("verify_replication", body=VerifyRequest)
+    async def verify(self, request: NativeRequest) -> Response:
+        """Begin to compare the bucket with its targets: 204. The links show the progress."""
+        asked = await read_json(request.http, VerifyRequest, KIB, what="a verification") or VerifyRequest()
+        command = VerifyLinks(request.bucket, asked.target, asked.read, asked.repair, asked.overwrite)
+        await self.replications.verify(command, request.call)
+        return Response(204)
+
+    @described("cancel_replication_verification")
+    async def cancel(self, request: NativeRequest) -> Response:
+        """End the comparisons, and forget their findings: 204."""
+        command = VerifyLinks(request.bucket, request.query.get("target", ""), cancels=True)
+        await self.replications.verify(command, request.call)
+        return Response(204)
+
+    @described("list_replication_differences", returns=ReplicaDifferences)
+    async def differences(self, request: NativeRequest) -> Response:
+        """Some of the findings of the latest comparisons."""
+        found = await self.replications.differences(request.bucket, request.call)
+        shown = [ReplicaDifference(target, one.kind, one.key, one.version_id, one.detail) for target, one in found]
+        return json_response(200, ReplicaDifferences(shown))
 
     @described("put_replication", body=Configuration, headers=("If-Match",))
     async def put(self, request: NativeRequest) -> Response:

@@ -21,6 +21,8 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/lifecycle/plan                what given rules would delete or move
     /buckets/{bucket}/replication                   its replication rules, and the lag of each target
     /buckets/{bucket}/replication/failures          versions that could not be replicated
+    /buckets/{bucket}/replication/check             checks the targets, and retries those versions
+    /buckets/{bucket}/replication/verification      compares the bucket with its targets
     /buckets/{bucket}/website                       its website
     /buckets/{bucket}/caching                       its default Cache-Control, and what edges may keep
     /buckets/{bucket}/lock                          its object lock
@@ -77,6 +79,8 @@ type Target = Literal[
     "plan",
     "replication",
     "failures",
+    "replication_check",
+    "verification",
     "policy",
     "quota",
     "restore",
@@ -117,6 +121,8 @@ _IN_BUCKET: dict[bytes, Target] = {
     b"lifecycle/plan": "plan",
     b"replication": "replication",
     b"replication/failures": "failures",
+    b"replication/check": "replication_check",
+    b"replication/verification": "verification",
     b"lock": "lock",
     b"retention": "retention",
     b"hold": "hold",

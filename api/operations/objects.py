@@ -197,7 +197,7 @@ class Objects(Copies):
 
         Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion; MethodNotAllowed for a delete marker).
         """
-        command = SetTags(bucket=bucket, key=key, tags=tags, which=version)
+        command = SetTags(bucket=bucket, key=key, tags=tags, which=version, sender_version=_sender_version(call))
         return await self._set(command, call, call.commit_key("SetTags", bucket, key, (tags, version)))
 
     async def set_acl(self, bucket: str, key: str, acl: Acl, call: Call, *, version: Which | None = None) -> str | None:
@@ -210,14 +210,14 @@ class Objects(Copies):
     ) -> str | None:
         """Replace or remove a retention. Result and errors as `set_tags`, and NoObjectLock, ObjectLocked."""
         await self._buckets.require_lock(name.bucket, call)
-        command = SetRetention(name.bucket, name.key, retention, name.which, bypass)
-        return await self._set(command, call, call.commit_key("SetRetention", name.bucket, name.key, command))
+        command = SetRetention(name.bucket, name.key, retention, name.which, bypass, _sender_version(call))
+        return await self._set(command, call, call.commit_key("SetRetention", name.bucket, name.key, _content(command)))
 
     async def set_hold(self, name: ObjectName, hold: bool, call: Call) -> str | None:
         """Set or lift a legal hold. Result and errors as `set_tags`, and NoObjectLock."""
         await self._buckets.require_lock(name.bucket, call)
-        command = SetLegalHold(name.bucket, name.key, hold, name.which)
-        return await self._set(command, call, call.commit_key("SetLegalHold", name.bucket, name.key, command))
+        command = SetLegalHold(name.bucket, name.key, hold, name.which, _sender_version(call))
+        return await self._set(command, call, call.commit_key("SetLegalHold", name.bucket, name.key, _content(command)))
 
     async def set_key(self, name: ObjectName, key_id: str, call: Call, *, bucket_key: bool) -> str | None:
         """Wrap the key of an encrypted version with another named key. Result and errors as `set_tags`, and
@@ -247,3 +247,12 @@ class Objects(Copies):
             detail = {"delete_marker": "true"} | ({} if version is None else {"version_id": which_id(version)})
             raise Refused("MethodNotAllowed", "a delete marker has no tags, ACL or lock", detail=detail) from error
         return done_version(done)
+
+
+def _sender_version(call: Call) -> str:
+    return "" if call.replica is None else version_id(call.replica.revision, null=False)
+
+
+def _content(command: SetRetention | SetLegalHold) -> dict[str, object]:
+    """The fields that a command has in all releases, so that these derive the same idempotency key."""
+    return {name: value for name, value in msgspec.to_builtins(command).items() if name != "sender_version"}

@@ -3,12 +3,14 @@
 A rule can name only a target that an operator has defined. An account may name the targets that are open to it, and
 those that the bucket already uses. Only an operator may name others.
 
-The steward may use every named key, so only rules that an operator has set send objects with SSE-KMS.
+The steward may use every named key, so only rules that an operator has set send objects with SSE-KMS. They go on
+as long as no other user changes what goes to their target.
 """
 
 from typing import NamedTuple
 
 from blake3 import blake3
+from msgspec.structs import replace
 
 from api.access.call import Call
 from api.operations.buckets import Buckets
@@ -18,10 +20,10 @@ from api.operations.replication.states import LinkState, link_states
 from cluster.errors import Refused
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.replication import SetReplication
-from metaraft.protocol.queries.replication import GetReplication, LinksFound, ListBacklog
+from metaraft.protocol.commands.replication import AskLinks, SetReplication, VerifyLinks
+from metaraft.protocol.queries.replication import GetReplication, LinksFound, ListBacklog, ListDifferences
 from metaraft.protocol.queries.targets import ListTargets
-from metaraft.protocol.replication import Rules, Waiting
+from metaraft.protocol.replication import VERIFYING_LEVEL, Difference, Rules, Waiting
 from metaraft.protocol.targets import ALL_ACCOUNTS
 
 FAILURES_MAX = 10
@@ -29,13 +31,14 @@ FAILURES_MAX = 10
 
 
 class Replication(NamedTuple):
-    """The configuration of a bucket, a `tag` that changes with it, the state of its links, and whether any rule sends
-    objects with SSE-KMS."""
+    """The configuration of a bucket, a `tag` that changes with it, the state of its links, whether any rule sends
+    objects with SSE-KMS, and whether the cluster is paused."""
 
     configuration: Configuration
     tag: str
     links: list[LinkState]
     sends_kms: bool
+    paused: bool
 
 
 class Replications:
@@ -50,7 +53,9 @@ class Replications:
         found = await self._find(bucket, call)
         if (rules := found.rules) is None:
             return None
-        return Replication(decode(rules), _tag(rules), link_states(found), any(route.kms for route in rules.routes))
+        return Replication(
+            decode(rules), _tag(rules), link_states(found), any(route.kms for route in rules.routes), found.paused
+        )
 
     async def failures(self, bucket: str, call: Call) -> list[tuple[str, Waiting]]:
         """Some of the versions whose last attempt ended in an error, each with its target."""
@@ -60,6 +65,28 @@ class Replications:
             failures += [(link.target, one) for one in page.waiting if one.error][:FAILURES_MAX]
         return failures
 
+    async def differences(self, bucket: str, call: Call) -> list[tuple[str, Difference]]:
+        """The first findings of each kind of the latest verifications, each with its target. Only an operator gets the
+        keys that the target alone has, because they may be those of another account."""
+        differences = []
+        for link, _ in (await self._find(bucket, call)).links:
+            if link.verification is not None:
+                found = await read(self._meta, ListDifferences(link.link_id), call)
+                differences += [
+                    (link.target, one) for one in found.differences if one.kind != "extra" or call.is_operator
+                ]
+        return differences
+
+    async def check(self, bucket: str, call: Call) -> None:
+        """Have the targets checked and the failures retried. Raises Refused (NoSuchBucket, LevelTooLow)."""
+        await commit(self._meta, AskLinks(bucket), call)
+
+    async def verify(self, command: VerifyLinks, call: Call) -> None:
+        """Begin or cancel a verification. Raises Refused (NoSuchBucket, NoSuchRule, InvalidArgument, LevelTooLow)."""
+        if command.overwrites and not command.repairs:
+            raise Refused("InvalidArgument", "overwrite is an option of repair")
+        await commit(self._meta, command, call, call.commit_key("VerifyLinks", command.bucket, "", command))
+
     async def put(self, bucket: str, new: Configuration | None, call: Call, replaces: str | None = None) -> None:
         """Replace the rules, or remove them (None). Unless `replaces` is None, the present rules must have that tag,
         which is empty if there are none.
@@ -67,18 +94,19 @@ class Replications:
         Raises Refused (NoSuchBucket, AccessDenied, InvalidRequest, NoSuchTarget, NoVersioning, LevelTooLow,
         RulesChanged).
         """
-        present, is_operator = (await self._find(bucket, call)).rules, call.is_operator
-        rules = None if new is None else encode(new, kms=is_operator)
+        await self._buckets.find(bucket, call)
+        found = await MetaCalls(self._meta, until=call.deadline).read_or(GetReplication(bucket), LinksFound(()))
+        present, is_operator, rules = found.rules, call.is_operator, None if new is None else encode(new)
         if not is_operator and _tag(rules) == _tag(present):  # an operator's routes stay as they are
             return
-        if not is_operator and new is not None and any(rule.asks_for_kms for rule in new.rules):
-            message = "Only the root key may replicate SSE-KMS objects: leave out SseKmsEncryptedObjects"
-            raise Refused("AccessDenied", f"{message}, or have an operator set the rules with the root key")
+        if not is_operator and new is not None:
+            rules = _of_user(new, found)
         if replaces not in (None, _tag(present)) and rules != present:
             raise Refused("RulesChanged", "the replication rules of the bucket have been changed meanwhile")
         if rules == present:  # also succeeds at a level that has no rules
             return
         if rules is not None:
+            _check_search(rules, found)
             await self._check_targets(bucket, set(rules.targets).difference(present.targets if present else ()), call)
         document = None if replaces is None else b"" if present is None else present.document
         key = call.commit_key("SetReplication", bucket, "", (rules, replaces))
@@ -99,6 +127,32 @@ class Replications:
         for name in sorted(names - usable):
             message = f"Destination bucket must exist: there is no S3 target {name[:80]!r} that this bucket may use"
             raise Refused("NoSuchTarget", f"{message}; an operator defines one with `trilith target add`")
+
+
+def _of_user(new: Configuration, found: LinksFound) -> Rules:
+    """The rules of a user who is no operator. Raises Refused (AccessDenied)."""
+    rules, present = encode(new), found.rules
+    approved = {name for name in rules.targets if present and present.routes_to(name) == rules.routes_to(name)}
+    if any(rule.asks_for_kms and (rule.target not in approved or rule.status != "Enabled") for rule in new.rules):
+        message = "Only the root key may replicate SSE-KMS objects: leave out SseKmsEncryptedObjects"
+        raise Refused("AccessDenied", f"{message}, or have an operator set the rules with the root key")
+    counts = found.level >= VERIFYING_LEVEL
+    routes = (
+        one if one.target in approved else replace(one, kms=False, withholds=one.kms and counts) for one in rules.routes
+    )
+    return replace(rules, routes=tuple(routes))
+
+
+def _check_search(rules: Rules, found: LinksFound) -> None:
+    """Below level 4, a second search for existing versions would send the markers of lifecycle, and so delete
+    replicas."""
+    if found.level >= VERIFYING_LEVEL or found.rules is None or found.bucket is None or not found.bucket.lifecycle:
+        return
+    for name in found.rules.targets:
+        routes = rules.routes_to(name)
+        if routes != found.rules.routes_to(name) and any(route.existing and route.markers for route in routes):
+            message = f"this change would delete the replicas at {name!r} of objects that lifecycle has expired"
+            raise Refused("LevelTooLow", f"{message}; it needs feature level 4, see `trilith level`")
 
 
 def _tag(rules: Rules | None) -> str:

@@ -3,9 +3,13 @@
 After an error the target is probed. If it cannot be used, the whole link waits, and no version counts as failed.
 Otherwise only that key is held back, and is retried with backoff.
 
+While existing versions are copied, the keys that clients change have passes and connections of their own.
+
 A version is sent by rules and a target that were read after the version entered the backlog.
 """
 
+import dataclasses
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -13,22 +17,27 @@ from functools import partial
 import trio
 from msgspec.structs import replace
 
+from api.replication.replica import Replica
+from api.replication.retries import Retries
 from api.replication.source import Cluster
 from api.replication.target import Remote
 from api.replication.transfer import Transfer
+from api.replication.verifier import Verifier
 from api.workers.worker import note_error
 from cluster.backoff import Backoff
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.log import get_logger
-from metaraft.protocol.commands.replication import NoteDelivery, NoteLinkError, RecheckKey
+from metaraft.protocol.commands.replication import NoteDelivery, NoteLinkChecked, NoteLinkError, RecheckKey
 from metaraft.protocol.model import Which
-from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.queries.replication import GetReplication, ListBacklog
 from metaraft.protocol.queries.targets import GetTarget
-from metaraft.protocol.replication import Delivery, Link, Route, Waiting, route_of
+from metaraft.protocol.replication import VERIFYING_LEVEL, Delivery, Link, Route, Waiting, route_of
 
 PROBE_S_MAX = 10.0
-"""The longest backoff for a target that cannot be used (chosen)."""
+"""The longest backoff for a target that cannot be used, and how often a busy one is checked (chosen)."""
+
+IDLE_PROBE_S = 60.0
+"""How often the target of a link without a backlog is checked (chosen)."""
 
 RETRY_S_MAX = 60.0
 """The longest backoff for keys that have failed (chosen)."""
@@ -40,7 +49,8 @@ _log = get_logger("steward")
 
 
 class LinkSender:
-    """Sends the backlog of a link. `open_remote` gives its target, and may raise a TrilithError."""
+    """Sends the backlog of a link, checks its target, and runs its verifications. `open_remote` gives the target, and
+    may raise a TrilithError."""
 
     def __init__(self, cluster: Cluster, link: Link, open_remote: Callable[[], Remote]) -> None:
         self._cluster = cluster
@@ -49,25 +59,68 @@ class LinkSender:
         self._error = link.error
         self._is_usable = False
         self._routes: tuple[Route, ...] = ()
+        self._level = 0
         self._checked_turn = 0  # the routes and the target were read after a version with this turn
         self._busy: set[str] = set()
-        self._retry_at, self._failed_passes = 0.0, 0
+        self._retries = Retries(Backoff(cluster.timings.reconnect_s, RETRY_S_MAX))
+        self._checked_at, self._failed_checks = -math.inf, 0
+        self._asked, self._has_failed_since = 0, False
 
-    async def run(self, wait_for_work: Callable[[], Awaitable[None]]) -> None:
-        """Pass over the backlog whenever `wait_for_work` returns, until cancelled."""
-        failures = 0
+    async def run(self, next_poll: Callable[[], Awaitable[Link]]) -> None:
+        """Work until cancelled. `next_poll` returns the link when the steward has read it again."""
         async with trio.open_nursery() as nursery:
-            while True:
-                await wait_for_work()
-                try:
-                    if self._is_usable or await self._probe():
-                        await self._pass(nursery)
-                        failures = 0
-                        continue
-                except TrilithError as error:
-                    self._log_failure(error)
+            nursery.start_soon(self._repeat, self._watch, next_poll)
+            nursery.start_soon(self._repeat, self._verify, next_poll)
+            for express in (False, True):
+                nursery.start_soon(self._repeat, partial(self._pass, nursery, express=express), next_poll)
+
+    async def _repeat(self, step: Callable[[Link], Awaitable[None]], next_poll: Callable[[], Awaitable[Link]]) -> None:
+        failures = 0
+        while True:
+            try:
+                await step(await next_poll())
+                failures = 0
+            except TrilithError as error:
+                self._log_failure(error)
                 failures += 1
-                await trio.sleep(Backoff(self._cluster.timings.reconnect_s, PROBE_S_MAX).after(failures))
+                await trio.sleep(self._backoff_s(failures))
+
+    def _backoff_s(self, failures: int) -> float:
+        return Backoff(self._cluster.timings.reconnect_s, PROBE_S_MAX).after(failures)
+
+    # ---- the target
+
+    async def _watch(self, link: Link) -> None:
+        """Check the target when that is due or asked for. A request is done when no stored failure can be outdated."""
+        pause_s = PROBE_S_MAX if link.waiting else IDLE_PROBE_S
+        if not self._is_usable:
+            pause_s = self._backoff_s(self._failed_checks)
+        if link.asked > self._asked or trio.current_time() >= self._checked_at + pause_s:
+            await self._check(link)
+        if link.asked > self._asked:
+            self._asked, self._has_failed_since = link.asked, False
+            self._retries.hasten()
+        if link.asked and (not link.failed or self._has_failed_since or not self._is_usable):
+            await self._cluster.meta.commit(NoteLinkChecked(link.link_id, link.asked, epoch=self._cluster.epoch))
+
+    async def _check(self, link: Link) -> None:
+        """A target that was restored or set up anew works, but lacks the replica that it got last."""
+        if is_usable := await self._probe():
+            await self._read_settings(self._open_remote(), self._checked_turn)
+            if await self._has_lost(link):
+                await self._cluster.meta.commit(NoteLinkChecked(link.link_id, has_lost=True, epoch=self._cluster.epoch))
+        self._is_usable = is_usable and not self._error
+        self._checked_at, self._failed_checks = trio.current_time(), 0 if is_usable else self._failed_checks + 1
+
+    async def _has_lost(self, link: Link) -> bool:
+        key, revision = link.last_sent or ("", None)
+        if not key or (found := await self._cluster.find(link.bucket, key, Which(revision))) is None:
+            return False
+        replica = Replica(self._cluster, self._open_remote(), link.link_id, key, found)
+        with suppress(TrilithError):  # one key that cannot be read must not stop the link
+            is_gone = replica.delivery.state == "completed" and await replica.find() is None
+            return is_gone and await replica.is_kept() and await replica.is_unchanged()
+        return False
 
     async def _probe(self) -> bool:
         """Whether the target can be used. Records each change of the reason why not."""
@@ -81,103 +134,125 @@ class LinkSender:
             await self._cluster.meta.commit(NoteLinkError(self._link.link_id, error, self._cluster.epoch))
             self._error = error
             _log.info("replication_target", bucket=self._link.bucket, target=self._link.target, error=error)
-        self._is_usable = not error
-        return self._is_usable
+        return not error
 
-    async def _pass(self, nursery: trio.Nursery) -> None:
+    async def _verify(self, link: Link) -> None:
+        if link.is_verifying and self._is_usable:
+            await Verifier(self._cluster, self._open_remote(), link, self._probe).run()
+
+    # ---- the backlog
+
+    async def _pass(self, nursery: trio.Nursery, link: Link, *, express: bool) -> None:
         """Start a task for each key that has none. A pass does not wait for them, so a large object delays no other."""
-        remote, start, has_errors = self._open_remote(), "", False
-        retries = trio.current_time() >= self._retry_at
+        if not link.waiting:
+            self._retries.clear()
+            return
+        if express and (self._level < VERIFYING_LEVEL or not (link.copying or link.scan)):
+            return
+        start, with_others = "", trio.current_time() >= self._retries.others_at
         while self._is_usable:
-            began = trio.current_time()
-            page = (await self._cluster.meta.read(ListBacklog(self._link.link_id, start))).waiting
+            remote, began = self._open_remote(), trio.current_time()
+            page = (await self._cluster.meta.read(ListBacklog(link.link_id, start, express=express))).waiting
             if not page:
                 break
             await self._read_settings(remote, max(self._checked_turn, *(waiting.turn for waiting in page)))
-            await trio.sleep(trio.current_time() - began)  # a backlog of failed keys must not occupy the leader
+            if any(waiting.error for waiting in page):  # a backlog of failed keys must not occupy the leader
+                await trio.sleep(trio.current_time() - began)
             for waiting in page:
-                has_errors |= bool(waiting.error)
-                if waiting.key not in self._busy and (retries or not waiting.error):
-                    await nursery.start(self._send_key, remote, waiting.key)
+                if self._is_due(waiting, with_others):
+                    await nursery.start(self._send_key, remote, waiting, express)
             start = page[-1].key + "\x01"
-        if retries or not has_errors:
-            self._failed_passes = self._failed_passes + 1 if has_errors else 0
-            backoff = Backoff(self._cluster.timings.reconnect_s, RETRY_S_MAX)
-            self._retry_at = trio.current_time() + backoff.after(self._failed_passes)
+
+    def _is_due(self, waiting: Waiting, with_others: bool) -> bool:
+        is_free = self._is_usable and waiting.key not in self._busy
+        return is_free and self._retries.is_due(waiting, trio.current_time(), with_others=with_others)
 
     async def _read_settings(self, remote: Remote, turn: int) -> None:
         """Read the routes and check the target, for the versions up to a `turn` that the backlog has shown.
 
         Raises Refused (LinkChanged) if `remote` is outdated. The steward replaces this sender at its next poll.
         """
-        rules = (await self._cluster.meta.read(GetReplication(self._link.bucket))).rules
+        found = await self._cluster.meta.read(GetReplication(self._link.bucket))
         if (await self._cluster.meta.read(GetTarget(self._link.target))).targets != (remote.target,):
             raise Refused("LinkChanged", f"the target {self._link.target!r} has been changed")
+        self._cluster, self._level = dataclasses.replace(self._cluster, ancestors=found.ancestors), found.level
         if turn >= self._checked_turn:  # another key's task may have read newer routes meanwhile
-            self._checked_turn, self._routes = turn, () if rules is None else rules.routes
+            self._checked_turn, self._routes = turn, () if found.rules is None else found.rules.routes
 
-    async def _send_key(self, remote: Remote, key: str, *, task_status: trio.TaskStatus[None]) -> None:
-        async with remote.slots:
-            self._busy.add(key)
+    async def _send_key(
+        self, remote: Remote, waiting: Waiting, express: bool, *, task_status: trio.TaskStatus[None]
+    ) -> None:
+        key = waiting.key
+        async with remote.express_slots if express else remote.slots:
             task_status.started()
+            if not self._is_due(waiting, with_others=True):  # the other pass has taken the key meanwhile
+                return
+            self._busy.add(key)
             try:
-                while self._is_usable:
-                    page = (await self._cluster.meta.read(ListBacklog(self._link.link_id, key, 1))).waiting
-                    if not page or page[0].key != key or not await self._send(remote, page[0]):
+                while self._is_usable and await self._send(remote, waiting):
+                    page = (await self._cluster.meta.read(ListBacklog(self._link.link_id, key, 1, express))).waiting
+                    if not page or page[0].key != key:
                         break
+                    waiting = page[0]
             except TrilithError as error:
                 self._log_failure(error)
             finally:
                 self._busy.remove(key)
 
     async def _send(self, remote: Remote, waiting: Waiting) -> bool:
-        """Send a version and record the result. Returns whether the key's next version may follow."""
-        cluster, link, key = self._cluster, self._link, waiting.key
+        """Send a version and record the result. Returns whether a later version of the key may follow."""
         if waiting.turn > self._checked_turn:
             await self._read_settings(remote, waiting.turn)
-        found = await cluster.meta.read(
-            GetObject(link.bucket, key, which=Which(None if waiting.null else waiting.revision))
-        )
-        delivery = None if found.version.replicas is None else found.version.replicas.on(link.link_id)
-        if delivery is None:  # the bucket has just been created again, or has other rules
+        cluster, link, key = self._cluster, self._link, waiting.key
+        found = await cluster.find(link.bucket, key, Which(None if waiting.null else waiting.revision))
+        if found is None or not _still_waits(waiting, found.version.delivery(link.link_id)):
             return False
-        note = partial(self._note, waiting)
+        replica = Replica(cluster, remote, link.link_id, key, found)
         route = route_of(self._routes, link.target, key, found.version.tags) or Route(link.target)
-        transfer = Transfer(
-            remote,
-            cluster.reads,
-            cluster.new_call,
-            note,
-            cluster_id=cluster.cluster_id,
-            key=key,
-            found=found,
-            route=route,
-            delivery=delivery,
-        )
+        note = partial(self._note_progress, waiting)
+        transfer = Transfer(remote, cluster.reads, cluster.new_call, note, replica=replica, route=route)
         try:
             try:
                 result = await transfer.run()
             except TrilithError as error:
                 if error.code == "StaleSteward":
                     raise
-                await self._note_failure(waiting, transfer.delivery, error)
+                has_uploaded = transfer.has_written and not replica.is_marker
+                await self._note_failure(waiting, transfer.delivery, error, has_uploaded=has_uploaded)
                 return False
-            await note(result)
+            await (self._note_missing(waiting) if result is None else self._note(waiting, result))
         except BaseException:
             if transfer.has_written and not remote.is_trilith:
                 await self._recheck(key)
             raise
-        return True
+        if result is not None:
+            self._retries.note_success(key)
+        return not found.current
 
-    async def _note(self, waiting: Waiting, delivery: Delivery, error: str = "") -> None:
-        command = NoteDelivery(waiting.key, waiting.revision, waiting.turn, delivery, error, self._cluster.epoch)
-        await self._cluster.meta.commit(command)
+    async def _note(self, waiting: Waiting, delivery: Delivery, error: str = "", *, is_missing: bool = False) -> None:
+        version = (waiting.key, waiting.revision, waiting.turn)
+        await self._cluster.meta.commit(NoteDelivery(*version, delivery, error, self._cluster.epoch, is_missing))
 
-    async def _note_failure(self, waiting: Waiting, delivery: Delivery, error: TrilithError) -> None:
+    async def _note_progress(self, waiting: Waiting, delivery: Delivery) -> None:
+        """An attempt that has not ended leaves the error of the one before."""
+        await self._note(waiting, replace(delivery, state="failed" if waiting.failed else "pending"), waiting.error)
+
+    async def _note_missing(self, waiting: Waiting) -> None:
+        """Below level 4 the version is sent with its first origin, so it arrives only if no later one has."""
+        sends_anew = self._level >= VERIFYING_LEVEL
+        delivery = Delivery(self._link.link_id, "superseded" if sends_anew else "pending")
+        await self._note(waiting, delivery, is_missing=sends_anew)
+
+    async def _note_failure(
+        self, waiting: Waiting, delivery: Delivery, error: TrilithError, *, has_uploaded: bool
+    ) -> None:
         """Only an error that a retry is unlikely to cure makes a version FAILED."""
         if await self._probe():
-            state = "failed" if isinstance(error, Refused | Corrupt) else "pending"
-            await self._note(waiting, replace(delivery, state=state), f"{error.code}: {error.message}")
+            lasts = self._retries.note_failure(waiting, trio.current_time(), has_uploaded=has_uploaded)
+            has_failed = lasts or waiting.failed or isinstance(error, Refused | Corrupt)
+            delivery = replace(delivery, state="failed" if has_failed else "pending")
+            await self._note(waiting, delivery, f"{error.code}: {error.message}")
+            self._has_failed_since |= has_failed
 
     async def _recheck(self, key: str) -> None:
         """Another steward may have sent newer versions before this one's request arrived, and not every store refuses
@@ -189,3 +264,11 @@ class LinkSender:
         if error.code not in ("NoSuchVersion", "NoSuchBucket", "NoSuchTarget", "LinkChanged"):  # deleted or changed
             _log.warning("replication_interrupted", bucket=self._link.bucket, code=error.code, reason=error.message)
             note_error(error, f"bucket {self._link.bucket}")
+
+
+def _still_waits(waiting: Waiting, delivery: Delivery | None) -> bool:
+    """Whether a version is as the backlog has listed it. One that is to be sent anew may have to follow an older
+    one."""
+    if delivery is None or delivery.state in ("completed", "superseded"):
+        return False
+    return delivery.origin is None or delivery.origin.revision <= waiting.turn

@@ -5,8 +5,12 @@ from dataclasses import dataclass
 from api.access.call import Call
 from api.access.principal import Principal
 from api.operations.object_reads import Reads
+from cluster.errors import suppress_refused
 from cluster.limits import Timings
 from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.model import Which
+from metaraft.protocol.queries.objects import GetObject, ObjectFound
+from metaraft.protocol.replication import Ancestor
 
 _STEWARD = Principal("", "root", "steward")
 
@@ -20,6 +24,17 @@ class Cluster:
     reads: Reads
     timings: Timings
     epoch: int
+    ancestors: tuple[Ancestor, ...] = ()
 
     def new_call(self) -> Call:
         return Call(_STEWARD, self.meta.deadline(), "")
+
+    def id_at(self, revision: int) -> str:
+        """The id that the cluster had at a revision. A restore changes the id."""
+        return next((one.cluster_id for one in self.ancestors if revision <= one.revision), self.cluster_id)
+
+    async def find(self, bucket: str, key: str, which: Which | None = None) -> ObjectFound | None:
+        """A version or a delete marker, by default the newest of its key. None if there is none."""
+        with suppress_refused("NoSuchKey", "NoSuchVersion"):
+            return await self.meta.read(GetObject(bucket, key, which=which))
+        return None

@@ -124,6 +124,7 @@ class Remote:
     def __init__(self, target: Target, destination: Destination) -> None:
         self.target = target
         self.slots = trio.Semaphore(PARALLEL)
+        self.express_slots = trio.Semaphore(PARALLEL)  # for new writes during a first copy
         self.is_trilith = False
         self.part_slots = trio.Semaphore(PARTS_PARALLEL)
         self.lacks: set[Hashable] = set()

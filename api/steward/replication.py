@@ -1,4 +1,4 @@
-"""Replicates buckets: runs a sender for each link that has a backlog, and the searches for existing versions.
+"""Replicates buckets: runs a sender for each link, and the searches for existing versions.
 
 Each link has tasks of its own, so a target that is down or slow delays no other.
 """
@@ -42,7 +42,7 @@ IDLE_POLL_S = 2.0
 """The same while the cluster has no links."""
 
 SLEEP_PER_STEP = 1.0
-"""The search for existing versions works half of the time, because new versions of the keys ahead wait for it."""
+"""The search for existing versions works half of the time (chosen)."""
 
 _log = get_logger("steward")
 
@@ -99,14 +99,14 @@ class _Links:
         target, scope = self._tasks[link.link_id]
         with scope:
             sender = senders.LinkSender(self._cluster, link, partial(self._remote, target))
-            await sender.run(partial(self._wait_for_work, link.link_id))
+            await sender.run(partial(self._next_poll, link.link_id))
         del self._tasks[link.link_id]
 
-    async def _wait_for_work(self, link_id: int) -> None:
+    async def _next_poll(self, link_id: int) -> Link:
         while True:
             await self._polled.wait()
-            if (link := self._links.get(link_id)) is not None and (link.waiting or link.error):
-                return
+            if (link := self._links.get(link_id)) is not None:
+                return link
 
     def _remote(self, target: Target) -> "remotes.Remote":
         """The links to one target share its connections and its bandwidth. Raises Refused (NoClusterKey)."""

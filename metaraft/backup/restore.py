@@ -13,6 +13,7 @@
   clock, if that clock is ahead.
 * Each subscription of a change feed keeps its cursor, and gets a gap.
 * The cluster is paused (`api.admin.check.resume`). Running and failed backups of the old cluster are forgotten.
+* The versions keep the old cluster's id in their origins, so their replicas are recognized. Each link is verified.
 * The registry of keys and the shared files are removed. The new hosts register their own keys.
 * The disks lose their addresses, so that the new cluster never connects to a host of the old one.
 * The slots belong to the new members. The steward's lease is removed, so that the next steward need not wait for the
@@ -33,14 +34,17 @@ from cluster.local.restored import restored_run
 from metaraft.backup.backup_file import check_bytes, read_manifest
 from metaraft.protocol.feed import Gap
 from metaraft.protocol.model import DEFAULT_SPACE, UnderReplicated
+from metaraft.protocol.replication import VERIFYING_LEVEL, Ancestor, Verification
 from metaraft.rows.backups import all_backups, put_backup
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.feeds import feeds_from, put_subscription, subscriptions_of
-from metaraft.rows.lookups import disks_of
+from metaraft.rows.lookups import disks_of, state_of
 from metaraft.rows.node_keys import forget_hosts
 from metaraft.rows.pause import PAUSE_KEY
+from metaraft.rows.replication import add_ancestor, all_links, replace_verification
 from metaraft.rows.schema import LEASE_KEY, STATE_KEY, Kind, Rows, Space, State, disk_key, prefix, space_key, successor
 from metaraft.storage.database import ORIGIN_INDEX, Origin
+from metaraft.storage.inspect import FORMAT_KEY, Format
 from metaraft.storage.member_folder import open_journal, prepare
 
 REVISIONS_AHEAD = 1 << 40
@@ -80,6 +84,7 @@ def reset(rows: Rows) -> None:
     start, state = prefix(Kind.SPACE), rows.get(STATE_KEY)
     for key, value in list(rows.scan(start, successor(start))):
         space = _decode_space(value)
+        _carry_replication_over(rows, int.from_bytes(key[1:]), space.revision)
         space.revision += REVISIONS_AHEAD
         rows.put(key, encode_row(space))
         note_restored(rows, int.from_bytes(key[1:]), 0 if state is None else _decode_state(state).date_ms)
@@ -111,3 +116,13 @@ def note_restored(rows: Rows, space: int, backup_ms: int) -> None:
         for one in subscriptions_of(rows, space, feed.bucket_id):
             earlier = one.gap or Gap("restored", backup_ms, backup_ms)
             put_subscription(rows, space, replace(one, gap=replace(earlier, reason="restored", to_ms=backup_ms)))
+
+
+def _carry_replication_over(rows: Rows, space: int, revision: int) -> None:
+    """Record the old cluster as an ancestor, also without links: it may have got some after the backup."""
+    if (row := rows.get(FORMAT_KEY)) is not None:
+        add_ancestor(rows, space, Ancestor(msgspec.msgpack.decode(row, type=Format).cluster_id, revision))
+    for link in all_links(rows, space):
+        if not link.removed and (state := state_of(rows)).level >= VERIFYING_LEVEL:
+            begun = Verification(revision, state.date_ms, cause="this cluster was restored")
+            replace_verification(rows, space, link, begun)

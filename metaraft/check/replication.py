@@ -19,6 +19,9 @@ def wrong_backlogs(rows: Reader, space: int) -> Iterator[str]:
             waiting, size, failed = waiting + 1, size + one.size, failed + one.failed
             version = version_key(versions_key(space, link.bucket_id, one.key.encode()), one.revision)
             stray += rows.get(version) is None or rows.get(stored.date_key(space, link.link_id, one)) is None
+        express = stored.backlog_key(space, link.link_id, b"e")
+        for row_key, _ in rows_below(rows, express):
+            stray += stored.next_waiting(rows, space, link.link_id, row_key[len(express) : -1].decode()) is None
         name = f"the backlog of {link.bucket} for the target {link.target}"
         if (waiting, size, failed) != (link.waiting, link.waiting_bytes, link.failed):
             counted = f"{link.waiting}, {link.waiting_bytes} and {link.failed}"

@@ -14,7 +14,7 @@ from metaraft.protocol.clock import Clock
 from metaraft.protocol.encryption import BucketEncryption, Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import BucketLock, Lock
-from metaraft.protocol.replication import Replicas, VersionOrigin
+from metaraft.protocol.replication import Delivery, Replicas, VersionOrigin
 
 DEFAULT_SPACE = 1
 """The only space that exists so far."""
@@ -239,9 +239,17 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
         return self.storage_class is not None and self.storage_class.archive
 
     @property
+    def encryption_mode(self) -> str | None:
+        return None if self.encryption is None else self.encryption.mode
+
+    @property
     def origin(self) -> VersionOrigin:
         """What identifies the version in all clusters. The source is empty unless the version is a replica."""
         return VersionOrigin("", self.revision, self.created_ms) if self.replicas is None else self.replicas.origin
+
+    def delivery(self, link: int) -> Delivery | None:
+        """Its state on a link of replication, if it is meant for that link."""
+        return None if self.replicas is None else self.replicas.on(link)
 
 
 class Which(msgspec.Struct, frozen=True, array_like=True):

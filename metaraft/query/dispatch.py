@@ -19,7 +19,7 @@ from metaraft.protocol.queries.feeds import ChangedFeedsFound, WatchFeeds
 from metaraft.protocol.queries.jobs import ListJobs, ListPairs
 from metaraft.protocol.queries.node_keys import GetNodeKeys
 from metaraft.protocol.queries.quotas import CheckRoom, GetQuotas, ListQuotas
-from metaraft.protocol.queries.replication import GetReplication, ListBacklog, ListLinks
+from metaraft.protocol.queries.replication import GetReplication, ListBacklog, ListDifferences, ListLinks
 from metaraft.protocol.queries.rewrites import GetQueued, ListQueued, ListRewrites, SurveyBucket
 from metaraft.protocol.queries.targets import GetTarget, ListTargets
 from metaraft.protocol.results import Failed, refused
@@ -337,6 +337,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     GetNodeKeys: node_keys.get_node_keys,
     GetReplication: _or_alias(replication.get_replication),
     ListLinks: replication.list_links,
+    ListDifferences: replication.list_differences,
     ListBacklog: replication.list_backlog,
     access.GetIdentity: identities.get_identity,
     access.GetRoleIdentity: identities.get_role_identity,

@@ -4,17 +4,32 @@ from collections.abc import Iterable
 
 from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.queries.replication import BacklogFound, GetReplication, LinksFound, ListBacklog, ListLinks
+from metaraft.protocol.queries.replication import (
+    BacklogFound,
+    DifferencesFound,
+    GetReplication,
+    LinksFound,
+    ListBacklog,
+    ListDifferences,
+    ListLinks,
+)
 from metaraft.protocol.replication import Link, Waiting
 from metaraft.rows import replication as stored
+from metaraft.rows.lookups import feature_level
+from metaraft.rows.pause import is_paused
 from metaraft.rows.schema import Reader, successor, versions_key
 
 
 def get_replication(rows: Reader, bucket: Bucket, _query: GetReplication, _rows_max: int) -> LinksFound:
     """The rules and links of a bucket."""
-    return LinksFound(
-        _dated(rows, bucket.space, stored.links_of(rows, bucket)), bucket, stored.find_rules(rows, bucket)
-    )
+    links, ancestors = _dated(rows, bucket.space, stored.links_of(rows, bucket)), stored.ancestors(rows, bucket.space)
+    return LinksFound(links, bucket, stored.find_rules(rows, bucket), ancestors, feature_level(rows), is_paused(rows))
+
+
+def list_differences(rows: Reader, space: int, query: ListDifferences, _rows_max: int) -> DifferencesFound:
+    """The stored differences of a link."""
+    link = stored.find_link(rows, space, query.link)
+    return DifferencesFound(() if link is None else stored.differences_of(rows, space, link.link_id))
 
 
 def list_links(rows: Reader, space: int, _query: ListLinks, _rows_max: int) -> LinksFound:
@@ -27,18 +42,22 @@ def _dated(rows: Reader, space: int, links: Iterable[Link]) -> tuple[tuple[Link,
 
 
 def list_backlog(rows: Reader, space: int, query: ListBacklog, rows_max: int) -> BacklogFound:
-    """A page of a backlog. Each key costs one seek."""
+    """A page of a backlog. Each key costs one seek, or two if it is express."""
     link = stored.find_link(rows, space, query.link)
     if link is None or link.removed:
         return BacklogFound(())
-    base = stored.backlog_key(space, link.link_id, b"k")
+    base = stored.backlog_key(space, link.link_id, b"e" if query.express else b"k")
     start = base + query.start.encode()[: KEY_BYTES_MAX + 1]
     found: list[Waiting] = []
     while len(found) < min(query.limit, rows_max, LIST_LIMIT_MAX) and (row := rows.first(start, successor(base))):
-        waiting = stored.decode_waiting(row[1])
-        key = waiting.key.encode()
-        if stored.is_unsearched(link, versions_key(space, link.bucket_id, key)):
+        key = row[0][len(base) :].partition(b"\x00")[0]
+        if query.express:
+            waiting = stored.next_waiting(rows, space, link.link_id, key.decode())
+            assert waiting is not None, "an express key has a version in the backlog"
+        elif stored.is_unsearched(link, versions_key(space, link.bucket_id, key)):
             break
+        else:
+            waiting = stored.decode_waiting(row[1])
         found.append(waiting)
         start = base + key + b"\x01"
     return BacklogFound(tuple(found))

@@ -52,6 +52,8 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | BACKUP | space, destination | `BackupRecord` |
 | PAUSE | | empty: the cluster was restored, and not yet resumed |
 | REPLICATION | space, `r` and bucket id, or `l` and link id | the `Rules` of a bucket; a `Link` |
+| REPLICATION | space, `d` and link id, or `a` and revision | some `Difference`s of a link; an `Ancestor` |
+| BACKLOG | space, link id, `e`, key, `0x00` | empty: a waiting key that goes first |
 | BACKLOG | space, link id, `k`, key, `0x00`, revision | `Waiting`; and an empty row under `d`, date, revision |
 | CHANGE | space, bucket id, revision | `Change` in the feed of a bucket |
 | FEED | space, bucket id | `Feed`; without a bucket id, the `ChangedFeeds` of the space |

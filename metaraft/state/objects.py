@@ -309,7 +309,8 @@ def set_tags(counters: Counters, bucket: Bucket, command: SetTags) -> Result:
     if isinstance(found, Failed):
         return found
     failed = unmet(command.condition, present(found), command.key)
-    return failed or _change(counters, bucket, found, msgspec.structs.replace(found.version, tags=command.tags))
+    version = msgspec.structs.replace(found.version, tags=command.tags)
+    return failed or _change(counters, bucket, found, version, command.sender_version)
 
 
 def set_acl(counters: Counters, bucket: Bucket, command: SetAcl) -> Result:
@@ -330,7 +331,7 @@ def set_retention(counters: Counters, bucket: Bucket, command: SetRetention) -> 
     old = found.version.lock or Lock()
     failed = weakening(counters.state, old.retention, command.retention, bypass=command.bypass)
     version = msgspec.structs.replace(found.version, lock=Lock(command.retention, old.hold))
-    return failed or _change(counters, bucket, found, version)
+    return failed or _change(counters, bucket, found, version, command.sender_version)
 
 
 def set_legal_hold(counters: Counters, bucket: Bucket, command: SetLegalHold) -> Result:
@@ -339,7 +340,7 @@ def set_legal_hold(counters: Counters, bucket: Bucket, command: SetLegalHold) ->
     if isinstance(found, Failed):
         return found
     lock = Lock((found.version.lock or Lock()).retention, command.hold)
-    return _change(counters, bucket, found, msgspec.structs.replace(found.version, lock=lock))
+    return _change(counters, bucket, found, msgspec.structs.replace(found.version, lock=lock), command.sender_version)
 
 
 def access_to(counters: Counters, name: ObjectName) -> ObjectAccess:
@@ -353,11 +354,11 @@ def access_to(counters: Counters, name: ObjectName) -> ObjectAccess:
     return access_of(None if found is None else found.version)
 
 
-def _change(counters: Counters, bucket: Bucket, found: Found, version: Version) -> Result:
+def _change(counters: Counters, bucket: Bucket, found: Found, version: Version, sender_version: str = "") -> Result:
     if (failed := feed_full(counters, bucket)) is not None:
         return failed
     keep_former(counters, bucket, found.row_key, found.version, counters.revise(bucket.space))
-    version = note_changed(counters, bucket, object_key_of(found.row_key), found.version, version)
+    version = note_changed(counters, bucket, object_key_of(found.row_key), found.version, version, sender_version)
     record_changed(counters, bucket, version)
     counters.rows.put(found.row_key, encode_row(version))
     recount(counters, found.version, version)

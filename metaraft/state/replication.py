@@ -16,13 +16,14 @@ from metaraft.protocol.commands.replication import (
     ROWS_MAX,
     RULES_BYTES_MAX,
     AdvanceLink,
+    AskLinks,
     NoteDelivery,
     NoteLinkError,
     RecheckKey,
     SetReplication,
 )
 from metaraft.protocol.model import Bucket, Version
-from metaraft.protocol.replication import LINKS_MAX, Delivery, Link, Route, Rules
+from metaraft.protocol.replication import LINKS_MAX, VERIFYING_LEVEL, Link, Rules
 from metaraft.protocol.results import MESSAGE_CHARACTERS_MAX, Failed, Result, refused
 from metaraft.rows import replication as stored
 from metaraft.rows.encoding import encode_row
@@ -37,7 +38,16 @@ from metaraft.rows.schema import (
 )
 from metaraft.rows.targets import find_target
 from metaraft.state.counters import Counters
-from metaraft.state.replication_backlog import enqueue, put_link, put_waiting, route_for, with_delivery
+from metaraft.state.replication_backlog import (
+    enqueue,
+    is_marker,
+    link_of,
+    offer_existing,
+    put_link,
+    put_waiting,
+    with_delivery,
+)
+from metaraft.state.replication_resending import keep_order, send_anew
 from metaraft.state.versions import Place, place_of, version_at
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
@@ -62,9 +72,9 @@ def set_replication(counters: Counters, bucket: Bucket, command: SetReplication)
     kept = []
     for target in dict.fromkeys(rules.targets):
         link = links.pop(target, None) or Link(counters.revise(space), bucket.name, bucket.bucket_id, target)
-        if not any(route.existing for route in _routes(rules, target)):
+        if not any(route.existing for route in rules.routes_to(target)):
             link = replace(link, scan=None)
-        elif _routes(rules, target) != _routes(old, target):
+        elif old is None or rules.routes_to(target) != old.routes_to(target):
             start = bucket_key(space, bucket.bucket_id, Kind.VERSION)
             link = replace(link, scan=start, scan_began=counters.revision(space))
         put_link(counters, space, link)
@@ -74,6 +84,14 @@ def set_replication(counters: Counters, bucket: Bucket, command: SetReplication)
     rows.put(stored.rules_key(bucket), encode_row(rules))
     counters.put_bucket(replace(bucket, replication=tuple(kept)))
     return Done(counters.revise(space))
+
+
+def ask_links(counters: Counters, bucket: Bucket, _command: AskLinks) -> Result:
+    """Store the request in each link."""
+    revision = counters.revise(bucket.space)
+    for link in stored.links_of(counters.rows, bucket):
+        put_link(counters, bucket.space, replace(link, asked=revision))
+    return Done(revision)
 
 
 def drop_replication(counters: Counters, bucket: Bucket) -> None:
@@ -99,11 +117,8 @@ def _invalid(counters: Counters, bucket: Bucket, rules: Rules, new_links: int) -
     return None
 
 
-def _routes(rules: Rules | None, target: str) -> list[Route]:
-    return [] if rules is None else [route for route in rules.routes if route.target == target]
-
-
 def _remove(counters: Counters, space: int, link: Link) -> None:
+    stored.forget_differences(counters.rows, space, link.link_id)
     if link.waiting:
         put_link(counters, space, replace(link, removed=True, scan=None))
     else:
@@ -136,13 +151,8 @@ def _search(counters: Counters, bucket: Bucket, link: Link, cursor: bytes) -> by
             return None
         row_key, version = row[0], _decode_version(row[1])
         key, cursor = row_key[len(base) : -VERSION_TAIL_BYTES], row_key + b"\x00"
-        if version.replicas is not None and version.replicas.on(link.link_id) is not None:
-            if version.revision <= link.scan_began:
-                cursor = base + key + b"\x01"
-        elif (route := route_for(counters, bucket, link, key.decode(), version)) and route.existing:
-            counters.rows.put(
-                row_key, encode_row(enqueue(counters, bucket, Delivery(link.link_id), key.decode(), version))
-            )
+        if not offer_existing(counters, bucket, link, key.decode(), version):
+            cursor = base + key + b"\x01"
     return cursor
 
 
@@ -157,10 +167,17 @@ def note_delivery(counters: Counters, space: int, command: NoteDelivery) -> Resu
         return Done(counters.revision(space))
     found = version_at(counters, place, command.revision)
     assert found is not None, "a version leaves the backlog when it is removed"
-    assert found.version.replicas is not None, "a version in a backlog has a delivery"
-    before = found.version.replicas.on(link.link_id)
-    if delivery.state == "completed" and before is not None and not before.version_id:
-        put_link(counters, space, replace(link, sent=link.sent + 1, sent_bytes=link.sent_bytes + waiting.size))
+    before = found.version.delivery(link.link_id)
+    assert before is not None, "a version in a backlog has a delivery"
+    if before.origin is not None and before.origin.revision > command.turn:  # it is to be sent anew since the attempt
+        return Done(counters.revision(space))
+    if command.is_missing and send_anew(counters, place.bucket, link, command.key, found.version):
+        return Done(counters.revision(space))
+    delivery = replace(delivery, origin=before.origin, purpose="" if delivery.version_id else before.purpose)
+    if delivery.state == "completed" and not before.version_id and before.purpose != "change":
+        _count_sent(counters, space, link, command.key, found.version)
+    if before.origin is not None and delivery.version_id and not before.version_id:
+        keep_order(counters, place.bucket, link.link_id, command.key, command.revision, before.origin)
     if waiting.turn != command.turn:
         delivery = replace(delivery, state="pending")
     elif command.error or delivery.state == "pending":
@@ -170,10 +187,17 @@ def note_delivery(counters: Counters, space: int, command: NoteDelivery) -> Resu
         )
     else:
         if delivery.state == "failed":
+            link = link_of(counters, space, link.link_id)
             put_link(counters, space, replace(link, unsendable=link.unsendable + 1))
         put_waiting(counters, space, link.link_id, waiting, None)
     rows.put(found.row_key, encode_row(with_delivery(place.bucket, found.version, delivery)))
     return Done(counters.revise(space))
+
+
+def _count_sent(counters: Counters, space: int, link: Link, key: str, version: Version) -> None:
+    if counters.state.level >= VERIFYING_LEVEL and not is_marker(version):
+        link = replace(link, last_sent=(key, None if version.null else version.revision))
+    put_link(counters, space, replace(link, sent=link.sent + 1, sent_bytes=link.sent_bytes + version.size))
 
 
 def note_link_error(counters: Counters, space: int, command: NoteLinkError) -> Result:
@@ -191,7 +215,7 @@ def recheck_key(counters: Counters, space: int, command: RecheckKey) -> Result:
         return Done(revision)
     for _, value in list(islice(counters.rows.scan(place.versions, versions_stop(place.versions)), ROWS_MAX)):
         version = _decode_version(value)
-        delivery = None if version.replicas is None else version.replicas.on(link.link_id)
+        delivery = version.delivery(link.link_id)
         if delivery is not None and delivery.state in ("pending", "completed"):
             version = enqueue(counters, place.bucket, replace(delivery, version_id=""), command.key, version)
             counters.rows.put(version_key(place.versions, version.revision), encode_row(version))

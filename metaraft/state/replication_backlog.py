@@ -5,18 +5,37 @@ Rules:
 * As in S3, the rules at the time of the write decide where a version goes. A new replica goes nowhere, so two clusters
   that replicate to each other do not loop.
 * A replica is written only if it follows the key's newest version. So a repeated or late request has no effect.
+* A change of tags or lock goes to each site that has the version, except the site that it came from.
+* A delete marker of lifecycle never hides a replica that a target had before.
 * The counters of a link are exact.
 """
 
+from itertools import islice
+
+import msgspec
 from msgspec.structs import replace
 
 from metaraft.protocol.model import Bucket, DeleteMarker, Version
-from metaraft.protocol.replication import Delivery, Link, Replicas, Route, VersionOrigin, Waiting, route_of
+from metaraft.protocol.replication import (
+    VERIFYING_LEVEL,
+    Delivery,
+    Link,
+    Replicas,
+    Route,
+    VersionOrigin,
+    Waiting,
+    route_of,
+)
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows import replication as stored
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.schema import versions_key
+from metaraft.rows.schema import REVISION_MAX, version_key, versions_key, versions_stop
 from metaraft.state.counters import Counters
+
+KEY_VERSIONS_MAX = 32
+"""Versions of its key that one write examines, which bounds the time to apply it (chosen)."""
+
+_decode_version = msgspec.msgpack.Decoder(Version).decode
 
 # ---- what the commands on versions call
 
@@ -42,29 +61,62 @@ def note_added(
     order_ms = max(version.created_ms, 0 if newest is None else newest.origin.order_ms + 1)
     version = replace(version, replicas=Replicas(VersionOrigin("", version.revision, order_ms)))
     for link in stored.links_of(counters.rows, bucket) if send else ():
-        if route_for(counters, bucket, link, key, version) is not None:
-            version = enqueue(counters, bucket, Delivery(link.link_id), key, version)
+        if (route := route_for(counters, bucket, link, key, version)) is None:
+            continue
+        if _is_withheld(route, version):
+            version = _leave_out(counters, bucket, link.link_id, version)
+            continue
+        goes_first = _is_copying(counters, link) and _search_key(counters, bucket, link, key)
+        version = enqueue(counters, bucket, Delivery(link.link_id), key, version)
+        if goes_first:
+            counters.rows.put(stored.express_key(bucket.space, link.link_id, key), b"")
+    if send and is_marker(version) and not _deliveries(version) and counters.state.level >= VERIFYING_LEVEL:
+        version = replace(version, replicas=Replicas(version.origin, by_client=True))
     return version
 
 
-def note_changed(counters: Counters, bucket: Bucket, key: str, old: Version, new: Version) -> Version:
-    """A changed version as it is to be stored. Its replicas are to get its new tags or lock."""
-    if new.replicas is None or new.origin.source or (old.tags, old.lock) == (new.tags, new.lock):
+def note_changed(
+    counters: Counters, bucket: Bucket, key: str, old: Version, new: Version, sender_version: str = ""
+) -> Version:
+    """A changed version as it is to be stored. Its replicas are to get its new tags, lock or kind of encryption. If the
+    change comes from another site, `sender_version` is the version's id there."""
+    is_changed = (old.tags, old.lock) != (new.tags, new.lock)
+    follows_all = counters.state.level >= VERIFYING_LEVEL
+    if new.origin.source:
+        is_changed &= follows_all
+    elif follows_all:
+        is_changed |= old.encryption_mode != new.encryption_mode
+    if new.replicas is None or not is_changed:
         return new
+    senders = () if not sender_version else (sender_version, "null") if new.origin.source else (sender_version,)
+    had_other_link = any(one.link not in bucket.replication for one in new.replicas.deliveries)
     for delivery in new.replicas.deliveries:
-        if delivery.link in bucket.replication and (
-            delivery.state == "completed"
-            or stored.find_waiting(counters.rows, bucket.space, delivery.link, key, new.revision)
+        if (
+            delivery.link in bucket.replication
+            and delivery.version_id not in senders
+            and (
+                delivery.state == "completed"
+                or stored.find_waiting(counters.rows, bucket.space, delivery.link, key, new.revision)
+            )
         ):
             new = enqueue(counters, bucket, delivery, key, new)
+    for link in stored.links_of(counters.rows, bucket) if follows_all else ():
+        known = new.delivery(link.link_id)
+        may_be_there = (new.origin.source or had_other_link) if known is None else known.state == "superseded"
+        if may_be_there and not sender_version and may_send(counters, bucket, link, key, new):
+            new = enqueue(counters, bucket, Delivery(link.link_id, purpose="change"), key, new)
+        if known is not None and known.version_id:
+            let_go_first(counters, bucket, link, key)
     return new
 
 
 def note_removed(counters: Counters, bucket: Bucket, key: str, version: Version) -> None:
-    """Take a version that is deleted permanently out of the backlogs."""
+    """Take a version that is deleted permanently out of the backlogs and their counters."""
     for link_id in bucket.replication:
         if waiting := stored.find_waiting(counters.rows, bucket.space, link_id, key, version.revision):
             put_waiting(counters, bucket.space, link_id, waiting, None)
+        else:
+            _settle(counters, bucket, link_id, version)
 
 
 def awaits_replication(counters: Counters, bucket: Bucket, key: str, revision: int) -> bool:
@@ -82,23 +134,148 @@ def needs_versioning(bucket: Bucket) -> Failed | None:
     return refused("InvalidBucketState", message) if bucket.replication else None
 
 
-# ---- the rows
+# ---- existing versions
+
+
+def offer_existing(counters: Counters, bucket: Bucket, link: Link, key: str, version: Version) -> bool:
+    """Put a version that the search has found into the backlog, if it belongs there. Returns whether the search goes on
+    to the older versions of its key."""
+    delivery = version.delivery(link.link_id)
+    is_left_out = (
+        delivery is not None
+        and delivery.state == "failed"
+        and version.encryption_mode == "kms"
+        and not stored.find_waiting(counters.rows, bucket.space, link.link_id, key, version.revision)
+    )
+    if delivery is not None and not is_left_out:
+        return version.revision > link.scan_began
+    route = route_for(counters, bucket, link, key, version)
+    if route is None or not route.existing or _hides_replica(counters, bucket, key, version):
+        return True
+    if not _is_withheld(route, version):
+        put_version(counters, bucket, key, enqueue(counters, bucket, Delivery(link.link_id), key, version))
+        note_copying(counters, bucket.space, link.link_id)
+    elif not is_left_out:
+        put_version(counters, bucket, key, _leave_out(counters, bucket, link.link_id, version))
+    return True
+
+
+def _hides_replica(counters: Counters, bucket: Bucket, key: str, version: Version) -> bool:
+    """Whether a version may be a marker of lifecycle on top of a version that was sent, or that is gone."""
+    if counters.state.level < VERIFYING_LEVEL or not may_be_expiry(bucket, version):
+        return False
+    older = versions_of(counters, bucket, key, 1, below=version.revision)
+    return not older or (not is_marker(older[0]) and bool(_deliveries(older[0]) or older[0].origin.source))
+
+
+def may_be_expiry(bucket: Bucket, version: Version) -> bool:
+    """Whether a version is a delete marker that lifecycle may have added. Below level 4 no marker says who added it."""
+    replicas = version.replicas or Replicas(version.origin)
+    is_clients = replicas.by_client or replicas.deliveries or replicas.origin.source or version.owner != bucket.owner
+    return is_marker(version) and not is_clients
+
+
+def _search_key(counters: Counters, bucket: Bucket, link: Link, key: str) -> bool:
+    """Search one key ahead of its turn, unless it has too many versions. Returns whether the key may be sent."""
+    start = versions_key(bucket.space, bucket.bucket_id, key.encode())
+    if link.scan is None or not stored.is_unsearched(link, start):
+        return True
+    versions = versions_of(counters, bucket, key, KEY_VERSIONS_MAX + 1)
+    if versions and (newest := versions[0].delivery(link.link_id)) is not None and newest.state == "completed":
+        return True
+    if link.scan > start or len(versions) > KEY_VERSIONS_MAX:
+        return False
+    for version in versions:
+        if not offer_existing(counters, bucket, link, key, version):
+            break
+    return True
+
+
+def note_copying(counters: Counters, space: int, link_id: int) -> None:
+    """Record that existing versions have entered a backlog."""
+    if counters.state.level >= VERIFYING_LEVEL and not (link := link_of(counters, space, link_id)).copying:
+        put_link(counters, space, replace(link, copying=True))
+
+
+def let_go_first(counters: Counters, bucket: Bucket, link: Link, key: str) -> None:
+    """Let a key that was sent before go ahead of the existing versions of other keys, if it waits."""
+    if _is_copying(counters, link) and stored.next_waiting(counters.rows, bucket.space, link.link_id, key):
+        counters.rows.put(stored.express_key(bucket.space, link.link_id, key), b"")
+
+
+def _is_copying(counters: Counters, link: Link) -> bool:
+    return counters.state.level >= VERIFYING_LEVEL and (link.copying or link.scan is not None)
+
+
+# ---- what is sent
 
 
 def route_for(counters: Counters, bucket: Bucket, link: Link, key: str, version: Version) -> Route | None:
-    """The route by which a version goes over a link, if it does."""
+    """The route by which a version goes over a link or is withheld from it, if there is one."""
     rules = stored.find_rules(counters.rows, bucket)
     assert rules is not None, "a bucket with links has rules"
     route = route_of(rules.routes, link.target, key, version.tags)
-    if route is None or (isinstance(version.body, DeleteMarker) and not route.markers):
+    if route is None or (is_marker(version) and not route.markers):
         return None
-    is_kms = version.encryption is not None and version.encryption.mode == "kms"
-    return None if is_kms and not route.kms else route
+    return None if _is_withheld(route, version) and not route.withholds else route
+
+
+def may_send(counters: Counters, bucket: Bucket, link: Link, key: str, version: Version) -> bool:
+    """Whether the present rules cover a version, and it can have a replica."""
+    route = route_for(counters, bucket, link, key, version)
+    is_covered = route is not None and not _is_withheld(route, version)
+    return is_covered and version.encryption_mode != "customer" and not may_be_expiry(bucket, version)
+
+
+def _is_withheld(route: Route, version: Version) -> bool:
+    return version.encryption_mode == "kms" and not route.kms
+
+
+def is_marker(version: Version) -> bool:
+    return isinstance(version.body, DeleteMarker)
+
+
+def _deliveries(version: Version) -> tuple[Delivery, ...]:
+    return () if version.replicas is None else version.replicas.deliveries
+
+
+def _leave_out(counters: Counters, bucket: Bucket, link_id: int, version: Version) -> Version:
+    link = link_of(counters, bucket.space, link_id)
+    put_link(counters, bucket.space, replace(link, unsendable=link.unsendable + 1))
+    return with_delivery(bucket, version, Delivery(link_id, "failed"))
+
+
+def _settle(counters: Counters, bucket: Bucket, link_id: int, version: Version) -> None:
+    """A version that is not in the backlog stops counting as left out, if it did."""
+    delivery = version.delivery(link_id)
+    if delivery is not None and delivery.state == "failed" and counters.state.level >= VERIFYING_LEVEL:
+        link = link_of(counters, bucket.space, link_id)
+        put_link(counters, bucket.space, replace(link, settled=link.settled + 1))
+
+
+# ---- the rows
+
+
+def versions_of(
+    counters: Counters, bucket: Bucket, key: str, limit: int, *, below: int = REVISION_MAX
+) -> list[Version]:
+    """The newest versions of a key with revisions `below` one."""
+    start = versions_key(bucket.space, bucket.bucket_id, key.encode())
+    rows = counters.rows.scan(version_key(start, below - 1), versions_stop(start))
+    return [_decode_version(value) for _, value in islice(rows, limit)]
+
+
+def put_version(counters: Counters, bucket: Bucket, key: str, version: Version) -> None:
+    """Store a version whose deliveries have changed."""
+    start = versions_key(bucket.space, bucket.bucket_id, key.encode())
+    counters.rows.put(version_key(start, version.revision), encode_row(version))
 
 
 def enqueue(counters: Counters, bucket: Bucket, delivery: Delivery, key: str, version: Version) -> Version:
     """Put a version into a backlog, or give it a new turn there. Returns the version as it is to be stored."""
     old = stored.find_waiting(counters.rows, bucket.space, delivery.link, key, version.revision)
+    if old is None:
+        _settle(counters, bucket, delivery.link, version)
     since_ms = max(0, counters.state.date_ms) if old is None else old.since_ms
     new = Waiting(key, version.revision, version.null, version.size, since_ms, counters.revision(bucket.space))
     put_waiting(counters, bucket.space, delivery.link, old, new)
@@ -107,20 +284,22 @@ def enqueue(counters: Counters, bucket: Bucket, delivery: Delivery, key: str, ve
 
 def with_delivery(bucket: Bucket, version: Version, delivery: Delivery) -> Version:
     """The version with a new state on one link, and without its states on links that have been removed."""
-    before = () if version.replicas is None else version.replicas.deliveries
-    others = (one for one in before if one.link != delivery.link and one.link in bucket.replication)
+    others = (one for one in _deliveries(version) if one.link != delivery.link and one.link in bucket.replication)
     return replace(version, replicas=Replicas(version.origin, (*others, delivery)))
 
 
 def put_waiting(counters: Counters, space: int, link_id: int, old: Waiting | None, new: Waiting | None) -> None:
     """Add, replace or delete a version of a backlog, and count it."""
-    rows, link, one = counters.rows, stored.find_link(counters.rows, space, link_id), new or old
-    assert link is not None, "a backlog has a link"
+    rows, link, one = counters.rows, link_of(counters, space, link_id), new or old
     assert one is not None, "there is something to change"
     row_key = stored.waiting_key(space, link_id, one.key, one.revision)
     if new is None:
         rows.delete(row_key)
         rows.delete(stored.date_key(space, link_id, one))
+        express = stored.express_key(space, link_id, one.key)
+        if rows.get(express) is not None and stored.next_waiting(rows, space, link_id, one.key) is None:
+            rows.delete(express)
+        link = replace(link, copying=link.copying and link.waiting > 1)
     else:
         rows.put(row_key, encode_row(new))
         if old is None:
@@ -129,6 +308,13 @@ def put_waiting(counters: Counters, space: int, link_id: int, old: Waiting | Non
     failed = link.failed + bool(new and new.failed) - bool(old and old.failed)
     waiting_bytes = link.waiting_bytes + added * one.size
     put_link(counters, space, replace(link, waiting=link.waiting + added, waiting_bytes=waiting_bytes, failed=failed))
+
+
+def link_of(counters: Counters, space: int, link_id: int) -> Link:
+    """A link that exists, with its present counters."""
+    link = stored.find_link(counters.rows, space, link_id)
+    assert link is not None, "a backlog has a link"
+    return link
 
 
 def put_link(counters: Counters, space: int, link: Link) -> None:

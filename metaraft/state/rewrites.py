@@ -7,7 +7,7 @@ Rules:
 * A draft belongs to a REWRITE row, and that row to a version. Whatever removes one of them sends the draft to the
   trash, so no failure of a steward leaks space.
 * `Rewrite` gives the version the draft's parts, and sends the old parts to the trash unless a copy shares them.
-  Revision, ETag, digests, date, tags, ACL and lock stay. Usage, quotas, the feed and replication see no change.
+  Revision, ETag, digests, date, tags, ACL and lock stay. Usage, quotas and the feed see no change.
 * A draft that does not encrypt must repeat the version's references exactly. So it cannot change the content, and the
   seals of an encrypted version stay valid.
 * A command checks everything before it writes the first row. Commands of an earlier attempt may arrive at any time, so
@@ -40,6 +40,7 @@ from metaraft.state.key_uses import recount, unusable_key
 from metaraft.state.objects import invalid_part, parts_of
 from metaraft.state.parts import PART_REFERENCES_MAX
 from metaraft.state.references import ChunkChange, check_copy, check_new, check_shared, write_references
+from metaraft.state.replication_backlog import note_changed
 from metaraft.state.rewrite_queue import progress_of, put_progress, release_draft, set_queued
 from metaraft.state.trash import add_trash, find_assembly, release_body
 from metaraft.state.uploads import NONCE_BYTES
@@ -191,6 +192,8 @@ def rewrite(counters: Counters, bucket: Bucket, command: Rewrite) -> Result:
             body = _into_row(counters, space, body)
         note_rewritten(counters, space, old.revision)
     new = replace(old, body=body, encryption=command.encryption or old.encryption)
+    if not new.ended:
+        new = note_changed(counters, bucket, command.key, old, new)
     counters.rows.put(row_key, encode_row(new))
     recount(counters, old, new)
     _trash(counters, subject, revision, *release_body(counters, space, old.body))

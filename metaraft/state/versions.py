@@ -51,6 +51,7 @@ from metaraft.state.feed.changes import feed_full, record_added, record_removed
 from metaraft.state.key_uses import recount, unusable_key
 from metaraft.state.locks import invalid_lock, protection
 from metaraft.state.replication_backlog import note_added, note_removed
+from metaraft.state.replication_resending import note_uncovered
 from metaraft.state.rewrite_queue import unqueue
 from metaraft.state.trash import Released, add_trash, release_body
 
@@ -326,6 +327,8 @@ def remove_version(counters: Counters, place: Place, newest: Found, found: Found
     trash = Trash(place.bucket.bucket_id, place.key, found.version.revision, released.parts, released.rows)
     add_trash(counters, place.bucket.space, revision, trash)
     record_removed(counters, place.bucket, place.key, found.version)
+    if found.row_key == newest.row_key:
+        note_uncovered(counters, place.bucket, place.key, found.version)
     return revision
 
 

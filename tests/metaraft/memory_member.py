@@ -67,6 +67,12 @@ class MemoryMember:
             address = listen_address(config, node)
             await serve(service, address, me, config.limits, config.timings, task_status=task_status)
 
+    def copy_rows(self) -> MemoryRows:
+        return self._rows.copy()
+
+    def replace_rows(self, rows: MemoryRows) -> None:
+        self._rows, self._machine = rows, Machine(rows)
+
     async def _answer_held_reads(self) -> None:
         while True:
             await self._wake.wait(self._reads.held_until)

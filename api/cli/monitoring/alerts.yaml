@@ -128,7 +128,8 @@ groups:
       - alert: TrilithReplicationBehind
         expr: >-
           (max without (instance) (trilith_replication_lag_seconds) > 3600
-          or max without (instance) (trilith_replication_failed_versions) > 0)
+          or max without (instance) (trilith_replication_failed_versions) > 0
+          or max without (instance) (trilith_replication_differences) > 0)
           unless ignoring (instance, bucket, target) trilith_paused == 1
         for: 5m
         labels: {severity: warning}

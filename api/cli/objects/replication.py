@@ -1,6 +1,8 @@
 """`trilith replication`: keep a copy of a bucket in another store, and show how far that copy is behind."""
 
+import shlex
 import time
+from collections.abc import Callable
 
 import click
 from msgspec.structs import replace
@@ -8,19 +10,41 @@ from msgspec.structs import replace
 from api.cli.grammar import Verbs, variant
 from api.cli.lag import describe_lag
 from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster
-from api.cli.output import print_json, say
+from api.cli.output import meter, print_json, say
 from api.cli.shell.names import complete_bucket
-from api.client.http import Client, decode
+from api.client.http import Client, decode, status_of
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.native.replication import BucketReplication, Failure, Failures
+from api.native.replication import (
+    BucketReplication,
+    Failure,
+    Failures,
+    ReplicaDifference,
+    ReplicaDifferences,
+    VerifyRequest,
+)
 from api.operations.replication.configuration import ARN_PREFIX, Configuration, Destination, Filter, Rule, Switch
-from api.operations.replication.states import LinkState
+from api.operations.replication.states import LinkState, VerificationState
 from cluster.errors import Refused, suppress_refused
 from cluster.text import human_bytes, plural
 
 _NONE = BucketReplication(Configuration(rules=()), "", [], sends_kms=False)
 _POLL_S = 0.5
+_SAY_S = 30.0
+"""How often a waiting command says what it waits for."""
+
+_PAUSED = "this cluster was restored, and replicates nothing until `trilith resume`"
+
+_KINDS = {
+    "missing": "missing",
+    "differs": "different",
+    "not_deleted": "not deleted at the target",
+    "newer": "newer at the target",
+    "unreadable": "not comparable",
+    "waiting": "still waiting",
+    "left_out": "left out",
+    "extra": "only at the target",
+}
 
 
 @click.command()
@@ -30,7 +54,7 @@ _POLL_S = 0.5
 @click.option("--no-existing", is_flag=True, help="Leave out the versions that exist already.")
 @click.option("--no-deletes", is_flag=True, help="Leave out delete markers, so that the target keeps showing objects.")
 @click.option("--remove", is_flag=True, help="Stop replicating, to TARGET or to all targets. The replicas stay.")
-@click.option("--wait", is_flag=True, help="Return when the targets have everything; fail if a version has failed.")
+@click.option("--wait", is_flag=True, help="Return when the targets have everything; fail if one cannot get it.")
 @reaches_cluster
 def replicate(
     bucket: str,
@@ -59,17 +83,56 @@ def replicate(
         elif name is not None:
             rule = _new_rule(name, prefix or "", existing=not no_existing, markers=not no_deletes)
             _write_with_versioning(client, bucket, present, _with(present.config, rule))
-        found = _read(client, bucket)
-        while wait and any(map(_advances, found.links)):
-            time.sleep(_POLL_S)
-            found = _read(client, bucket)
-        failures = _failures(client, bucket) if any(link.waiting for link in found.links) else []
-    if as_json:
-        print_json({"bucket": bucket, "rules": found.config.rules, "links": found.links, "failures": failures})
-    else:
-        click.echo("\n".join(map(shown, _lines(bucket, found, failures))))
-    if wait and (failed := sum(link.failed for link in found.links)):
-        raise Refused("ReplicationFailed", f"{plural(failed, 'version')} of {bucket!r} could not be replicated")
+            if not no_existing and any(
+                one.target == name and (one.id == rule.id or not prefix) for one in present.config.rules
+            ):
+                _refill(client, bucket, name)
+        found = _wait(client, bucket, None, _advances) if wait else _read(client, bucket)
+        _show(client, bucket, found, as_json=as_json)
+    if wait and not remove:
+        _require_complete(bucket, found)
+
+
+@click.command()
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+@click.argument("target", type=TEXT, required=False)
+@click.option("--read", is_flag=True, help="Also download each replica, and compare its content.")
+@click.option("--repair", is_flag=True, help="Send again what is missing or different, and then compare again.")
+@click.option("--overwrite", is_flag=True, help="With --repair, also replace objects that are newer at the target.")
+@click.option("--cancel", is_flag=True, help="End the comparison, and forget what it has found.")
+@reaches_cluster
+def verify(
+    bucket: str,
+    target: str | None,
+    read: bool,
+    repair: bool,
+    overwrite: bool,
+    cancel: bool,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Compare BUCKET with its replicas, at TARGET or at all targets.
+
+    The command fails if a target lacks something. The cluster does the work, and goes on after an interruption or a
+    restart. The same command then waits for it again.
+    """
+    if overwrite and not repair:
+        raise click.UsageError("--overwrite needs --repair")
+    if cancel and (read or repair):
+        raise click.UsageError("--cancel excludes --read and --repair")
+    name = target and target.removeprefix(ARN_PREFIX)
+    with client_of(directory, endpoint) as client:
+        if cancel:
+            client.call("DELETE", _verification(bucket), query={"target": name} if name else None).body()
+            _show(client, bucket, _read(client, bucket), as_json=as_json)
+            return
+        client.send_json("POST", _verification(bucket), VerifyRequest(name or "", read, repair, overwrite)).body()
+        found = _wait(client, bucket, name, lambda link: link.checking or (link.is_verifying and not link.error))
+        _show(client, bucket, found, as_json=as_json)
+    _require_complete(bucket, found)
+    if any(link.verification is None for link in found.links):
+        raise Refused("ReplicationFailed", f"the comparison of {bucket!r} was cancelled")
 
 
 replication = Verbs(
@@ -81,12 +144,13 @@ replication = Verbs(
             """Replicate BUCKET to TARGET.
 
             TARGET is a bucket in another store, which `trilith target add` has defined. Replication needs versioning,
-            so the command enables it.
+            so the command enables it. If the rule exists already, what TARGET has lost is sent again.
             """,
             "bucket",
             click.Argument(["target"], type=TEXT),
             *("prefix", "no_existing", "no_deletes", "wait"),
         ),
+        "verify": verify,
         "remove": variant(
             replicate,
             "Stop replicating BUCKET, to TARGET or to all. The replicas stay.",
@@ -98,8 +162,73 @@ replication = Verbs(
 )
 
 
+# ---- waiting
+
+
 def _advances(link: LinkState) -> bool:
-    return not link.failed and (link.waiting > 0 or link.searching)
+    is_repairing = link.is_verifying and link.verification is not None and link.verification.repair
+    is_undecided = link.is_in_doubt and (is_repairing or not link.differences) and not link.error
+    return link.checking or is_undecided or (not link.failed and (link.waiting > 0 or link.searching))
+
+
+def _wait(client: Client, bucket: str, target: str | None, goes_on: Callable[[LinkState], bool]) -> BucketReplication:
+    """Wait for the link to a target, or for all. They are checked first, so that no outdated state ends the wait."""
+    with suppress_refused("AccessDenied"):
+        _maybe_post(client, f"{bucket_path(bucket)}/replication/check")
+    say_at = time.monotonic() + _SAY_S
+    with meter(in_bytes=False) as progress:
+        while True:
+            found = _read(client, bucket)
+            found.links = [link for link in found.links if target in (None, link.target)]
+            if found.paused or (link := next(filter(goes_on, found.links), None)) is None:
+                return found
+            state = "waiting for the steward" if link.checking else link.error or describe_lag(link)
+            progress.start(f"{bucket} -> {link.target}: {state}", None)
+            progress.add(link.verification.checked if link.verification and link.is_verifying else link.sent)
+            if time.monotonic() >= say_at and not progress.is_shown:
+                say(shown(f"{bucket} -> {link.target}: {state}"))
+                say_at = time.monotonic() + _SAY_S
+            time.sleep(_POLL_S)
+
+
+def _require_complete(bucket: str, found: BucketReplication) -> None:
+    """Raises Refused (ReplicationFailed) unless the targets are known to have everything."""
+    links, enabled = found.links, {rule.target for rule in found.config.rules if rule.status == "Enabled"}
+    faults = [f"the target {link.target!r} cannot be used" for link in links if link.error]
+    if failed := sum(link.failed + link.left_out for link in links):
+        faults.append(f"{plural(failed, 'version')} of {bucket!r} could not be replicated")
+    if differences := sum(link.differences for link in links):
+        faults.append(f"{bucket!r} and its replicas have {plural(differences, 'difference')}")
+    faults += (f"all rules for {link.target!r} are disabled" for link in links if link.target not in enabled)
+    faults += [_PAUSED] if found.paused else []
+    if faults or not links:
+        raise Refused("ReplicationFailed", "; ".join(faults) or f"the bucket {bucket!r} is not replicated")
+
+
+def _refill(client: Client, bucket: str, target: str) -> None:
+    """The search for existing versions skips those that were sent once, so only a repair fills a target again."""
+    if _maybe_post(client, _verification(bucket), VerifyRequest(target, repair=True)):
+        say(f"comparing {shown(bucket)} with {shown(target)}, to send what is missing there")
+    else:
+        say("warning: below feature level 4, versions are sent again only after `trilith replication remove`")
+
+
+def _maybe_post(client: Client, path: str, body: VerifyRequest | None = None) -> bool:
+    """False if the cluster is below level 4."""
+    try:
+        (client.call("POST", path) if body is None else client.send_json("POST", path, body)).body()
+    except Refused as error:
+        if error.code != "LevelTooLow" and status_of(error) not in ("404", "405"):
+            raise
+        return False
+    return True
+
+
+def _verification(bucket: str) -> str:
+    return f"{bucket_path(bucket)}/replication/verification"
+
+
+# ---- the rules
 
 
 def _new_rule(target: str, prefix: str, *, existing: bool, markers: bool) -> Rule:
@@ -145,13 +274,6 @@ def _read(client: Client, bucket: str) -> BucketReplication:
     return _NONE
 
 
-def _failures(client: Client, bucket: str) -> list[Failure]:
-    """None for a user who may not list the keys."""
-    with suppress_refused("AccessDenied"):
-        return decode(client.call("GET", f"{bucket_path(bucket)}/replication/failures"), Failures).failures
-    return []
-
-
 def _write(client: Client, bucket: str, present: BucketReplication, new: Configuration) -> None:
     """A concurrent change is refused instead of being lost."""
     path, headers = f"{bucket_path(bucket)}/replication", {"If-Match": f'"{present.tag}"'}
@@ -173,8 +295,27 @@ def _write_with_versioning(client: Client, bucket: str, present: BucketReplicati
         _write(client, bucket, present, new)
 
 
-def _lines(bucket: str, found: BucketReplication, failures: list[Failure]) -> list[str]:
-    lines = []
+# ---- the output
+
+
+def _show(client: Client, bucket: str, found: BucketReplication, *, as_json: bool) -> None:
+    failures, differences = [], []
+    with suppress_refused("AccessDenied"):  # a user who may not list the keys gets only the numbers
+        if any(link.waiting for link in found.links):
+            failures = decode(client.call("GET", f"{bucket_path(bucket)}/replication/failures"), Failures).failures
+        if any(link.verification for link in found.links):
+            differences = decode(client.call("GET", _verification(bucket)), ReplicaDifferences).differences
+    if as_json:
+        named = {"failures": failures, "differences": differences}
+        print_json({"bucket": bucket, "rules": found.config.rules, "links": found.links, **named})
+    else:
+        click.echo("\n".join(map(shown, _lines(bucket, found, failures, differences))))
+
+
+def _lines(
+    bucket: str, found: BucketReplication, failures: list[Failure], differences: list[ReplicaDifference]
+) -> list[str]:
+    lines = [_PAUSED] if found.paused else []
     for link in found.links:
         sent = f"{plural(link.sent, 'version')} sent ({human_bytes(link.sent_bytes)})"
         lines.append(f"{bucket} -> {link.target}: {describe_lag(link)}; {sent}")
@@ -182,12 +323,31 @@ def _lines(bucket: str, found: BucketReplication, failures: list[Failure]) -> li
         lines += (f"  rule {rule.id}: {_scope(rule, sends_kms=found.sends_kms)}" for rule in rules)
         if link.error:
             lines.append(f"  the target cannot be used: {link.error}")
-        if link.unsendable:
+        if link.left_out:
             lines.append(
-                f"  not replicated, because only their clients have the keys: {plural(link.unsendable, 'version')}"
+                "  versions with SSE-C are never sent, and those with SSE-KMS only by an administrator's rules"
             )
         lines += (f"  {one.key} ({one.version_id}): {one.error}" for one in failures if one.target == link.target)
+        if link.verification is not None:
+            lines += _verified(bucket, link.verification, [one for one in differences if one.target == link.target])
     return lines or [f"{bucket} is not replicated"]
+
+
+def _verified(bucket: str, state: VerificationState, differences: list[ReplicaDifference]) -> list[str]:
+    verb = "read" if state.read else "compared"
+    counts = [f"{plural(state.checked, 'version')} ({human_bytes(state.checked_bytes)}) {verb}"]
+    counts += [f"{state.repaired:,} sent again"] if state.repaired else []
+    counts += (f"{state.found[kind]:,} {words}" for kind, words in _KINDS.items() if kind in state.found)
+    lines = [f"  {'verifying since' if state.running else 'verified'} {state.time}: {', '.join(counts)}"]
+    for one in differences:
+        name = f"{one.key} ({one.version_id})" if one.version_id else one.key
+        lines.append("    " + ": ".join(filter(None, (name, _KINDS[one.kind], one.detail))))
+    repair = f"trilith replication verify {shlex.quote(bucket)}{' --read' * state.read} --repair"
+    if state.found.keys() & {"missing", "differs", "not_deleted"} and not (state.repair or state.repaired):
+        lines.append(f"  to send them again: {repair}")
+    if "newer" in state.found:
+        lines.append(f"  copy back the newer objects that you need; to replace the rest: {repair} --overwrite")
+    return lines
 
 
 def _scope(rule: Rule, *, sends_kms: bool) -> str:

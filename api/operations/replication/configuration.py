@@ -172,11 +172,11 @@ def parse(document: dict[str, object]) -> Configuration:
     return replace(given, role=given.role or "", rules=tuple(rules))
 
 
-def encode(configuration: Configuration, *, kms: bool = True) -> Rules:
-    """The configuration as it is stored. Without `kms`, no route sends objects with SSE-KMS."""
+def encode(configuration: Configuration) -> Rules:
+    """The configuration as it is stored."""
     rules = sorted(configuration.rules, key=lambda rule: -(rule.priority or 0))
     targets = tuple(sorted({rule.target for rule in rules}))
-    routes = tuple(rule.route if kms else replace(rule.route, kms=False) for rule in rules if rule.status == "Enabled")
+    routes = tuple(rule.route for rule in rules if rule.status == "Enabled")
     return Rules(msgspec.msgpack.encode(configuration), targets, routes)
 
 

@@ -4,18 +4,41 @@ import time
 
 import msgspec
 
+from api.http.timestamps import iso_time
+from cluster.text import plural
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.model import Bucket, Version
 from metaraft.protocol.queries.replication import LinksFound, ListLinks
-from metaraft.protocol.replication import Link
+from metaraft.protocol.replication import REMARKS, Link, Verification
+
+
+class VerificationState(msgspec.Struct, frozen=True):
+    """The latest comparison of a bucket with its target. `time` is that of its beginning while it is `running`, and
+    then that of its end. It has a `cause` if the cluster has begun it by itself.
+
+    `found` counts the findings of each kind, and `differences` those that are faults of replicas. After it has
+    `repaired` versions it compares again, so at its end the counts are those that remain.
+    """
+
+    running: bool
+    time: str
+    read: bool
+    repair: bool
+    cause: str
+    checked: int
+    checked_bytes: int
+    differences: int
+    found: dict[str, int]
+    repaired: int
 
 
 class LinkState(msgspec.Struct, frozen=True):
     """The replication of one bucket to one target.
 
     `waiting` versions with `waiting_bytes` are not at the target yet, the oldest for `lag_s`. `failed` of them have
-    failed and are retried. More may be found while it is `searching` for existing versions. `unsendable` versions can
-    have no replica. `error` says why the target cannot be used.
+    failed and are retried. More may be found while it is `searching` for existing versions. `unsendable` versions
+    could not be sent because of their encryption, and `left_out` of them still exist without a replica. `error` says
+    why the target cannot be used. While it is `checking`, `error` and `failed` may be outdated.
     """
 
     bucket: str
@@ -29,6 +52,34 @@ class LinkState(msgspec.Struct, frozen=True):
     sent_bytes: int
     unsendable: int
     error: str
+    left_out: int = 0
+    checking: bool = False
+    verification: VerificationState | None = None
+
+    @property
+    def differences(self) -> int:
+        return 0 if self.verification is None else self.verification.differences
+
+    @property
+    def is_verifying(self) -> bool:
+        return self.verification is not None and self.verification.running
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether a verification runs because replicas may be missing or wrong."""
+        one = self.verification
+        return one is not None and one.running and bool(one.cause or one.repair or one.repaired)
+
+    @property
+    def shortfalls(self) -> list[str]:
+        """Phrases for what keeps the target from being up to date, besides its lag."""
+        phrases = [f"{self.failed:,} failed"] if self.failed else []
+        if self.left_out:
+            phrases.append(f"{plural(self.left_out, 'encrypted version')} left out")
+        if self.verification is not None and self.verification.running:
+            cause = self.verification.cause and f" because {self.verification.cause}"
+            phrases.append(f"verifying{cause}, {self.verification.checked:,} compared")
+        return [*phrases, plural(self.differences, "difference")] if self.differences else phrases
 
 
 def link_states(found: LinksFound) -> list[LinkState]:
@@ -51,6 +102,24 @@ def link_state(link: Link, since_ms: int | None) -> LinkState:
         sent_bytes=link.sent_bytes,
         unsendable=link.unsendable,
         error=link.error,
+        left_out=max(0, link.unsendable - link.settled),
+        checking=link.asked > 0,
+        verification=None if link.verification is None else _verification_state(link.verification),
+    )
+
+
+def _verification_state(one: Verification) -> VerificationState:
+    return VerificationState(
+        running=one.position is not None,
+        time=iso_time(one.date_ms),
+        read=one.reads,
+        repair=one.repairs,
+        cause=one.cause,
+        checked=one.checked,
+        checked_bytes=one.checked_bytes,
+        differences=sum(count for kind, count in one.found.items() if kind not in REMARKS),
+        found={str(kind): count for kind, count in one.found.items()},
+        repaired=one.repaired,
     )
 
 

@@ -22,10 +22,18 @@ _REPLICATION: tuple[Row[LinkState], ...] = (
     ("trilith_replication_lag_bytes", "Bytes of these versions.", lambda one: one.waiting_bytes),
     ("trilith_replication_lag_seconds", "How long the oldest of them has waited.", lambda one: one.lag_s),
     ("trilith_replication_failed_versions", "Of these, the failed ones, which are retried.", lambda one: one.failed),
-    ("trilith_replication_target_up", "Whether the target was usable when last needed.", lambda one: not one.error),
+    ("trilith_replication_target_up", "Whether the target was usable when last checked.", lambda one: not one.error),
     ("trilith_replication_sent_versions_total", "Versions that have been replicated.", lambda one: one.sent),
     ("trilith_replication_sent_bytes_total", "Bytes of these versions.", lambda one: one.sent_bytes),
-    ("trilith_replication_unsendable_versions_total", "Left out: encrypted by SSE-C.", lambda one: one.unsendable),
+    ("trilith_replication_unsendable_versions_total", "Left out for their encryption.", lambda one: one.unsendable),
+    ("trilith_replication_left_out_versions", "Of these, the ones that still exist.", lambda one: one.left_out),
+    ("trilith_replication_verifying", "Whether a verification is in progress.", lambda one: one.is_verifying),
+    (
+        "trilith_replication_verified_versions",
+        "Versions that the latest verification has compared.",
+        lambda one: one.verification.checked if one.verification else 0,
+    ),
+    ("trilith_replication_differences", "Missing or wrong replicas that it has found.", lambda one: one.differences),
 )
 
 
@@ -44,11 +52,20 @@ async def _report_link(survey: Survey, link: Link, since_ms: int | None, report:
     if link.waiting and not error:  # the link counts only the versions that the target has refused
         page = await survey.calls.read(ListBacklog(link.link_id, "", KEYS_EXAMINED))
         key, error = next(((one.key, one.error) for one in page.waiting if one.error), ("", ""))
-    severity: Severity = "degraded" if link.failed else "advice" if error else "fact"
+    severity: Severity = "advice" if error or state.left_out or state.is_in_doubt else "fact"
+    if link.failed or state.differences:
+        severity = "degraded"
     version_s = link.waiting_bytes / max(1, link.waiting) / BYTES_PER_S_MIN
-    if error and report.is_failing(link.link_id, key, age_s=state.lag_s):
+    if error and report.is_failing(link.link_id, key, age_s=state.lag_s if link.waiting else math.inf):
         severity = "degraded"
     if (link.waiting or state.searching) and report.is_stalled(link.link_id, link.sent, link.scan, extra_s=version_s):
+        severity, error = "degraded", error or "it does not advance"
+    if (
+        (job := link.verification)
+        and link.is_verifying
+        and not (job.reads or link.waiting)
+        and report.is_stalled(link.link_id, job.turn, link.scan, "verifying")
+    ):
         severity, error = "degraded", error or "it does not advance"
     words = ("target", "test", link.target) if link.error else ("replication", "list", link.bucket)
     text = f"replication of {link.bucket} to {link.target}: {_describe(state, error)}"
@@ -59,8 +76,5 @@ def _describe(link: LinkState, error: str) -> str:
     states = ["searching for existing versions"] if link.searching else []
     if link.waiting:
         states.append(f"{plural(link.waiting, 'version')} and {link.lag_s:,.0f} s behind")
-    if link.failed:
-        states.append(f"{link.failed:,} failed")
-    if link.unsendable:
-        states.append(f"{link.unsendable:,} with a client's key left out")
+    states += link.shortfalls
     return "; ".join([*states, error] if error else states) or "up to date"

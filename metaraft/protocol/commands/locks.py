@@ -1,5 +1,7 @@
 """Commands of object lock."""
 
+from typing import ClassVar
+
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.locks import BucketLock, Retention
 from metaraft.protocol.model import Which
@@ -28,7 +30,9 @@ class SetRetention(Command[ObjectDone], frozen=True, tag="set_retention"):
     retention: Retention | None
     which: Which | None = None
     bypass: bool = False
+    sender_version: str = ""
 
+    added: ClassVar = {"sender_version": 4}
     level_min, heavy, grows = 3, False, False  # a full disk must not keep a client from extending a retention
 
     @property
@@ -44,7 +48,9 @@ class SetLegalHold(Command[ObjectDone], frozen=True, tag="set_legal_hold"):
     key: str
     hold: bool
     which: Which | None = None
+    sender_version: str = ""
 
+    added: ClassVar = {"sender_version": 4}
     level_min, heavy, grows = 3, False, False
 
     @property

@@ -181,8 +181,10 @@ class SetTags(Command[ObjectDone], frozen=True, tag="set_tags"):
     tags: dict[str, str]
     which: Which | None = None
     condition: Condition = Condition()
+    sender_version: str = ""
+    """If another site replicates the change, the id that the version has there."""
 
-    added: ClassVar = {"condition": 3}
+    added: ClassVar = {"condition": 3, "sender_version": 4}
     level_min, heavy, grows = 1, False, True
 
 

@@ -4,7 +4,7 @@ import msgspec
 
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.replication import Link, Rules, Waiting
+from metaraft.protocol.replication import Ancestor, Difference, Link, Rules, Waiting
 
 
 class LinksFound(msgspec.Struct, frozen=True, tag="links_found"):
@@ -13,6 +13,15 @@ class LinksFound(msgspec.Struct, frozen=True, tag="links_found"):
     links: tuple[tuple[Link, int | None], ...]
     bucket: Bucket | None = None
     rules: Rules | None = None
+    ancestors: tuple[Ancestor, ...] = ()
+    level: int = 3
+    paused: bool = False
+
+
+class DifferencesFound(msgspec.Struct, frozen=True, tag="differences_found"):
+    """The first differences of each kind."""
+
+    differences: tuple[Difference, ...]
 
 
 class BacklogFound(msgspec.Struct, frozen=True, tag="backlog_found"):
@@ -33,13 +42,21 @@ class ListLinks(Query[LinksFound], frozen=True, tag="list_links"):
 
 class ListBacklog(Query[BacklogFound], frozen=True, tag="list_backlog"):
     """Up to `limit` keys of a backlog, from the key `start` on. Keys that the search for existing versions has not
-    passed are left out, because their older versions may still enter the backlog."""
+    passed are left out, because their older versions may still enter the backlog. With `express`, only the keys
+    that clients have changed while the link is copying, wherever the search is."""
 
     link: int
     start: str = ""
     limit: int = 250
+    express: bool = False
 
 
-type ReplicationQuery = GetReplication | ListLinks | ListBacklog
+class ListDifferences(Query[DifferencesFound], frozen=True, tag="list_differences"):
+    """What the latest verification of a link has found."""
 
-type ReplicationResult = LinksFound | BacklogFound
+    link: int
+
+
+type ReplicationQuery = GetReplication | ListLinks | ListBacklog | ListDifferences
+
+type ReplicationResult = LinksFound | BacklogFound | DifferencesFound

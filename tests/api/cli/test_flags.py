@@ -18,6 +18,7 @@ MEANINGS = """
 --bucket              | the bucket that it is limited to                | group key policy target user
 --bypass              | override governance retention                   | bucket lock rm
 --ca                  | the authorities of a target                     | notification target
+--cancel              | end the work that the command has begun         | disk replication
 --certificate         | the client certificate for a target             | notification target
 --chunkds             | the number of disks in the cluster's folder     | backup init up
 --class               | the storage class of new objects                | cp put
@@ -49,6 +50,7 @@ MEANINGS = """
 --members             | the number of members                           | backup host init up
 --name                | the name of what the command is about           | backup disk policy
 --no-wait             | end without waiting                             | bucket kms mv watch
+--overwrite           | replace objects at the destination              | mv replication
 --password-file       | the secret for signing in at a target           | notification target
 --plan                | print what would happen, and change nothing     | bucket disk host import mv recover resume
 --port                | the number of the object port                   | backup edge init recover up
@@ -56,9 +58,9 @@ MEANINGS = """
 --public-url          | where clients reach the cluster                 | autojoin backup host init up
 --quota               | the most bytes                                  | bucket user
 --quota-objects       | the most objects                                | bucket user
---read                | verify the stored bytes                         | backup check
+--read                | verify the stored bytes                         | backup check replication
 --recursive           | everything below                                | bucket cp get lock ls mv put rm thaw
---repair              | make missing replicas                           | backup check
+--repair              | make missing replicas                           | backup check replication
 --rights              | what it may do in a --bucket                    | group key user
 --root-key-file       | the root key of a new cluster                   | autojoin init up
 --s3-listen           | the address that the object port binds          | autojoin backup edge init up

@@ -84,6 +84,9 @@ async def test_the_rest_api_does_what_its_document_says() -> None:
         await call("put_access", {"access": "private"})
         await call("put_lifecycle", LIFECYCLE)
         await call("put_replication", REPLICATION)
+        await call("check_replication")
+        await call("cancel_replication_verification")
+        await call("verify_replication", {"read": True})
         call.names["upload"] = (await call("create_upload"))["upload_id"]
         await call("put_object", b"text")
         part = await call("put_part", b"part")

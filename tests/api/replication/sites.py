@@ -1,11 +1,13 @@
 """Two whole clusters in one process, and a link between them that a test can cut."""
 
+import json
 import re
 from collections.abc import Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 
+import pytest
 import trio
 
 from api.events.targets import seal_credentials
@@ -14,6 +16,7 @@ from cluster.sealing import ClusterKeys
 from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.queries.targets import GetTarget
 from metaraft.protocol.targets import Target
+from tests.api.cli.served import NO_KEYS, Trilith
 from tests.api.s3.local_dialect import completion
 from tests.api.s3.signed_client import Client
 from tests.api.served_cluster import served
@@ -21,6 +24,9 @@ from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, running_cluster
 from tests.polling import PATIENCE_S, until
 
 ENABLED = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+LOCK = b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>"
+
+BOTH = pytest.mark.parametrize("foreign", [False, True], ids=["trilith", "other store"])
 
 _REQUEST = re.compile(rb"^(?:GET|HEAD|PUT|POST|DELETE) /\S* HTTP/1.1")
 
@@ -96,6 +102,8 @@ class Site:
     def __init__(self, cluster, access, wire, url):
         self.cluster, self.access, self.wire, self.url = cluster, access, wire, url
         self.s3 = Client(cluster, ACCESS, SECRET)
+        keys = {"AWS_ACCESS_KEY_ID": ACCESS, "AWS_SECRET_ACCESS_KEY": SECRET}
+        self.trilith = Trilith(NO_KEYS | keys | {"AWS_ENDPOINT_URL": access.endpoint})
 
     async def ok(self, method, target, body=b"", headers=None):
         answer = await self.s3(method, target, body, headers)
@@ -137,6 +145,28 @@ class Site:
 
     async def caught_up(self):
         return await until(self.link, lambda link: not link["waiting"] and not link["searching"])
+
+    async def wait(self, code=0):
+        """The output of `--wait`, which must exit with `code`."""
+        return (await self.trilith("replication", "list", "data", "--wait", code=code)).output
+
+    async def verify(self, *options, code=0):
+        """The key, kind and detail of each finding."""
+        done = await self.trilith("replication", "verify", "data", "--json", *options, code=code)
+        found, _ = json.JSONDecoder().raw_decode(done.stdout)
+        return [f"{one['key']} {one['kind']} {one['detail']}".strip() for one in found["differences"]]
+
+    async def body(self, key):
+        """None if the key has no object."""
+        response = await self.s3("GET", f"/data/{key}")
+        return None if response.status == 404 else response.body
+
+    async def hold(self, key, status="ON", version=None):
+        query = "legal-hold" + (f"&versionId={version}" if version else "")
+        await self.ok("PUT", f"/data/{key}?{query}", f"<LegalHold><Status>{status}</Status></LegalHold>".encode())
+
+    async def is_held(self, key):
+        return (await self.ok("HEAD", f"/data/{key}")).headers.get("x-amz-object-lock-legal-hold") == "ON"
 
     async def clock(self):
         """The date that a write gets at present, as text that sorts by time."""

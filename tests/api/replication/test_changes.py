@@ -20,11 +20,6 @@ NEW_VERSIONS = rule(existing="Disabled")
 """A search for existing versions would hide the backlog from the sender."""
 
 
-@pytest.fixture(autouse=True)
-def _short_waits(monkeypatch):
-    monkeypatch.setattr(replication, "POLL_S", 0.02)
-
-
 @asynccontextmanager
 async def while_sending(near, far):
     """Run the block while the first version of `k` is on its way. The steward does not poll the links from before the

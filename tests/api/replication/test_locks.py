@@ -5,23 +5,18 @@ from pathlib import Path
 
 import pytest
 
-from api.replication import link
 from api.s3.formats.locks import BYPASS, write_retention
-from api.steward import replication
 from metaraft.protocol.locks import Retention
-from tests.api.replication.sites import site
+from tests.api.replication.sites import LOCK, site
 from tests.api.s3.permissions.users import user
 from tests.polling import until
 
-LOCK = b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>"
 RIGHT = "s3:BypassGovernanceRetention"
 G1, G2, C1, C2 = (Retention(mode, ms) for mode in ("GOVERNANCE", "COMPLIANCE") for ms in (4 * 10**12, 5 * 10**12))
 
 
 @pytest.mark.slow
-async def test_a_change_to_compliance_arrives_with_the_rights_in_the_manual_and_alone_needs_the_bypass(monkeypatch):
-    monkeypatch.setattr(replication, "POLL_S", 0.02)
-    monkeypatch.setattr(link, "RETRY_S_MAX", 0.1)
+async def test_a_change_to_compliance_arrives_with_the_rights_in_the_manual_and_alone_needs_the_bypass():
     page = (Path(__file__).parents[3] / "docs" / "replication.md").read_text()
     [rights] = json.loads(page.split("```json")[1].split("```")[0].replace("photos", "data"))["Statement"]
     async with site() as far, site() as near:

@@ -184,11 +184,20 @@ async def test_only_rules_of_the_root_key_send_objects_with_sse_kms():
         assert not code(await ann("PUT", "/anns?replication", document(silent)))
         assert silent.encode() in (await ann("GET", "/anns?replication")).body
         await near.cluster.start("steward-1")
-        assert "without SSE-KMS objects" in (await trilith("replicate", "anns", "--wait")).stdout
+        assert "without SSE-KMS objects" in (await trilith("replicate", "anns", "--wait", code=1)).stdout
         assert [*await far.history()] == ["plain"]
 
         await near.ok("PUT", "/anns?replication", document(silent))
         assert not code(await ann("PUT", "/anns?replication", document(silent)))  # changes nothing
         assert "SSE-KMS" not in (await trilith("replicate", "anns", "--wait")).stdout
         assert [*await far.history()] == ["plain", "secret"]
+
+        assert not code(await ann("PUT", "/anns?replication", document(silent.replace(">x<", ">renamed<"))))
+        await near.ok("PUT", "/anns/still", b"3", {"x-amz-server-side-encryption": "aws:kms"})
+        assert "SSE-KMS" not in (await trilith("replicate", "anns", "--wait")).stdout
+        assert await far.body("still") == b"3"
         assert "without SSE-KMS objects" in (await trilith("replicate", "anns", "far", "--prefix", "a/")).stdout
+        await near.ok("PUT", "/anns/withheld", b"4", {"x-amz-server-side-encryption": "aws:kms"})
+        verified = await trilith("replication", "verify", "anns", "--repair", code=1)
+        assert "1 encrypted version left out" in verified.stdout
+        assert await far.body("withheld") is None

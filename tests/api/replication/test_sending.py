@@ -5,25 +5,13 @@ import time
 import pytest
 import trio
 
-from api.replication import link
-from api.steward import replication
 from cluster.limits import KIB, MIB
-from tests.api.replication.sites import rule, two_sites
+from tests.api.replication.sites import BOTH, LOCK, rule, two_sites
 from tests.api.s3.local_dialect import md5
 from tests.polling import until
 from tests.seeded import random_bytes
 
-BOTH = pytest.mark.parametrize("foreign", [False, True], ids=["trilith", "other store"])
-
-LOCK = b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>"
 PARTS = {1: random_bytes(5 * MIB), 3: b"the last part"}
-
-
-@pytest.fixture(autouse=True)
-def _short_waits(monkeypatch):
-    monkeypatch.setattr(replication, "POLL_S", 0.02)
-    monkeypatch.setattr(link, "PROBE_S_MAX", 0.1)
-    monkeypatch.setattr(link, "RETRY_S_MAX", 0.1)
 
 
 async def shown(site, key):

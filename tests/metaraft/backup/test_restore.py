@@ -17,11 +17,14 @@ from metaraft.protocol.commands.chunks import MarkGarbage
 from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.commands.steward import AcquireLease, Touch
 from metaraft.protocol.model import DEFAULT_SPACE, Inline
+from metaraft.protocol.replication import Ancestor
 from metaraft.protocol.results import LeaseGranted, ObjectDone
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.pause import PAUSE_KEY
+from metaraft.rows.replication import ancestors
 from metaraft.rows.schema import LEASE_KEY, MEMBERSHIP_KEY, Kind, Reader, Space, space_key
 from metaraft.storage.database import ORIGIN_INDEX, Store
+from metaraft.storage.inspect import read_stored
 from metaraft.storage.member_folder import initial_membership, journal_directory, prepare, store_directory
 from tests.metaraft.cluster import cluster_folder, equal_rows, members_of, soon
 from tests.metaraft.databases import faults_of_file, open_store
@@ -75,6 +78,8 @@ def test_the_rows_are_the_old_ones_except_for_the_revision_the_lease_and_the_pau
         assert after.pop(PAUSE_KEY) == b""
         with old.reader() as rows, new.reader() as new_rows:
             was, now = space_of(rows), space_of(new_rows)
+            assert ancestors(new_rows, DEFAULT_SPACE) == (Ancestor(read_stored(rows, "").cluster_id, was.revision),)
+        del after[space_key(DEFAULT_SPACE, Kind.REPLICATION) + b"a" + was.revision.to_bytes(8)]
         assert (now.revision, now.horizon) == (was.revision + REVISIONS_AHEAD, was.horizon)
         assert was.horizon > 0
         del before[space_key(DEFAULT_SPACE)], after[space_key(DEFAULT_SPACE)]

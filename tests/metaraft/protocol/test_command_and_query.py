@@ -90,6 +90,10 @@ SetReplication        3  heavy  sometimes  all
 AdvanceLink           3  heavy  always     all
 NoteDelivery          3  light  never      one
 NoteLinkError         3  light  never      none
+AskLinks              4  light  never      none
+NoteLinkChecked       4  light  never      none
+VerifyLinks           4  light  never      none
+NoteVerified          4  heavy  sometimes  repairs
 RecheckKey            3  heavy  never      one
 EncryptExisting       3  light  never      all
 StagePart             3  heavy  always     none
@@ -138,6 +142,7 @@ GROWS_IF = {
     "SetBucketSetting": lambda command: command.value is not None,
     "SetSubscriptions": lambda command: bool(command.subscribers),
     "SetLifecycle": lambda command: command.rules is not None,
+    "NoteVerified": lambda command: bool(command.repairs),
     "SetReplication": lambda command: command.rules is not None,
     "SetTarget": lambda command: not command.target.revision,
     "SetInlinePolicy": lambda command: command.document is not None,
@@ -156,6 +161,7 @@ CHANGED_KEYS = {
     "operations": lambda command: tuple(
         key for one in command.operations for key in CHANGED_KEYS[OF_OPERATION.get(type(one).__name__, "one")](one)
     ),
+    "repairs": lambda command: tuple(one.key for one in command.repairs),
     "listed": lambda command: tuple(deletion.key for deletion in command.deletions if deletion),
     "expiries": lambda command: tuple(expiry.key for expiry in command.expiries),
     "all": lambda _: None,

@@ -16,7 +16,6 @@ from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
 from metaraft.protocol.commands.objects import CopyObject, PutObject, SetAcl
 from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair, Resume, Touch
-from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart, CreateUpload, PutPart
 from metaraft.protocol.iam.commands import (
     AccessCommand,
@@ -239,7 +238,7 @@ FIELDS_OF_3 = {
     "HostState": ["recipient", "versions", "differing", "problem", "needs_restart", "foreign_keys"],
     "SetReplication": ["bucket", "rules", "replaces"],
     "Rules": ["document", "targets", "routes"],
-    "Route": [*Route.__struct_fields__],
+    "Route": [*Route.__struct_fields__[:8]],
     "AdvanceLink": ["link", "epoch"],
     "NoteDelivery": ["key", "revision", "turn", "delivery", "error", "epoch"],
     "Delivery": ["link", "state", "version_id", "upload_id"],
@@ -257,6 +256,29 @@ FIELDS_OF_3 = {
 }
 
 FIELDS_OF_4 = {
+    "Route": ["withholds"],
+    "Delivery": ["origin", "purpose"],
+    "NoteDelivery": ["is_missing"],
+    "SetTags": ["sender_version"],
+    "SetRetention": ["sender_version"],
+    "SetLegalHold": ["sender_version"],
+    "AskLinks": ["bucket"],
+    "NoteLinkChecked": ["link", "asked", "has_lost", "epoch"],
+    "VerifyLinks": ["bucket", "target", "reads", "repairs", "overwrites", "cancels"],
+    "NoteVerified": [
+        "link",
+        "turn",
+        "position",
+        "checked",
+        "checked_bytes",
+        "differences",
+        "repairs",
+        "unsendable",
+        "epoch",
+    ],
+    "Position": ["side", "after", "revision"],
+    "Difference": ["kind", "key", "version_id", "detail"],
+    "ReplicaRepair": ["key", "revision", "replica_id"],
     "Target": ["virtual_host", "losses"],
     "StartBackup": ["destination", "host", "full", "scheduled"],
     "ReportBackup": ["destination", "revision", "progress", "ended", "code", "message"],
@@ -358,6 +380,16 @@ def level_in_bb3c8c7(command: Any) -> int:
     return 1 if {"MD5", "SHA256", "BLAKE3", "CRC64NVME", "CRC32", "CRC32C", "SHA1"}.issuperset(algorithms) else 2
 
 
+def is_of_level_4(value: Any) -> bool:
+    """Whether a value has a struct or uses a field that dbe15e1d does not know. All such fields are false by
+    default."""
+    if not isinstance(value, msgspec.Struct):
+        return isinstance(value, tuple) and any(map(is_of_level_4, value))
+    added = FIELDS_OF_4.get(type(value).__name__)
+    uses_added = added == [*value.__struct_fields__] or any(getattr(value, name) for name in added or ())
+    return uses_added or is_of_level_4(msgspec.structs.astuple(value))
+
+
 def is_of_level_3(command: Any) -> bool:
     """Whether a command uses something that bb3c8c7 does not know."""
     if isinstance(command, ReportRepair):
@@ -383,13 +415,8 @@ def test_random_commands_need_the_level_that_the_last_release_computed() -> None
     draw = Random(1)
     for _ in range(10_000):
         command = drawn(AnyCommand, draw)
-        if type(command).__name__ in FIELDS_OF_4.keys() - FIELD_NAMES_OF_1 - FIELDS_OF_2.keys() - FIELDS_OF_3.keys():
-            assert version_needed(command) == (1 if command == Resume() else 4), command
-            continue
-        if isinstance(command, SetTarget) and (command.target.virtual_host or command.target.losses):
-            assert version_needed(command) == 4, command
-            continue
-        assert version_needed(command) == (3 if is_of_level_3(command) else level_in_bb3c8c7(command)), command
+        level = 4 if is_of_level_4(command) else 3 if is_of_level_3(command) else level_in_bb3c8c7(command)
+        assert version_needed(command) == (1 if command == Resume() else level), command
 
 
 def test_the_level_follows_from_the_declarations_of_nested_structs() -> None:

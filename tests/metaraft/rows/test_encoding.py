@@ -34,7 +34,7 @@ from metaraft.protocol.model import (
 )
 from metaraft.protocol.queries.lifecycle import LifecycleScan, LifecycleTotals
 from metaraft.protocol.quotas import Quota
-from metaraft.protocol.replication import Link, Rules, Waiting
+from metaraft.protocol.replication import Ancestor, Difference, Link, Rules, Waiting
 from metaraft.protocol.results import (
     BucketDone,
     Failed,
@@ -58,7 +58,7 @@ from tests.metaraft.structs import drawn, structs_in
 
 STORED = (
     *(BackupRecord, Change, Edge, Feed, ChangedFeeds, Subscription),
-    *(Link, Rules, Waiting),
+    *(Link, Rules, Waiting, Ancestor, Difference),
     *(Queued, RewriteProgress),
     *(Former, Heads, Snapshot, Timeline),
     *(State, Space, Name, Bucket, Disk, Result, LeaseRow, Membership, UnderReplicated, RepairProgress, Usage),
@@ -78,6 +78,7 @@ Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12 Insta
 Change=17 Edge=5 EdgeReport=9 Feed=13 ChangedFeeds=4 Gap=4 Origin=5 Progress=7 Subscriber=3 Subscription=7 Trimmed=1
 Transacted=4 DeletionDone=4 ObjectsDeleted=3 Clock=2 Expired=3 Restored=2 LifecycleScan=7 LifecycleTotals=5
 Link=14 Rules=3 Route=8 Waiting=8 Replicas=2 Delivery=4 VersionOrigin=3
+Ancestor=2 Difference=4 Position=3 Verification=12
 Stripe=3 Target=13 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
 Former=3 Heads=2 Snapshot=5 Schedule=2 Scheduled=3 Era=2 Timeline=7 SnapshotAdded=1 Erased=2
 BucketJob=16 JobDone=1 Scope=8 Point=3 Starter=3 Counts=8 Skip=3
@@ -136,6 +137,10 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
             return encode(released_fields(value))
         case Membership(assignments, index):
             return encode([{slot: released_fields(one) for slot, one in assignments.items()}, index])
+        case Link():
+            return encode(released_fields(value))
+        case Rules(document, targets, routes):
+            return encode([document, targets, [*map(released_fields, routes)]])
         case Assembly():
             return encode(released_fields(value)[: None if value.bucket_id else -1])
         case User() | AccessKey():

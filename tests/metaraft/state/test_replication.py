@@ -9,7 +9,15 @@ from metaraft.check.replication import wrong_backlogs
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.lifecycle import Expire, Expiry, SetLifecycle
 from metaraft.protocol.commands.objects import DeleteObject, SetTags
-from metaraft.protocol.commands.replication import AdvanceLink, NoteDelivery, RecheckKey, SetReplication
+from metaraft.protocol.commands.replication import (
+    AdvanceLink,
+    NoteDelivery,
+    NoteVerified,
+    RecheckKey,
+    ReplicaRepair,
+    SetReplication,
+    VerifyLinks,
+)
 from metaraft.protocol.commands.targets import RemoveTarget, SetTarget
 from metaraft.protocol.model import DEFAULT_SPACE, Which
 from metaraft.protocol.queries.objects import GetObject, ListVersions
@@ -38,8 +46,8 @@ class Replicated(Metadata):
     def link(self):
         return self.ask(ListLinks()).links[-1][0]
 
-    def heads(self):
-        return self.ask(ListBacklog(self.link.link_id)).waiting
+    def heads(self, *, express=False):
+        return self.ask(ListBacklog(self.link.link_id, express=express)).waiting
 
     def note(self, waiting, state="completed", error=""):
         delivery = Delivery(self.link.link_id, state, "id" if state == "completed" else "")
@@ -119,6 +127,49 @@ def test_lifecycle_waits_for_replication_and_its_marker_stays_here():
     assert meta.drain() == []
 
 
+@pytest.mark.parametrize("removes_rule", [False, True])
+def test_a_later_search_sends_the_markers_of_clients_but_not_those_of_lifecycle(removes_rule):
+    meta = Replicated()
+    meta.route(Route("t", "a/", existing=True))
+    revisions = {key: meta.do(put(key)).revision for key in ("a/alone", "a/deleted", "a/expired", "b/unsent")}
+    meta.drain()
+    meta.do(DeleteObject("b", "a/deleted"))
+    expiries = tuple(Expiry("current", key, 0, revision) for key, revision in revisions.items())
+    assert meta.do(Expire("b", meta.do(SetLifecycle("b", b"rules")).revision, expiries)).expired == 3
+    meta.do(DeleteObject("b", "a/alone", which=Which(revisions["a/alone"])))
+    if removes_rule:
+        meta.do(SetReplication("b", None))
+    meta.route(*(Route("t", start, markers=True, existing=True) for start in ("a/", "b/")))
+    assert [key for key, revision in meta.drain() if revision != revisions[key]] == ["a/deleted", "b/unsent"]
+
+
+def test_a_write_goes_ahead_of_the_search_with_all_older_versions_of_its_key():
+    meta = Replicated()
+    old = [meta.do(put(key)).revision for key in "aaabbc"]
+    meta.route(Route("t", existing=True))
+    meta.do(AdvanceLink(meta.link.link_id))  # ends among the versions of `a`
+    new = [meta.do(put(key)).revision for key in "ab"]
+    for revision in (*old[3:5], new[1]):
+        [head] = meta.heads(express=True)
+        assert head.revision == revision
+        meta.note(head)
+    assert [revision for _, revision in meta.drain()] == [*old[:3], new[0], old[5]]
+
+
+def test_the_versions_that_follow_a_repaired_one_get_later_origins():
+    meta = Replicated()
+    meta.route(Route("t"))
+    first = meta.do(put("k")).revision
+    meta.drain()
+    later = [meta.do(put("k")).revision for _ in range(2)]
+    meta.do(VerifyLinks("b", repairs=True))
+    meta.do(NoteVerified(meta.link.link_id, meta.link.verification.turn, None, repairs=(ReplicaRepair("k", first),)))
+    assert meta.drain() == [("k", revision) for revision in (first, *later)]
+    versions = [meta.ask(GetObject("b", "k", which=Which(revision))).version for revision in (first, *later)]
+    one, two, three = (version.delivery(meta.link.link_id).origin.revision for version in versions)
+    assert later[-1] < one < two < three
+
+
 def test_a_write_after_a_replica_is_newer_even_if_this_clock_is_late():
     meta = Replicated()
     ahead = VersionOrigin("far", 5, meta.now_ms + 60_000)
@@ -171,7 +222,7 @@ def test_the_counters_agree_with_the_versions_and_no_row_outlives_the_rules(seed
                 waiting.append((one.size, delivery.state == "failed"))
         assert (link.waiting_bytes, link.failed) == tuple(map(sum, zip((0, 0), *waiting, strict=True)))
         assert not list(wrong_backlogs(meta.rows, DEFAULT_SPACE))
-        assert 2 * link.waiting == 2 * len(waiting) == meta.count(Kind.BACKLOG)
+        assert 2 * link.waiting == 2 * len(waiting) == meta.count(Kind.BACKLOG) - len(meta.heads(express=True))
     assert meta.code(RemoveTarget("t")) == "TargetInUse"
     meta.do(SetReplication("b", None))
     for one in meta.ask(ListVersions("b")).versions:

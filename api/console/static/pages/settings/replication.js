@@ -1,4 +1,4 @@
-// The replication of a bucket to other stores: the lag of each target, its rules, and a form for a new rule.
+// The replication of a bucket to other stores: the lag of each target, its rules and its verification.
 
 import { html, useState } from "../../vendor/preact.js";
 import { bucketPath, call } from "../../parts/api.js";
@@ -10,6 +10,10 @@ import { notify } from "../../parts/notices.js";
 
 const NONE = { config: { Rules: [] }, tag: "", links: [] };
 const ARN = "arn:aws:s3:::";
+const KINDS = {
+  missing: "missing", differs: "different", not_deleted: "not deleted at the target", newer: "newer at the target",
+  unreadable: "not comparable", waiting: "still waiting", left_out: "left out", extra: "only at the target",
+};
 
 const targetOf = (rule) => rule.Destination.Bucket.slice(ARN.length);
 const switched = (isOn) => ({ Status: isOn ? "Enabled" : "Disabled" });
@@ -25,7 +29,8 @@ function scope(rule) {
 
 function lag(link) {
   const behind = link.waiting > 0 && `${plural(link.waiting, "version")} (${size(link.waiting_bytes)}) and ${duration(link.lag_s)} behind`;
-  return [link.searching && "searching for existing versions", behind].filter(Boolean).join(", ") || "up to date";
+  const isInDoubt = link.error || link.left_out || link.verification?.differences || link.verification?.running;
+  return [link.searching && "searching for existing versions", behind].filter(Boolean).join(", ") || (isInDoubt ? "nothing waits" : "up to date");
 }
 
 // Rules of S3's first schema cannot stand beside a new one, so they are rewritten.
@@ -51,6 +56,25 @@ function Failures({ path, link }) {
   `;
 }
 
+function Verification({ path, link, onVerify, onCancel }) {
+  const state = link.verification;
+  const counts = Object.entries(state?.found ?? {}).map(([kind, number]) => `${count(number)} ${KINDS[kind]}`);
+  const found = useLoaded(async (signal) => counts.length > 0 && call("GET", path, undefined, { signal }), [path, state?.time, counts.join()]);
+  const figures = state && [`${plural(state.checked, "version")} compared`, state.repaired > 0 && `${count(state.repaired)} sent again`, ...counts].filter(Boolean).join(", ");
+  const when = state?.running ? `Verifying${state.cause && ` because ${state.cause}`}` : `Verified on ${new Date(state?.time).toLocaleString()}`;
+  return html`
+    <div class="inline">
+      <span class=${state?.differences ? "problem" : "soft"}>${state ? `${when}: ${figures}.` : "The replicas have not been verified."}</span>
+      ${state?.running
+        ? html`<button class="secondary" onClick=${onCancel}>Stop verifying</button>`
+        : html`<button class="secondary" onClick=${onVerify}>Verify replicas</button>`}
+    </div>
+    ${found.data?.differences?.filter(({ target }) => target === link.target).map(({ key, version_id, kind, detail }) => html`
+      <p class="soft" key=${key + version_id}>${[key, KINDS[kind], detail].filter(Boolean).join(": ")}</p>
+    `)}
+  `;
+}
+
 export function Replication({ bucket }) {
   const path = bucketPath(bucket, "/replication");
   const found = useLoaded((signal) => call("GET", path, undefined, { signal }).catch((error) => {
@@ -59,6 +83,11 @@ export function Replication({ bucket }) {
   }), [path], 5000);
   const [isAdding, setAdding] = useState(false);
   const [removing, setRemoving] = useState(null);
+  const [verifying, setVerifying] = useState(null);
+  const [stopping, setStopping] = useState(null);
+  const verification = `${path}/verification`;
+  const verify = (form) => call("POST", verification, { target: verifying, read: form.has("read"), repair: form.has("repair") }).finally(found.reload);
+  const stop = () => call("DELETE", `${verification}?target=${encodeURIComponent(stopping)}`).finally(found.reload);
   async function save(change) {
     const { config, tag } = found.data;
     const Rules = change(config.Rules);
@@ -75,7 +104,8 @@ export function Replication({ bucket }) {
             <p><strong>To ${link.target}</strong>: ${lag(link)} <small class="soft">${count(link.sent)} sent</small></p>
             ${link.error && html`<p class="problem"><${Icon} name="alert" /> The target cannot be used: ${link.error}</p>`}
             ${link.failed > 0 && html`<${Failures} path=${path} link=${link} />`}
-            ${link.unsendable > 0 && html`<p class="soft">Left out, because only their clients have the keys: ${plural(link.unsendable, "version")}.</p>`}
+            ${link.left_out > 0 && html`<p class="problem"><${Icon} name="alert" /> Left out: ${plural(link.left_out, "version")}. Those with SSE-C are never sent, and those with SSE-KMS only by an administrator's rules.</p>`}
+            <${Verification} path=${verification} link=${link} onVerify=${() => setVerifying(link.target)} onCancel=${() => setStopping(link.target)} />
             ${config.Rules.filter((rule) => targetOf(rule) === link.target).map((rule) => html`
               <div class="inline" key=${rule.ID}>
                 <span>${scope(rule)} <small class="soft">${rule.ID}</small> ${rule.Status === "Disabled" && html`<${Badge}>Disabled<//>`}</span>
@@ -95,6 +125,13 @@ export function Replication({ bucket }) {
           <label><input type="checkbox" name="markers" checked /> Also deletions</label>
         <//>
       `}
+      ${verifying && html`
+        <${FormDialog} title=${`Verify the replicas at ${verifying}`} action="Verify" onSubmit=${verify} onClose=${() => setVerifying(null)}>
+          <label><input type="checkbox" name="read" /> Download each replica, and compare its content</label>
+          <label><input type="checkbox" name="repair" /> Send again what is missing or different</label>
+        <//>
+      `}
+      ${stopping && html`<${Confirm} title="Stop verifying" action="Stop" onSubmit=${stop} onClose=${() => setStopping(null)}>What the comparison has found is forgotten.<//>`}
       ${removing && html`<${Confirm} title="Remove the rule" action="Remove" onSubmit=${() => save((rules) => rules.filter(({ ID }) => ID !== removing.ID))} onClose=${() => setRemoving(null)}>
         ${scope(removing)} will not go to ${targetOf(removing)} any more. The replicas there stay.<//>`}
     </section>

@@ -1,0 +1,173 @@
+"""Finds the replica of a version at a target, and tells how the target's current object relates to that version.
+
+A replica has the origin of its version: in another Trilith as a header, in any other store as user metadata. The origin
+names the cluster in which the version was written, so it stays the same in a cluster that is restored from a backup.
+"""
+
+from email.message import Message
+from email.utils import mktime_tz, parsedate_tz
+
+from blake3 import blake3
+from msgspec.structs import replace
+
+from api.client.http import status_of
+from api.client.s3 import path_of
+from api.http.version_ids import NULL, version_id
+from api.replication.description import ORIGIN, has_room_for_origin
+from api.replication.source import Cluster
+from api.replication.target import Remote
+from api.s3.formats.replication import REPLICA, maybe_origin
+from cluster.errors import Refused
+from metaraft.protocol.model import DeleteMarker, Which
+from metaraft.protocol.queries.objects import ObjectFound
+from metaraft.protocol.replication import Delivery, VersionOrigin
+
+_CLOCKS_MS = 5000
+"""By how much a Last-Modified at another site may seem too early: it has whole seconds, and clocks differ (chosen)."""
+
+
+class Replica:
+    """The replica that the version `found` of `key` has, or should have, at the target of a link.
+
+    Its methods raise the errors of the target and of the metadata.
+    """
+
+    def __init__(self, cluster: Cluster, remote: Remote, link: int, key: str, found: ObjectFound) -> None:
+        self.key, self.found = key, found
+        self.delivery = found.version.delivery(link) or Delivery(link)
+        self.path = path_of(remote.target.bucket, key)
+        self.is_marker = isinstance(found.version.body, DeleteMarker)
+        self._origin_header = REPLICA if remote.is_trilith else ORIGIN
+        self.was_restored = bool(cluster.ancestors)
+        self._cluster, self._remote = cluster, remote
+        own = self.delivery.origin or replace(found.version.origin, revision=found.version.revision)
+        writer = cluster.id_at(own.revision)
+        self._is_from_backup = writer != cluster.cluster_id
+        self._may_have_original = bool(own.source) and remote.is_trilith
+        self.origin = found.version.origin if self._may_have_original else replace(own, source=self._source(writer))
+
+    async def head(self, which: str = NULL, headers: dict[str, str] | None = None) -> Message | None:
+        """The headers of a version at the target, or of the current one. None if there is none."""
+        try:
+            return await self._remote.request("HEAD", self.path, version_query(which), headers)
+        except Refused as error:
+            if status_of(error) in ("404", "405") or (
+                status_of(error) == "400" and which != NULL
+            ):  # another store's id
+                return None
+            raise
+
+    async def find(self, headers: dict[str, str] | None = None) -> Message | None:
+        """The headers of the replica. If its id is not known, it is found only while it is current."""
+        known = self.delivery.version_id or (self._original_id if self._may_have_original else NULL)
+        for which in dict.fromkeys((known, NULL)):
+            if (shown := await self.head(which, headers)) is not None and self.is_in(shown):
+                return shown
+        return None
+
+    async def has_original(self) -> bool:
+        """Whether the version is itself a replica of one that the target has."""
+        shown = await self.head(self._original_id) if self._may_have_original else None
+        return shown is not None and self.is_in(shown)
+
+    def has_origin(self, shown: Message) -> bool:
+        """Whether an object at the target names this version. The source does not count, because a restore by a release
+        of level 3 has changed it."""
+        origin = self._origin_in(shown)
+        return origin is not None and replace(origin, source=self.origin.source) == self.origin
+
+    def is_in(self, shown: Message) -> bool:
+        """Whether an object at the target is the replica, or the original of a version that came from there."""
+        if self.has_origin(shown):
+            return True
+        version, which = self.found.version, id_in(shown)
+        has_size = shown.get("content-length") == str(version.size)
+        has_etag = shown.get("etag") == f'"{version.etag}"'
+        if self._may_have_original:
+            has_own_etag = which == self._original_id and version.encryption is not None
+            return has_size and (has_etag or has_own_etag) and _date_ms(shown) <= self.origin.order_ms
+        lacks_origin = self._origin_header not in shown and not self._remote.is_trilith  # it may have had no room
+        may_be_current = self.found.current and (has_etag or not has_room_for_origin(version))
+        return lacks_origin and which == self.delivery.version_id and (which != NULL or may_be_current)
+
+    def is_followed_by(self, shown: Message) -> bool:
+        """Whether an object at the target is the replica of a later version. A version from a backup yields to every
+        later replica, because several clusters may have continued from that backup."""
+        origin = self._origin_in(shown)
+        is_comparable = origin is not None and (self._is_from_backup or origin.source == self.origin.source)
+        return origin is not None and is_comparable and origin.follows(self.origin)
+
+    async def would_destroy(self, current: Message) -> bool:
+        """Whether a write would destroy the replica of a version that was written after this cluster's backup."""
+        if (origin := self._origin_in(current)) is None or self.delivery.purpose == "overwrite":
+            return False
+        ancestors = self._cluster.ancestors
+        is_lost = any(
+            origin.source == self._source(one.cluster_id) and origin.revision > one.revision for one in ancestors
+        )
+        return is_lost and not await keeps_versions(self._remote, default=False)
+
+    async def is_ahead(self, current: Message | None) -> bool:
+        """Whether the target's current object is newer than all versions that the key has here."""
+        newest = None if current is None else await self.newest()
+        if current is None or newest is None or newest.is_in(current):
+            return False
+        if (origin := self._origin_in(current)) is not None:
+            return origin.follows(newest.origin) or await self.would_destroy(current)
+        return self._remote.is_trilith and _date_ms(current) + _CLOCKS_MS > newest.origin.order_ms
+
+    async def newest(self) -> "Replica | None":
+        """The replica of the key's newest version."""
+        found = await self._cluster.find(self.found.bucket.name, self.key)
+        return None if found is None else Replica(self._cluster, self._remote, self.delivery.link, self.key, found)
+
+    async def is_kept(self) -> bool:
+        """Whether the target can have the replica. One without versioning has only the current versions."""
+        return self.found.current or (
+            self.delivery.version_id != NULL
+            and await keeps_versions(self._remote, default=bool(self.delivery.version_id))
+        )
+
+    async def is_unchanged(self) -> bool:
+        """Whether the version is still as it was found, so that what the target has shown since applies to it."""
+        version = self.found.version
+        again = await self._cluster.find(
+            self.found.bucket.name, self.key, Which(None if version.null else version.revision)
+        )
+        return again is not None and (again.version, again.current) == (version, self.found.current)
+
+    @property
+    def _original_id(self) -> str:
+        return version_id(self.origin.revision, null=False)
+
+    def _origin_in(self, shown: Message) -> VersionOrigin | None:
+        return maybe_origin(shown.get(self._origin_header, ""))
+
+    def _source(self, cluster_id: str) -> str:
+        """In another store the source names the key too, because copies there inherit the origin."""
+        bucket, key = self.found.bucket, "" if self._remote.is_trilith else self.key
+        return blake3(f"{cluster_id}/{bucket.bucket_id}/{bucket.created_ms}/{key}".encode()).hexdigest(16)
+
+
+async def keeps_versions(remote: Remote, *, default: bool) -> bool:
+    """Whether the target's bucket has versioning enabled, or the `default` if the key may not read that."""
+    try:
+        found = await remote.run(lambda client: client.document(path_of(remote.target.bucket), {"versioning": ""}))
+    except Refused as error:
+        return default and status_of(error) == "403"
+    return found.value("Status") == "Enabled"
+
+
+def id_in(shown: Message) -> str:
+    """The id of the version that a response shows."""
+    return shown.get("x-amz-version-id", NULL)
+
+
+def version_query(which: str) -> dict[str, str]:
+    """A target without versions has only the current object."""
+    return {} if which == NULL else {"versionId": which}
+
+
+def _date_ms(shown: Message) -> int:
+    date = parsedate_tz(shown.get("last-modified", ""))
+    return 0 if date is None or not 1970 <= date[0] <= 9999 else 1000 * mktime_tz(date)

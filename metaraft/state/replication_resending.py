@@ -1,0 +1,72 @@
+"""Sends versions anew: one whose replica is missing or wrong, and one that has become current again. Pure.
+
+Replication deletes no version at a target, and S3 cannot insert one below another. So such a version gets a later
+origin on its link, and arrives as a new version. The key's current version follows it, so that the target ends on that.
+"""
+
+from msgspec.structs import replace
+
+from metaraft.protocol.model import Bucket, Version
+from metaraft.protocol.replication import VERIFYING_LEVEL, Delivery, Link, VersionOrigin
+from metaraft.rows import replication as stored
+from metaraft.state.counters import Counters
+from metaraft.state.replication_backlog import (
+    KEY_VERSIONS_MAX,
+    enqueue,
+    is_marker,
+    let_go_first,
+    may_send,
+    put_version,
+    route_for,
+    versions_of,
+)
+
+
+def note_uncovered(counters: Counters, bucket: Bucket, key: str, removed: Version) -> None:
+    """After the newest version of a key is `removed`, send the one below it to the targets that follow deletions."""
+    if not bucket.replication or counters.state.level < VERIFYING_LEVEL:
+        return
+    for link in stored.links_of(counters.rows, bucket):
+        # The deletion of a replica must not hide its original.
+        may_be_there = is_marker(removed) if removed.origin.source else removed.delivery(link.link_id) is not None
+        for version in versions_of(counters, bucket, key, 1) if may_be_there else ():
+            route = route_for(counters, bucket, link, key, version)
+            if (
+                route is not None
+                and (route.markers or is_marker(removed))
+                and may_send(counters, bucket, link, key, version)
+            ):
+                _enqueue_anew(counters, bucket, Delivery(link.link_id), key, version, removed.origin)
+                if (before := version.delivery(link.link_id)) is not None and before.version_id:
+                    let_go_first(counters, bucket, link, key)
+
+
+def send_anew(
+    counters: Counters, bucket: Bucket, link: Link, key: str, version: Version, *, overwrites: bool = False
+) -> bool:
+    """Put a version into the backlog, and the key's current version after it. Returns whether the rules allow that."""
+    newest = versions_of(counters, bucket, key, KEY_VERSIONS_MAX)
+    current = next((one for one in newest if may_send(counters, bucket, link, key, one)), None)
+    if current is None or not may_send(counters, bucket, link, key, version):
+        return False
+    delivery = Delivery(link.link_id, purpose="overwrite" if overwrites else "")
+    _enqueue_anew(counters, bucket, delivery, key, version, newest[0].origin)
+    if current.revision != version.revision:
+        _enqueue_anew(counters, bucket, delivery, key, current, newest[0].origin)
+    return True
+
+
+def keep_order(counters: Counters, bucket: Bucket, link_id: int, key: str, revision: int, sent: VersionOrigin) -> None:
+    """After a version has arrived anew with the origin `sent`, the key's next waiting version needs a later origin."""
+    if (waiting := stored.next_waiting(counters.rows, bucket.space, link_id, key, revision)) is not None:
+        [version] = versions_of(counters, bucket, key, 1, below=waiting.revision + 1)
+        delivery = version.delivery(link_id) or Delivery(link_id)
+        if (delivery.origin or version).revision < sent.revision:
+            _enqueue_anew(counters, bucket, Delivery(link_id), key, version, sent)
+
+
+def _enqueue_anew(
+    counters: Counters, bucket: Bucket, delivery: Delivery, key: str, version: Version, after: VersionOrigin
+) -> None:
+    origin = VersionOrigin("", counters.revise(bucket.space), max(counters.state.date_ms, after.order_ms + 1))
+    put_version(counters, bucket, key, enqueue(counters, bucket, replace(delivery, origin=origin), key, version))
