@@ -44,7 +44,9 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         if record.running is not None:
             _report_running(record.destination, record.running, report)
         if record.good is not None and (record.good.revision == newest or record.schedule is not None):
-            _report_good(record.destination, record.good, report)
+            _report_good(
+                record.destination, record.good, report, is_scheduled=bool(record.schedule) and not space.paused
+            )
         if not space.paused:
             _report_missing(record, newest, found.now_ms, report)
 
@@ -71,7 +73,7 @@ def _report_running(destination: str, run: BackupRun, report: Report) -> None:
         report.add("fact", text)
 
 
-def _report_good(destination: str, run: BackupRun, report: Report) -> None:
+def _report_good(destination: str, run: BackupRun, report: Report, *, is_scheduled: bool) -> None:
     if run.outdated_ms:
         text = f"the last backup, {destination}, has only metadata, and cannot restore the objects rewritten since"
         report.add("advice", text, "backup", "add", "NEW_FOLDER", "--full", since_ms=run.outdated_ms)
@@ -80,7 +82,8 @@ def _report_good(destination: str, run: BackupRun, report: Report) -> None:
         report.add("advice", text, "backup", "list", destination, since_ms=run.ended_ms)
     if lost := run.progress.lost_chunks:
         text = f"the last backup to {destination} lacks {plural(lost, 'chunk')} that no disk could serve"
-        report.add("advice", text, "backup", "add", destination, "--full", since_ms=run.ended_ms)
+        severity: Severity = "degraded" if is_scheduled else "advice"
+        report.add(severity, text, "backup", "add", destination, "--full", since_ms=run.ended_ms)
 
 
 def _report_missing(record: BackupRecord, newest: int, now_ms: int, report: Report) -> None:

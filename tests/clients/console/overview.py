@@ -60,10 +60,17 @@ def lose_a_host(visitor: Visitor) -> None:
     host = {"state": "up", "services": [], "remedy": ""}
     status["hosts"] = [host | {"name": f"10.0.0.{n}", "disks": [f"chunk-{n}"], "members": [f"meta-{n}"]} for n in "123"]
     status["protection"] |= {"survives_host": True, "survives_drive": True}
+    status["backups"] = [
+        {"destination": "/mnt/backup", "every_s": 86400, "age_s": 7200, "full": True, "progress": 0.4},
+        {"destination": "target:far", "every_s": 86400, "age_s": None, "error": "AccessDenied: no", "progress": None},
+    ]
     page.route("**/operator/status", lambda route: route.fulfill(json=status))
     visitor.go("overview")
     page.reload()
     visitor.see("Without losing data or stopping")
+    for text in ("2 hours old", "AccessDenied: no"):
+        visitor.see(text)
+    assert page.get_by_role("progressbar", name="Backup").get_attribute("value") == "0.4"
     status["hosts"][2] |= {"state": "down", "remedy": "trilith host replace 10.0.0.3"}
     down = {"text": "the host 10.0.0.3 is down: run `trilith host replace 10.0.0.3`", "since": "2026-03-01T09:30:12Z"}
     down |= {"host": "10.0.0.3", "folder": "/srv/trilith", "command": "trilith up --detach --dir /srv/trilith"}

@@ -43,7 +43,7 @@ from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.edges import EdgeReport
 from metaraft.protocol.commands.lifecycle import SetLifecycle
-from metaraft.protocol.model import Coded
+from metaraft.protocol.model import CODED_BYTES_MIN, Coded
 from metaraft.protocol.queries.edges import ListEdges
 from metaraft.protocol.queries.replication import ListLinks
 from tests.api.console.signed_in import Browser
@@ -343,9 +343,9 @@ async def an_edge_falls_silent(patch):
         yield w
 
 
-async def record_backup(w, progress, **end):
+async def record_backup(w, progress, *, full=True, **end):
     meta = MetaCalls(w.cluster.apps.meta, w.cluster.config.timings)
-    started = await meta.commit(StartBackup("/mnt/b", "host", full=True))
+    started = await meta.commit(StartBackup("/mnt/b", "host", full))
     await meta.commit(ReportBackup("/mnt/b", started.revision, progress, **end))
 
 
@@ -373,10 +373,29 @@ async def no_host_starts_a_scheduled_backup(patch):
         yield w
 
 
-@breaks("backups", "lacks 2 chunks", "backup add /mnt/b --full", "advice", is_dated=True)
+@breaks("backups", "lacks 2 chunks", "backup add /mnt/b --full", is_dated=True)
 async def a_backup_lacks_chunks(_patch):
     async with watched() as w:
         await record_backup(w, BackupProgress(lost_chunks=2), ended=True)
+        await w.shows("ok", 0, "lacks 2 chunks", "backup: incomplete")
+        await w.commit(SetBackupSchedule("/mnt/b", BackupSchedule(86400)))
+        yield w
+
+
+@breaks("backups", "cannot restore the objects rewritten since", "backup add NEW_FOLDER", "advice", is_dated=True)
+async def a_rewrite_outdates_a_backup_of_the_metadata(_patch):
+    async with watched(stewards=1) as w:
+        await w.cluster.put("/objects/large", bytes(CODED_BYTES_MIN))
+        await record_backup(w, BackupProgress(), full=False, ended=True)
+        await w.commit(SetScheme("default", Coded(2, 1)))
+        await w.cluster.start("steward-1")
+        yield w
+
+
+@breaks("pause", "none is freed during the pause", "resume")
+async def a_restored_cluster_fills_its_disks(patch):
+    patch.setattr("api.data.nodes.NodeState.nearly_full", True)
+    async with watched(restored=True) as w:
         yield w
 
 
