@@ -215,8 +215,8 @@ async def fsync(folder: Path, target: str, *, call: str, error: str, first: int,
 async def disk_full(folder: Path, target: str, **options: Any) -> Run:
     """Fill the disk of one member or of all to the last byte under load, and free the space again.
 
-    Checks that growing writes are refused, reads work, deletes work until they are refused too, and no process exits.
-    Needs the permission to mount. Exits with 1 on a violation.
+    With one, checks that writes go on. With all, that growing writes are refused, reads work, and deletes work until
+    they are refused too. No process may exit. Needs the permission to mount. Exits with 1 on a violation.
     """
     return await full_disks.run(folder, target, **options)
 

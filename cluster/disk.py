@@ -99,8 +99,7 @@ class Disk:
     def space(self, path: Path) -> tuple[int, int]:
         """(total, free) bytes of the file system. The free bytes are 0 if no inodes are left for new files."""
         found = os.statvfs(path)
-        full = found.f_files > 0 and found.f_favail < _INODES_MIN  # btrfs has no inode limit, and reports 0 for both
-        return found.f_blocks * found.f_frsize, 0 if full else found.f_bavail * found.f_frsize
+        return found.f_blocks * found.f_frsize, 0 if _lacks_inodes(found) else found.f_bavail * found.f_frsize
 
     # Files
 
@@ -254,6 +253,17 @@ def free_bytes(directory: Path) -> int:
     """Bytes that can still be written to the folder's file system."""
     found = os.statvfs(directory)
     return found.f_bavail * found.f_frsize
+
+
+def inode_shortage(directory: Path) -> str:
+    """A sentence if the folder's file system has too few inodes left for new files; otherwise empty."""
+    if not _lacks_inodes(found := os.statvfs(directory)):
+        return ""
+    return f"the drive of {directory} has {found.f_favail} inodes free, and {_INODES_MIN} are needed"
+
+
+def _lacks_inodes(found: os.statvfs_result) -> bool:
+    return found.f_files > 0 and found.f_favail < _INODES_MIN  # btrfs has no inode limit, and reports 0 for both
 
 
 def allocate(fd: int, offset: int, length: int) -> bool:

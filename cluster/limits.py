@@ -102,7 +102,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     map_bytes: int = 1024 * GIB  # LMDB address space, not disk
     # Preallocated in a member's database. Fits all commands that are accepted before a full disk is noticed.
     preallocate_bytes: int = 32 * MIB
-    free_bytes_min: int = 2 * GIB  # below this (or free_percent_min) commands that need space get 507
+    free_bytes_min: int = 2 * GIB  # below this (or free_percent_min) a member is short of space
     free_percent_min: float = 5.0
 
     # chunk daemon

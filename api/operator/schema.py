@@ -56,6 +56,7 @@ class MemberFacts(msgspec.Struct):
     clock). `error` says why the member cannot be reached, or how its database is corrupt. `host` is where this process
     reaches the member; it is empty for a Unix socket. A member that is `joining` was added, and is not counted yet.
     `mirror` is null if the member is down, or of a release without mirrors.
+    `refusal` is the code, and `shortage` the description, of its own lack of room.
     """
 
     name: str
@@ -81,6 +82,7 @@ class MemberFacts(msgspec.Struct):
     host: str = ""
     joining: bool = False
     mirror: MirrorStatus | None = None
+    shortage: str = ""
 
 
 class ChunkdFacts(msgspec.Struct):

@@ -3,10 +3,12 @@
 Each of these members has its folder on a small file system of its own (tmpfs, or btrfs in a file). It is mounted only
 for this process and its children: `run` starts `python -P -m chaos.faults.full_disks` in its own mount namespace.
 
-A file takes all space, to the last byte. Then growing writes must be refused with the reason, while reads and deletes
-work; when deletes have used up the preallocated space they must be refused too, while reads work. No member exits, and
-when the file is deleted writes continue without a restart. At the end the members' data is copied into their folders,
-so that it can be inspected.
+A file takes all space, to the last byte. If only one member is full, which leads in every other round, no write may be
+refused, also after it has fallen behind. If all are full, growing writes must be refused with the reason, while reads
+and deletes work; when deletes have used up the preallocated space they must be refused too, while reads work.
+
+No member exits, and when the file is deleted all continue without a restart. At the end the members' data is copied
+into their folders, so that it can be inspected.
 """
 
 import logging
@@ -15,6 +17,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -32,7 +35,11 @@ from chaos.harness.members import Members
 from chaos.harness.processes import Roles
 from chaos.harness.termination import Terminated, unless_terminated
 from chaos.load.run_log import Run
+from cluster.errors import OutcomeUnknown, Unavailable
+from cluster.identity import operator_identity
 from cluster.limits import MIB
+from metaraft.members.operator import connected
+from metaraft.raft.membership import LAG_MAX
 from metaraft.storage.filesystem import write_in_place
 
 TARGETS = ("one", "all")
@@ -50,6 +57,7 @@ FREE_BYTES_MIN = 48 * MIB
 REFUSED_S_MAX = 15.0  # from the last free byte until a write is refused
 RESUMED_S_MAX = 30.0  # from free space until a write is accepted
 DELETES_S_MAX = 45.0  # until deletes are refused too
+BEHIND_S_MAX = 120.0  # until a full member has fallen behind, and until it has caught up
 DELETE_CLIENTS = 8
 FULL_S_MIN = 3.0
 TERMINATION_S_MAX = 60.0  # how long the process has to stop its cluster
@@ -192,7 +200,8 @@ async def _run_mounted(roles: Roles, disks: _Disks, target: str, extent: Extent,
     try:
         async with roles.running(), Members.connected(roles.config) as members:
             context = FaultContext(members, roles.access(), "full disk", target, seed=seed, clients=clients, say=_say)
-            return await run_rounds(context, extent, _Fills(context, roles, disks).inject)
+            fills = _Fills(context, roles, disks)
+            return await run_rounds(context, extent, fills.fill_all if target == "all" else fills.fill_one)
     finally:
         disks.unmount()
 
@@ -207,7 +216,39 @@ class _Fills:
     roles: Roles
     disks: _Disks
 
-    async def inject(self, number: int) -> float | None:
+    async def fill_one(self, number: int) -> float | None:
+        """Fill the disk of one member, write until that member is behind, and free the space again."""
+        context, config, pids = self.context, self.roles.config, self._pids()
+        connection, slot = Connection(self.roles.access()), config.member[-1].slot
+        async with connected(config, operator_identity(config)) as operator:
+
+            async def write_until(what: str, is_reached: Callable[[int], bool]) -> float:
+                since = trio.current_time()
+                with trio.move_on_after(BEHIND_S_MAX) as waited:
+                    while (lag := (await operator.leader()).lacking.get(slot)) is None or not is_reached(lag):
+                        await self._expect(connection, "PUT", {200, 201}, RESUMED_S_MAX)
+                if waited.cancelled_caught:
+                    self._violation(f"the member in slot {slot} did not {what} within {BEHIND_S_MAX} s")
+                return trio.current_time() - since
+
+            try:
+                await self._expect(connection, "PUT", {200, 201}, RESUMED_S_MAX)
+                if number % 2 == 0:
+                    with suppress(Unavailable, OutcomeUnknown):  # then the round fills a follower
+                        await operator.move(slot)
+                began = trio.current_time()
+                self.disks.fill()
+                behind = await write_until("fall behind", lambda lag: lag > 4 * LAG_MAX)
+                self.disks.empty()
+                resumed = await write_until("catch up", lambda lag: lag <= LAG_MAX)
+            finally:
+                connection.close_nowait()
+        context.run.sample("resumed_s", resumed)
+        await self._check_running(pids)
+        context.say(f"{number + 1}: disk full: behind after {behind:.2f} s; freed: caught up after {resumed:.2f} s")
+        return began
+
+    async def fill_all(self, number: int) -> float | None:
         """Fill the disks, and free the space again."""
         context = self.context
         pids = self._pids()
@@ -230,15 +271,18 @@ class _Fills:
         context.run.sample("refused_s", refused)
         context.run.sample("resumed_s", resumed)
         context.run.sample("deletes_taken", deletes)
-        ended = [name for name, process in self.roles.processes.items() if process.poll() is not None]
-        if ended or pids != self._pids():
-            self._violation(f"{ended} ended when the disk was full")
-        await context.members.wait_up()
+        await self._check_running(pids)
         context.say(
             f"{number + 1}: disk full: write refused after {refused:.2f} s, read in {read:.2f} s, deleted in "
             f"{deleted:.2f} s, {deletes} more deletes until refusal; disk freed: written after {resumed:.2f} s"
         )
         return began
+
+    async def _check_running(self, pids: dict[str, int]) -> None:
+        ended = [name for name, process in self.roles.processes.items() if process.poll() is not None]
+        if ended or pids != self._pids():
+            self._violation(f"{ended} ended when the disk was full")
+        await self.context.members.wait_up()
 
     def _pids(self) -> dict[str, int]:
         return {name: process.pid for name, process in self.roles.processes.items()}
@@ -278,7 +322,7 @@ class _Fills:
         """Repeat a request until its status is one of these. Returns the seconds; a timeout is a violation."""
         began = trio.current_time()
         last = ""
-        body = b"x" * 1000 if method == "PUT" else b""
+        body = b"x" * 4000 if method == "PUT" else b""
         while trio.current_time() - began < longest_s:
             try:
                 response = await connection.request(method, _PROBE, body=body)
@@ -288,6 +332,8 @@ class _Fills:
             last = f"{response.status} {response.body[:200]!r}"
             if response.status in statuses:
                 return trio.current_time() - began
+            if response.status == 507 and len(self.disks.places) == 1:
+                break
             await trio.sleep(0.05)
         self._violation(f"{method} did not get {sorted(statuses)} within {longest_s} s, but {last}")
         return longest_s

@@ -12,9 +12,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from chunkd.store.layout import Layout, spaces
-from cluster.disk import Disk, write_file
+from cluster.disk import Disk, inode_shortage, write_file
 from cluster.errors import Refused
 from cluster.mirror_folders import MIRRORS
+from cluster.text import human_bytes
 from cluster.volumes import volume_of
 
 
@@ -55,6 +56,16 @@ class Capacity:
         if bytes_max := self.bytes_max:
             return min(total, bytes_max), max(0, min(free, bytes_max - self._used_bytes - self._mirror_bytes()))
         return total, free
+
+    def describe_full(self, free: int, reserve: int) -> str:
+        """Why the disk is full, with so many bytes free and reserved."""
+        root = self._layout.root
+        with suppress(OSError):
+            if inodes := inode_shortage(root):
+                return inodes
+        return (
+            f"{root} has {human_bytes(free)} free, and {human_bytes(reserve)} are reserved (limits.disk_reserve_bytes)"
+        )
 
     def rename(self, source: Path, target: Path, *, is_new: bool = False) -> None:
         """Move a chunk file, perhaps in place of another one. `is_new`: it is not counted yet."""

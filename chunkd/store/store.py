@@ -496,5 +496,5 @@ class Store:
             self.health.classify_error(error, "reading free space")
             total, free, full = 0, 0, False
         if self.health.state == "ok" and full:
-            return "full", f"{free} bytes are free, {reserve} are reserved", total, free
+            return "full", self.capacity.describe_full(free, reserve), total, free
         return self.health.state, self.health.reason, total, free

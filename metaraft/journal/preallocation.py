@@ -4,10 +4,10 @@ Rules:
 * Journal and database each preallocate a piece of `piece` bytes, and the next one once less than half of it is left.
   They do so also while the disk is short of space, but only if two pieces are free. So as much is left for other files
   on the disk (logs, notes, a snapshot) as is allocated, and the last bytes are never taken.
-* When less than a quarter of a piece is left (`used_up`), the leader refuses all commands, even deletes. That quarter
-  is for entries already on their way: two at the leader, and at a follower those that arrive until its next report, a
-  second later. What does not fit is not appended to the log. A follower drops the message, as a network might, and
-  receives it again; a leader refuses the waiting commands.
+* When less than a quarter of a piece is left (`used_up`), the member gets no further commands, not even deletes
+  (`metaraft.server.health_reports`). That quarter is for entries already on their way: two at the leader, and at a
+  follower those that arrive until its next report, a second later. What does not fit is not appended to the log. A
+  follower drops the message, as a network might, and receives it again; a leader refuses the waiting commands.
 * The last sixteenth is reserved for what a cluster needs to elect a leader and to be repaired, at the leader: votes, a
   leader's first entry, marks, and membership changes, of some hundred bytes each, one at a time. A follower with no
   more than that accepts nothing, as if it were down. If its disk cannot get more space, the member must be replaced.

@@ -256,7 +256,7 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     since_ms: int = 0
     level: int = 0
     refusal: str = ""
-    """Why this member, as leader, refuses commands that need space (LogFull, NoSpace), or empty."""
+    """Why a leader refuses commands that need space, or why a follower has no room (LogFull, NoSpace); or empty."""
     skew_ms: int = 0
     """Difference between the leader's wall clock and that of the member that differs most."""
     error: str = ""
@@ -279,6 +279,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     """The index of the membership that the member has applied."""
     mirror: MirrorStatus | None = None
     """None from a release without mirrors."""
+    shortage: str | None = None
+    """Why this member itself has no room, with the remedy; empty if it has. None from an earlier release."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -21,7 +21,7 @@ The implementation is PySyncObj, wrapped by `metaraft.raft.engine`. The shape of
 
 import math
 import random
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Literal
 
 import msgspec
@@ -159,6 +159,11 @@ class Core:
     def peer_disconnected(self, slot: int) -> None:
         """Messages to the slot cannot be sent; earlier ones may be lost."""
         self._member.connected(slot, False)
+
+    def pause(self, slots: Container[int]) -> None:
+        """Send these slots only heartbeats, and all others their entries."""
+        for slot, peer in self._member.peers.items():
+            peer.is_paused = slot in slots
 
     def next_wakeup(self, now: float) -> float:
         """When to step at the latest if nothing arrives: `now` if at once, infinity if never."""

@@ -45,6 +45,8 @@ class Peer:
         self.slot = slot
         self.incarnation = ""
         self.connected = False
+        self.is_paused = False
+        """Whether it gets only heartbeats, because it has no room for entries."""
         self.match = 0
         self.next = 0
         self.probing = True
@@ -79,6 +81,8 @@ class Peer:
         return self.connected and not self._open
 
     def can_send(self) -> bool:
+        if self.is_paused:
+            return False
         if self.probing:
             return self._with_entries == 0
         return self._with_entries < APPENDS_MAX and self._bytes < BYTES_MAX

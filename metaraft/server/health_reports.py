@@ -2,17 +2,28 @@
 
 * The newest report of each incarnation counts for `AGE_S_MAX`; after that its member is taken for down.
 * Only reports of the incarnations that have the slots count. An old disk that returned blocks nothing.
-* Commands that grow the metadata are refused while any member is short of disk space or has too large a log; the
-  refusal names it. All are refused while any member's preallocated space is used up.
+* Commands that grow the metadata are refused while members that are short of disk space, or have too large a log, are
+  needed for a majority. All commands are refused while members without preallocated space are needed.
+* Otherwise such a member hands its leadership over. Once it is full, it gets no entries and holds no log back.
 * The level may be raised to the highest that all members know, and only while all report.
 """
+
+import math
+from collections.abc import Callable, Mapping
 
 from cluster.errors import Unavailable
 from cluster.limits import Limits
 from metaraft.protocol.messages import MemberReport
-from metaraft.raft.membership import Membership
+from metaraft.raft.membership import LAG_MAX, Membership
+from metaraft.server.proposals import not_leader
 
 AGE_S_MAX = 5.0
+
+FIRST_REPORT_S = 3.0
+"""How long a new leader waits for a member's report before it takes that member for down (chosen: two may be late)."""
+
+HAND_OVER_S = 10.0
+"""Pause between two attempts to hand the leadership over. Commands wait during each attempt (chosen)."""
 
 
 class HealthReports:
@@ -26,6 +37,12 @@ class HealthReports:
         """Why growing commands are refused, or None."""
         self.refusal_of_all: Unavailable | None = None
         """Why all commands are refused, deletes too, or None."""
+        self.paused: frozenset[int] = frozenset()
+        """The slots that are full, and that no majority needs."""
+        self.is_dispensable = False
+        """Whether the other members may be a majority that is not full."""
+        self._successors: set[int] = set()
+        self._followed_at = self._hand_over_at = -math.inf
         self.level_max = 0
         """The highest level that all members know; 0: unknown."""
         self.skew_ms = 0
@@ -35,7 +52,7 @@ class HealthReports:
         """A report from a slot arrived, at `wall_ms` by the local clock."""
         self._reports[slot, report.incarnation] = now, report, report.wall_ms - wall_ms
 
-    def weigh(self, own: MemberReport, membership: Membership, now: float) -> None:
+    def weigh(self, own: MemberReport, membership: Membership, now: float, *, leads: bool = True) -> None:
         """Evaluate again, with this member's own report and the slot assignments in force."""
         self._reports = {
             (slot, incarnation): kept
@@ -46,12 +63,40 @@ class HealthReports:
         all_reported = reports.keys() == membership.assignments.keys()
         self.level_max = min(report.level for report in reports.values()) if all_reported else 0
         self.skew_ms = max((skew for _, _, skew in self._reports.values()), key=abs, default=0)
-        self.refusal = next(filter(None, (self._refusal(slot, reports[slot]) for slot in sorted(reports))), None)
+        if not leads:
+            self._followed_at = now
+        awaited = membership.voters - reports.keys() if now < self._followed_at + FIRST_REPORT_S else frozenset()
+        self._weigh_space(reports, membership, len(awaited))
 
-        full = (slot for slot in sorted(reports) if reports[slot].room_used_up)
-        self.refusal_of_all = next((no_room(f"the metadata member in slot {slot}") for slot in full), None)
+    def _weigh_space(self, reports: Mapping[int, MemberReport], membership: Membership, awaited: int) -> None:
+        def verdict(lack: Callable[[int, MemberReport], Unavailable | None]) -> Unavailable | None:
+            lacks = {slot: lack(slot, reports[slot]) for slot in sorted(membership.voters & reports.keys())}
+            able = {slot for slot in lacks if lacks[slot] is None}
+            if len(able) + awaited < membership.majority:
+                return next(filter(None, lacks.values()), None)
+            if self._slot not in able:
+                if len(able) < membership.majority:
+                    return not_leader(None)  # the client retries until the awaited reports decide
+                self._successors = self._successors or able
+            return None
 
-    def _refusal(self, slot: int, report: MemberReport) -> Unavailable | None:
+        self._successors = set()
+        self.refusal, self.refusal_of_all = verdict(self.lack_of), verdict(_used_up)
+        full = frozenset(slot for slot in reports if reports[slot].room_used_up)
+        others = (membership.voters & reports.keys()) - full - {self._slot}
+        self.is_dispensable = len(others) + awaited >= membership.majority
+        self.paused = frozenset() if self.refusal_of_all else full
+
+    def take_successor(self, lags: Mapping[int, int], now: float) -> int | None:
+        """The slot to hand the leadership over to at once, if any. `lags` has the entries that each slot lacks."""
+        ready = sorted((lag, slot) for slot, lag in lags.items() if slot in self._successors and lag <= LAG_MAX)
+        if not ready or now < self._hand_over_at:
+            return None
+        self._hand_over_at = now + HAND_OVER_S
+        return ready[0][1]
+
+    def lack_of(self, slot: int, report: MemberReport) -> Unavailable | None:
+        """Why a member has no room for growing commands, or None."""
         limits = self._limits
         if report.log_bytes > limits.log_bytes_max:
             return Unavailable(
@@ -59,13 +104,18 @@ class HealthReports:
                 f"the log of slot {slot} has {report.log_bytes} bytes and cannot be cut; is a member down?",
                 limit={"log_bytes_max": limits.log_bytes_max},
             )
-        if report.short_of_space:
+        if report.short_of_space or report.room_used_up:
             return Unavailable(
                 "NoSpace",
-                f"the disk of the metadata member in slot {slot} is nearly full",
+                f"the disk of the metadata member in slot {slot} is nearly full, and no majority of the members has "
+                "room; `trilith status` names the folders",
                 limit={"free_bytes_min": limits.free_bytes_min, "free_percent_min": limits.free_percent_min},
             )
         return None
+
+
+def _used_up(slot: int, report: MemberReport) -> Unavailable | None:
+    return no_room(f"the metadata member in slot {slot}") if report.room_used_up else None
 
 
 def no_room(who: str) -> Unavailable:

@@ -1,9 +1,8 @@
 """One running member: its journal, database, Raft core and Ready loop behind the RPC service "metaraft".
 
 * Commands and reads are handled in the connection's read loop, without a task each; only the leader accepts them.
-* Commands that grow the metadata are refused while any member is short of disk space or has too large a log (deletes
-  are not). All commands are refused while any member's preallocated space is used up. (Changes of members are not: a
-  member whose disk cannot be extended must be replaceable.)
+* Commands are refused while no majority has room for them (`metaraft.server.health_reports`). Changes of members are
+  not: a member whose disk cannot be extended must be replaceable.
 * Each second the leader sends its followers the state time and how far to cut the log, and gets their reports.
 * A member whose rows differ from the others' ends (`StateDiverged`).
 """
@@ -51,6 +50,7 @@ from metaraft.raft.log import LostEntries
 from metaraft.raft.messages import Message, decode_message, encode_message
 from metaraft.rows.schema import LEVEL
 from metaraft.server.direct_reads import DirectReads
+from metaraft.server.drive_space import DriveSpace
 from metaraft.server.health_reports import HealthReports, is_from_assigned
 from metaraft.server.membership_sync import MembershipSync
 from metaraft.server.proposals import not_leader
@@ -83,6 +83,11 @@ _log = get_logger("metaraft")
 
 def wall_ms() -> int:
     return time.time_ns() // 1_000_000
+
+
+def _lasting(refusal: Unavailable | None) -> Unavailable | None:
+    """A refusal, unless it only makes the client retry."""
+    return None if refusal is None or refusal.code == "NotLeader" else refusal
 
 
 class Member:
@@ -132,7 +137,10 @@ class Member:
             self.journal.close()
             raise
         self._volume = volume_of(self._directory)
-        self._space = self._measured_space()
+        self._space = DriveSpace.of(self._directory)
+        self._snapshot_bytes = 0  # the free space that it waits for, to fetch a snapshot
+        self._is_stuck = False  # entries or a snapshot did not fit
+        self._refusals: dict[str, bool] = {}
         self._preallocate()
         self.copying = trio.Lock()
         """Held while a snapshot of the database is created."""
@@ -300,13 +308,13 @@ class Member:
             self._retention.follow(note.retained, trio.current_time())
             self.ready_loop.clock.follow(note.state_time_ms, trio.current_time())
             self._divergence.set_dispute(note.dispute, slot)
-            self._fetcher.set_needed(slot, needed=self._node.slot in note.need_snapshot)
+            needed = self._node.slot in note.need_snapshot and not self._own_report().room_used_up
+            self._fetcher.set_needed(slot, needed=needed)  # each request for a snapshot holds the others' log back
 
     def _report(self, slot: int, body: bytes) -> None:
         report, membership = decode_report(body), self.ready_loop.status.membership
         self._reports.add(slot, report, trio.current_time(), wall_ms())
-        if report.room_used_up:
-            self._weigh(self._own_report())  # at once: each accepted command uses up the last of it
+        self._weigh(self._own_report())  # at once: each accepted command may use up the last space
         # A learner's rows are a snapshot of ours, and prove nothing.
         if slot in membership.voters and is_from_assigned(membership, slot, report):
             self._divergence.add_points(slot, report.points, trio.current_time())
@@ -315,7 +323,7 @@ class Member:
         """Each second: preallocate, check the free space, exchange notes and reports, compare rows, and cut the log."""
         while True:
             await trio.to_thread.run_sync(self._preallocate)
-            self._space = await trio.to_thread.run_sync(self._measured_space)
+            await trio.to_thread.run_sync(self._measure_space)
             with failing_disk():
                 await trio.to_thread.run_sync(self._direct.check_readers)
             status, ready_loop, report = self.ready_loop.status, self.ready_loop, self._own_report()
@@ -324,7 +332,9 @@ class Member:
             if ready_loop.leads:
                 self._safe_cut = max(self._safe_cut, status.safe_cut)
                 dispute = self._divergence.decide(trio.current_time())
-                self._retention.lead(status, ready_loop.replication_lag(), trio.current_time())
+                lags = ready_loop.replication_lag()
+                lags = {slot: lags[slot] for slot in lags.keys() - self._reports.paused}
+                self._retention.lead(status, lags, trio.current_time())
                 time_ms, retained = ready_loop.state_time_ms(), self._retention.starts
                 note = encode(
                     LeaderNote(status.term, status.safe_cut, time_ms, dispute, status.needs_snapshot, retained)
@@ -342,23 +352,28 @@ class Member:
             await trio.sleep(NOTE_S)
 
     def _own_report(self) -> MemberReport:
-        journal, (free, total) = self.journal, self._space
+        journal, free = self.journal, self._space.free
         with failing_disk():
             room = journal.preallocated  # briefly used up also when a new segment begins
             used_up = self.store.preallocated.used_up or (room.used_up and not can_preallocate(free, room.piece))
-        short, points = self._limits.is_low(total, free), self.store.points
-        return MemberReport(journal.bytes, short, wall_ms(), LEVEL, points, journal.incarnation, used_up)
+        short, points = self._space.is_low(self._limits), self.store.points
+        return MemberReport(
+            journal.bytes, short, wall_ms(), LEVEL, points, journal.incarnation, used_up or self._is_stuck
+        )
 
     def _weigh(self, own: MemberReport) -> None:
         reports = self._reports
-        before = reports.refusal, reports.refusal_of_all
-        reports.weigh(own, self.ready_loop.status.membership, trio.current_time())
-        after = reports.refusal, reports.refusal_of_all
-        self.ready_loop.commits.short = reports.refusal is not None
-        if (before[0] is None) != (after[0] is None):
-            _log.warning("growth_refused" if after[0] else "growth_allowed", reason=str(after[0] or ""))
-        if (before[1] is None) != (after[1] is None):
-            _log.warning("commands_refused" if after[1] else "commands_allowed", reason=str(after[1] or ""))
+        reports.weigh(own, self.ready_loop.status.membership, trio.current_time(), leads=self.ready_loop.leads)
+        self.ready_loop.spare_full_members(reports)
+        self.ready_loop.commits.short = own.short_of_space or reports.refusal is not None
+        for refused, allowed, refusal in (
+            ("growth_refused", "growth_allowed", _lasting(reports.refusal)),
+            ("commands_refused", "commands_allowed", _lasting(reports.refusal_of_all)),
+            ("space_short", "space_enough", self._shortage(own)),
+        ):
+            if bool(refusal) != self._refusals.get(refused, False):
+                self._refusals[refused] = bool(refusal)
+                _log.warning(refused if refusal else allowed, reason=str(refusal or ""))
         if reports.refusal_of_all is not None:
             self.ready_loop.commits.refuse_waiting(reports.refusal_of_all)
         skewed = abs(reports.skew_ms) > SKEW_MS_MAX
@@ -366,11 +381,18 @@ class Member:
             self._skewed = skewed
             _log.warning("clocks_differ" if skewed else "clocks_agree", skew_ms=reports.skew_ms)
 
-    def _measured_space(self) -> tuple[int, int]:
-        """Bytes free and in total on the member's disk. Blocking: run it in a thread, because the disk may hang."""
+    def _shortage(self, own: MemberReport) -> str:
+        """Why this member has no room, for the operator; empty if it has."""
+        if own.short_of_space or own.room_used_up:
+            return self._space.describe(self._limits, self._snapshot_bytes)
+        lack = self._reports.lack_of(self._node.slot, own)
+        return "" if lack is None else lack.message
+
+    def _measure_space(self) -> None:
+        """Blocking: run it in a thread, because the disk may hang."""
         with failing_disk():
-            found = os.statvfs(self._directory)
-        return found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
+            self._space, self._snapshot_bytes = DriveSpace.of(self._directory), self._fetcher.awaited_bytes()
+            self._is_stuck = self.ready_loop.lacks_space() or self._snapshot_bytes > 0
 
     def _preallocate(self) -> None:
         """Space for the commands in progress, until growing ones are refused at all members (blocking)."""
@@ -439,7 +461,8 @@ class Member:
 
     async def _status(self, _request: Request) -> bytes:
         await trio.lowlevel.checkpoint()
-        status, refusal = self.ready_loop.status, self._reports.refusal_of_all or self._reports.refusal
+        status, reports, own = self.ready_loop.status, self._reports, self._own_report()
+        refusal = _lasting(reports.refusal) if self.ready_loop.leads else reports.lack_of(self._node.slot, own)
         facts = self.store.facts()
         return encode(
             MemberStatus(
@@ -454,7 +477,7 @@ class Member:
                 revision=facts.revision,
                 set_hash=facts.set_hash,
                 log_bytes=self.journal.bytes,
-                free_bytes=self._space[0],
+                free_bytes=self._space.free,
                 state_time_ms=self.ready_loop.state_time_ms(),
                 version=__version__,
                 pid=os.getpid(),
@@ -472,5 +495,6 @@ class Member:
                 is_learner=not status.membership.votes(self._node.slot, self.journal.incarnation),
                 membership_index=self.store.membership.index,
                 mirror=self.mirror.status(),
+                shortage=self._shortage(own),
             )
         )

@@ -28,7 +28,7 @@ from metaraft.journal.records import RECORD_BYTES
 from metaraft.raft.core import Core, CoreStatus, Ready
 from metaraft.raft.membership import Change, Membership
 from metaraft.raft.messages import Message
-from metaraft.server.health_reports import no_room
+from metaraft.server.health_reports import HealthReports, no_room
 from metaraft.server.proposals import BATCH_BYTES_MIN, Reply, not_leader
 from metaraft.server.state_clock import StateClock, asleep_s
 from metaraft.server.step import ENTRIES_IN_FLIGHT_MAX, SECOND_BATCH_MIN, MemberLogic
@@ -123,6 +123,8 @@ class ReadyLoop:
         self._unfinished: Ready | Exception | None = None  # of a step in another task
         self._marked_at = 0.0  # when the journal is to be marked; infinity when it is
         self._answered = trio.Event()
+        self._unmet_bytes = 0  # what a step has needed in vain
+        self._is_dispensable = False
         self._cut_below = 0
         self._cut_done = 0
         self._latency = LatencyEstimate()
@@ -186,6 +188,19 @@ class ReadyLoop:
             self._wake.ring()
         else:
             reply.error(not_leader(self.status.leader))
+
+    def spare_full_members(self, reports: HealthReports) -> None:
+        """Act on weighed reports."""
+        self._is_dispensable = reports.is_dispensable
+        if self._logic.spare_full_members(reports, trio.current_time()):
+            _log.warning("handing_over", reason="this member is short of space, and a majority has room")
+            self._wake.ring()
+
+    def lacks_space(self) -> bool:
+        """Whether what last did not fit still does not. Blocking."""
+        if self._unmet_bytes and self._preallocate(self._unmet_bytes):
+            self._unmet_bytes = 0
+        return self._unmet_bytes > 0
 
     def replication_lag(self) -> dict[int, int]:
         """At the leader: how many entries each other slot lacks that answered recently."""
@@ -276,7 +291,9 @@ class ReadyLoop:
             # There is space for what waited before; more commands may wait by now.
         else:
             return inbox
-        self.commits.refuse_waiting(no_room("the metadata member that leads"))
+        self._unmet_bytes = need
+        refusal = not_leader(None) if self._is_dispensable else no_room("the metadata member that leads")
+        self.commits.refuse_waiting(refusal)
         return accepted_when_full(inbox, self._journal.preallocated, self._database.preallocated)
 
     def _needed(self, inbox: list[tuple[int, str, Message]]) -> int:

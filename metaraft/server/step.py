@@ -13,6 +13,7 @@ from typing import Protocol
 
 import msgspec
 
+from cluster.errors import TrilithError
 from cluster.limits import Limits
 from metaraft.direct.unapplied_keys import UnappliedKeys
 from metaraft.journal.journal import Journal
@@ -21,6 +22,7 @@ from metaraft.query.dispatch import Answer
 from metaraft.raft.core import Core, CoreStatus, Ready
 from metaraft.raft.membership import is_batch
 from metaraft.raft.messages import Message
+from metaraft.server.health_reports import HealthReports
 from metaraft.server.membership_changes import MembershipChanges
 from metaraft.server.proposals import ProposalQueue
 from metaraft.server.reads import SLICE_S, Reads
@@ -48,6 +50,16 @@ class Database(Protocol):
 
     def run_query(self, query: bytes) -> Answer:
         """Run a query on what is applied."""
+
+
+class _Unanswered:
+    """The reply to a request of the member itself, which repeats that request as long as its cause lasts."""
+
+    def ok(self, body: bytes) -> None:
+        pass
+
+    def error(self, error: TrilithError) -> None:
+        pass
 
 
 class MemberLogic:
@@ -112,6 +124,14 @@ class MemberLogic:
             self.reads.confirmed(confirmed.round, confirmed.index)
             self._hurry(confirmed.index)
         return ready
+
+    def spare_full_members(self, reports: HealthReports, now: float) -> bool:
+        """Act on weighed reports. True: this member hands its leadership over, and must step soon."""
+        self._core.pause(reports.paused)
+        if not self.leads or (slot := reports.take_successor(self._core.replication_lag(now), now)) is None:
+            return False
+        self.changes.move(slot, _Unanswered(), now)
+        return True
 
     def is_awaited(self, index: int) -> bool:
         """Whether a client may wait for an entry up to `index`. Nobody waits for the backlog of a new leader."""

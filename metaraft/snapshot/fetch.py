@@ -21,14 +21,22 @@ from typing import NoReturn
 import msgspec
 import trio
 
-from cluster.disk import FULL, Disk
+from cluster.disk import FULL, Disk, free_bytes
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.limits import MIB
 from cluster.log import get_logger
 from metaraft.journal.journal import Journal
 from metaraft.protocol.messages import Method, SnapshotPiece, SnapshotRequest, encode
 from metaraft.snapshot.install import RestartToInstall, mark, next_file, require_beyond
-from metaraft.snapshot.snapshot_file import FileSink, SnapshotInfo, damaged, require_room, run_beside, verify_snapshot
+from metaraft.snapshot.snapshot_file import (
+    ROOM_FACTOR,
+    FileSink,
+    SnapshotInfo,
+    damaged,
+    require_room,
+    run_beside,
+    verify_snapshot,
+)
 from metaraft.storage.applier import DiskFailed, failing_disk
 
 PIECE_BYTES = 256 * 1024
@@ -81,6 +89,13 @@ class SnapshotFetcher:
         self._needed = trio.Event()
         self._partial: _Partial | None = None
         self._refused = ""  # BLAKE3 of a refused snapshot, until it was reported to a leader
+        self._room_bytes = 0  # what the last offered snapshot has needed in vain
+
+    def awaited_bytes(self) -> int:
+        """The free bytes that a snapshot needs, as long as the drive lacks them; otherwise 0. Blocking."""
+        if self._room_bytes and free_bytes(self._member) >= self._room_bytes:
+            self._room_bytes = 0
+        return self._room_bytes
 
     def set_needed(self, leader: int, *, needed: bool) -> None:
         """The leader reports whether this member needs a snapshot."""
@@ -156,7 +171,11 @@ class SnapshotFetcher:
             return self._partial
         await self._drop()
         with _full_disk():
-            require_room(self._file.parent, snapshot.size)
+            try:
+                require_room(self._file.parent, snapshot.size)
+            except Unavailable:
+                self._room_bytes = int(ROOM_FACTOR * snapshot.size)
+                raise
             self._partial = partial_file = await trio.to_thread.run_sync(_Partial, self._file, snapshot)
         _log.info("snapshot_fetch_started", index=snapshot.index, size=snapshot.size, slot=source)
         return partial_file

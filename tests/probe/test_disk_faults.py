@@ -35,10 +35,10 @@ async def test_a_member_ends_after_one_disk_error_and_nothing_is_lost(folder: Pa
 
 
 @pytest.mark.parametrize("target", ["one", pytest.param("all", marks=pytest.mark.long)])
-async def test_a_full_disk_refuses_writes_until_there_is_space_again(folder: Path, target: str) -> None:
+async def test_writes_are_refused_only_while_no_majority_has_room(folder: Path, target: str) -> None:
     report = await full_disks.run(folder, target, Extent(1), seed=3, clients=4, say=lambda text: None)
     assert (report.violations, report.lost, report.faults) == ([], 0, 1), report
-    assert report.outcomes["PUT 507"] > 0
+    assert ("PUT 507" in report.outcomes) == (target == "all")
     left = [file.read_bytes() for file in (folder / "meta-3").rglob("*") if file.is_file()]
     assert any(b"full/probe" in content for content in left)  # the files of the small file system are kept
 

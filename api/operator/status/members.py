@@ -21,7 +21,7 @@ _MEMBERS: tuple[Row[MemberFacts], ...] = (
     ("trilith_member_up", "Whether the member responds.", lambda member: member.up),
     (
         "trilith_member_healthy",
-        "Whether it responds, its rows are equal to the others', and it refuses no commands.",
+        "Whether it responds, its rows are equal to the others', and it has room.",
         lambda member: member.up and not member.error and not member.refusal,
     ),
 )
@@ -48,8 +48,8 @@ def read(survey: Survey, report: Report) -> None:
         report.add("unavailable", "no leader has a majority of the members")
         if 2 * sum(one.up for one in facts.members) <= len(facts.members):
             report.add("advice", "first start the other members; only if most are lost for good, recover", "recover")
-    elif any(one.refusal for one in leaders):
-        report.add("unavailable", "the leader refuses changes that need space")
+    elif any(one.refusal for one in survey.members if one.name == facts.leader):
+        report.add("unavailable", "too few members have room, so changes that need space are refused")
     differing = {slot for one in survey.members for slot in one.differing}
     covered = nodes_of_down_hosts(facts)
     for member, own in zip(facts.members, survey.members, strict=True):
@@ -72,7 +72,7 @@ def _report_member(member: MemberFacts, report: Report, *, differs: bool, is_lea
     elif member.error:
         add(f"{name}: {member.error}", "member", "replace", name)
     elif member.refusal:
-        add(f"{name}: {member.refusal}")
+        add(f"{name}: {member.shortage or member.refusal}")
     if is_learner and not member.joining:
         add(f"{name} does not vote yet; if the command that replaces or moves it has ended, run it again")
 
@@ -94,6 +94,8 @@ def member_facts(status: MemberStatus, leader: MemberStatus | None, meta: MetaCl
     error = status.error if up or channel.connected else channel.failure or "not connected yet"
     facts = msgspec.structs.asdict(status) | {
         "up": up,
+        "shortage": status.shortage or "",
+        "refusal": status.refusal if status.shortage is None else status.shortage and (status.refusal or "NoSpace"),
         "bytes_free": status.free_bytes,
         "error": error if leader is None else leader.differing.get(status.slot, error),
         "host": tcp_host(channel.dial),

@@ -49,7 +49,7 @@ class Cluster(Environment):
     def heal(self) -> None:
         """End all faults."""
         self.world.trace("--", "all faults end")
-        self.short_of_space = False
+        self.short_of_space.clear()
         self.network.repair()
         for member in self.members.values():
             member.sync_s = 0.001

@@ -74,7 +74,8 @@ class Environment:
         """How much log each member keeps for members that lag."""
         self.second_batch_min = SECOND_BATCH_MIN if world.seed % 2 else 1
         """With the product's value alone, so few clients would hardly ever have two batches in flight."""
-        self.short_of_space = False
+        self.short_of_space: dict[int, bool] = {}
+        """The slots whose drives are short of space, and whether each is full."""
         self.checker = InvariantChecker(self.slots, self.membership)
         self.network = Network(world, self.count)
         if self.colliding:

@@ -13,13 +13,14 @@ from chaos.sim.cluster.member import Crash, Member, MemberProcess
 from chaos.sim.cluster.network import Network, Stream
 from chaos.sim.cluster.snapshots import PIECE_BYTES, Frame, Snapshots
 from chaos.sim.oracle.invariants import Violation
-from cluster.errors import Corrupt, TrilithError, Unavailable
+from cluster.errors import Corrupt, TrilithError
 from cluster.rpc.frames import encode_error
 from metaraft.direct.notices import NoticeWriter
-from metaraft.protocol.messages import LeaderNote, MemberStatus, Method, decode_note, encode
+from metaraft.protocol.messages import LeaderNote, MemberReport, MemberStatus, Method, decode_note, encode
 from metaraft.raft.core import CoreStatus, Ready
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.messages import Message, decode_message, encode_message
+from metaraft.server.health_reports import HealthReports
 from metaraft.server.member import CUT_EVERY_S, NOTE_S
 from metaraft.server.proposals import not_leader
 from metaraft.server.ready_loop import IDLE_S
@@ -57,6 +58,7 @@ class Process(MemberProcess):
         self._slices = 0
         self._safe_cut = self._cut_below = self._cut_done = 0
         self._cut_at = 0.0
+        self._reports = HealthReports(self.slot, self.cluster.limits)
         self._notices = NoticeWriter(self.slot, member.incarnation)
         self.lost_power = False
         self.notice = b""
@@ -141,7 +143,22 @@ class Process(MemberProcess):
             self.snapshots.retention.follow(note.retained, self.world.now)
             self.snapshots.on_leader_note(sender, needed=self.slot in note.need_snapshot)
 
+    def _weigh(self) -> None:
+        """Weigh the reports of all members, which arrive at once here."""
+        short, now = self.cluster.short_of_space, self.world.now
+        reports = {
+            slot: MemberReport(0, slot in short, 0, room_used_up=short.get(slot, False))
+            for slot in self.cluster.members
+        }
+        for slot, report in reports.items():
+            self._reports.add(slot, report, now, 0)
+        self._reports.weigh(reports[self.slot], self.logic.status.membership, now, leads=self.logic.leads)
+        if self.logic.spare_full_members(self._reports, now):
+            self.cluster.count("leaders without room that handed over")
+            self.wake()
+
     def _maintain(self) -> None:
+        self._weigh()
         status, retention = self.logic.status, self.snapshots.retention
         if self.logic.leads:
             retention.lead(status, self.core.replication_lag(self.world.now), self.world.now)
@@ -186,7 +203,7 @@ class Process(MemberProcess):
             state_time_ms=state_time_ms,
             level=self.database.level,
             level_max=0,
-            refusal=Unavailable("NoSpace", "the disk is nearly full") if self.cluster.short_of_space else None,
+            refusal=self._reports.refusal,
         ):
             self.wake()
 

@@ -405,10 +405,14 @@ class Faults:
 
     @kind("short of space")
     def run_short(self) -> bool:
-        """The leader refuses commands that need space, for a while."""
-        self.cluster.short_of_space = True
-        self._after(0.3, setattr, self.cluster, "short_of_space", False)
+        """For a while, the drives of one or two members are short of space, or full."""
+        for slot in (self._random_member().slot, self._random_member().slot):
+            self.cluster.short_of_space[slot] = self.world.chance(0.5)
+            self._after(FAULT_S, self._free_space, slot)
         return True
+
+    def _free_space(self, slot: int) -> None:
+        self.cluster.short_of_space.pop(slot, None)
 
     # ---- clocks and clients
 

@@ -5,7 +5,7 @@ import msgspec
 from cluster.limits import Limits
 from metaraft.protocol.messages import MemberReport
 from metaraft.raft.membership import Membership, SlotAssignment
-from metaraft.server.health_reports import AGE_S_MAX, HealthReports
+from metaraft.server.health_reports import AGE_S_MAX, FIRST_REPORT_S, HAND_OVER_S, HealthReports
 
 SEATS = Membership({slot: SlotAssignment(f"{slot}.1", retired=(f"{slot}.0",)) for slot in (1, 2, 3)})
 LIMITS = Limits()
@@ -24,12 +24,12 @@ def report(
     return MemberReport(log_bytes, short, wall_ms, level, (), incarnation, used_up)
 
 
-def weighed(*told: MemberReport, now: float = 0.0) -> HealthReports:
+def weighed(*told: MemberReport, now: float = 0.0, **own) -> HealthReports:
     """The evaluation at slot 1 of reports that slots 2, 3, 2, 3, ... sent at 0."""
     reports = HealthReports(1, LIMITS)
     for number, one in enumerate(told):
         reports.add(2 + number % 2, one, 0.0, 0)
-    reports.weigh(report("1.1"), SEATS, now)
+    reports.weigh(report("1.1", **own), SEATS, now)
     return reports
 
 
@@ -38,23 +38,46 @@ def code(reports: HealthReports) -> str:
     return reports.refusal.code if reports.refusal else ""
 
 
-def test_growth_is_refused_while_any_member_is_short_of_space_or_has_too_large_a_log() -> None:
-    assert code(weighed(report("2.1"), report("3.1"))) == ""
-    assert code(weighed(report("2.1", short=True), report("3.1"))) == "NoSpace"
-    full = weighed(report("2.1"), report("3.1", log_bytes=LIMITS.log_bytes_max + 1))
+def test_growth_is_refused_only_while_no_majority_has_room() -> None:
+    short, long = report("2.1", short=True), report("3.1", log_bytes=LIMITS.log_bytes_max + 1)
+    assert code(weighed(report("2.1"), report("3.1"))) == code(weighed()) == ""
+    assert code(weighed(short, report("3.1"))) == code(weighed(report("2.1"), long)) == ""
+    assert code(weighed(report("2.1"), report("3.1"), short=True)) == ""
+    assert code(weighed(short, long)) == code(weighed(short)) == code(weighed(report("2.1"), short=True)) == "NoSpace"
+    full = weighed(report("2.0"), long)
     assert code(full) == "LogFull"
     assert "slot 3" in str(full.refusal)
 
 
-def test_every_command_is_refused_while_any_members_preallocated_space_is_used_up() -> None:
-    assert weighed(report("2.1", short=True), report("3.1")).refusal_of_all is None
-    told = report("2.1"), report("3.1", short=True, used_up=True)
+def test_a_leader_without_room_hands_over_to_a_member_of_a_majority_with_room() -> None:
+    others, lags = (report("2.1"), report("3.1")), {2: 5, 3: 1}
+    assert weighed(*others).take_successor(lags, 0) is None
+    assert weighed(report("2.1", short=True), report("3.1"), short=True).take_successor(lags, 0) is None
+    reports = weighed(*others, short=True)
+    assert reports.take_successor({2: 1000}, 0) is None
+    assert [reports.take_successor(lags, now) for now in (0, 1, HAND_OVER_S)] == [3, None, 3]
+
+
+def test_a_new_leader_waits_for_reports_before_it_refuses() -> None:
+    for short, meanwhile in ((True, "NotLeader"), (False, "")):
+        reports, own = HealthReports(1, LIMITS), report("1.1", short=short)
+        reports.weigh(own, SEATS, 0, leads=False)
+        reports.add(2, report("2.1", short=not short), 1, 0)
+        for now, expected in ((1, meanwhile), (FIRST_REPORT_S, "NoSpace")):
+            reports.weigh(own, SEATS, now)
+            assert code(reports) == expected
+
+
+def test_every_command_is_refused_while_a_majority_needs_a_full_member() -> None:
+    told = report("2.0"), report("3.1", short=True, used_up=True)
+    spared = weighed(*told, report("2.1", short=True))
+    assert (spared.refusal_of_all, spared.paused, weighed(*told).paused) == (None, {3}, set())
     refusal = weighed(*told).refusal_of_all
     assert refusal is not None
     assert (refusal.code, "slot 3" in str(refusal), "even deletes" in str(refusal)) == ("NoSpace", True, True)
     assert weighed(*told, now=AGE_S_MAX + 0.1).refusal_of_all is None
     retired = report("3.0", used_up=True)
-    assert weighed(report("2.1"), report("3.1"), report("2.1"), retired).refusal_of_all is None
+    assert weighed(report("2.0"), report("3.1"), report("2.0"), retired).refusal_of_all is None
 
 
 def test_the_level_may_be_raised_to_what_all_members_know_while_all_report() -> None:
@@ -63,7 +86,7 @@ def test_the_level_may_be_raised_to_what_all_members_know_while_all_report() -> 
 
 
 def test_old_reports_do_not_count() -> None:
-    told = report("2.1", short=True, wall_ms=10_000), report("3.1")
+    told = report("2.1", short=True, wall_ms=10_000), report("3.1", short=True)
     assert code(weighed(*told, now=AGE_S_MAX)) == "NoSpace"
     late = weighed(*told, now=AGE_S_MAX + 0.1)
     assert (code(late), late.level_max, late.skew_ms) == ("", 0, 0)
@@ -71,7 +94,7 @@ def test_old_reports_do_not_count() -> None:
 
 def test_an_old_disk_that_returned_does_not_report_for_its_slot() -> None:
     stranger = report("2.0", short=True, level=1, wall_ms=60_000)
-    beside = weighed(report("2.1", level=6), report("3.1"), stranger)
+    beside = weighed(report("2.1", level=6), report("3.1", short=True), stranger)
     assert (code(beside), beside.level_max, beside.skew_ms) == ("", 6, 0)
     alone = weighed(stranger, report("3.1"))
     assert (code(alone), alone.level_max) == ("", 0)
@@ -90,7 +113,7 @@ def test_changed_slot_assignments_count_at_once() -> None:
 def test_a_report_without_an_incarnation_of_an_older_program_counts() -> None:
     before = msgspec.msgpack.decode(msgspec.msgpack.encode([1, True, 0, 6, []]), type=MemberReport)
     assert (before.incarnation, before.room_used_up) == ("", False)
-    assert code(weighed(before, report("3.1"))) == "NoSpace"
+    assert code(weighed(before)) == "NoSpace"
 
 
 def test_the_largest_clock_offset_is_reported_with_its_sign() -> None:

@@ -248,9 +248,49 @@ async def test_while_space_is_short_growing_commands_are_refused_and_deletes_are
             assert short.code in {status.refusal for status in statuses}
 
 
+def fill(member, patch):
+    patch.setattr(member.store, "preallocate", lambda: None)
+    patch.setattr(member.store, "_room_end", member.store.facts().used_bytes + member.store.preallocated.piece // 5)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("leads", [True, False])
+async def test_one_full_member_stops_no_command_holds_no_log_back_and_catches_up(leads, monkeypatch):
+    monkeypatch.setattr("metaraft.snapshot.log_retention.KEEP_S", 3)
+    limits = msgspec.structs.replace(SMALL, journal_segment_bytes=64 * 1024, journal_tail_bytes=64 * 1024)
+    with cluster_folder(limits=limits) as config:
+        async with members_of(config) as (members, client):
+            await client.commit(bucket("a"), deadline=soon())
+            slot = client.leader if leads else client.leader % 3 + 1
+
+            async def write():
+                await client.commit(Touch(b"x" * 16_000), deadline=soon())
+                return min(member.journal.first_index for other, member in members.running.items() if other != slot)
+
+            async def is_cut_and_blamed(text):
+                found = await until(client.status, lambda found: text in found[slot - 1].shortage)
+                await until(write, lambda first: first > max(one.last_index for one in found) + 10)
+                assert [one.slot for one in await client.status() if one.refusal or one.shortage] == [slot]
+
+            def free_bytes(folder):
+                return 0 if f"meta-{slot}" in folder.parts else 1 << 40
+
+            with monkeypatch.context() as snapshots:
+                for module in ("fetch", "snapshot_file"):
+                    snapshots.setattr(f"metaraft.snapshot.{module}.free_bytes", free_bytes)
+                with monkeypatch.context() as disks:
+                    fill(members.running[slot], disks)
+                    await client.commit(bucket("b"), deadline=soon())
+                    await is_cut_and_blamed(str(config.path(f"meta-{slot}")))
+                await until(members.running[slot]._fetcher.awaited_bytes)
+                await is_cut_and_blamed("enlarge it")
+            await until(client.status, equal_rows)
+            assert members.installed == [slot]
+
+
 @pytest.mark.sample(every=2)
 @pytest.mark.parametrize("leads", [True, False])
-async def test_while_a_members_preallocated_space_is_used_up_all_commands_are_refused_and_reads_continue(
+async def test_while_a_majority_is_full_all_commands_are_refused_and_reads_continue(
     leads: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with cluster_folder() as config:
@@ -258,11 +298,9 @@ async def test_while_a_members_preallocated_space_is_used_up_all_commands_are_re
             await client.commit(bucket("a"), deadline=soon())
             leader = client.leader
             assert leader is not None
-            full = members.running[leader if leads else leader % 3 + 1]
-            used = full.store.facts().used_bytes
             with monkeypatch.context() as disks:
-                disks.setattr("metaraft.storage.database.free_bytes", lambda _: 0)
-                disks.setattr(full.store, "_room_end", used + full.store.preallocated.piece // 5)
+                for slot in members.running.keys() - {leader % 3 + 1 if leads else leader}:
+                    fill(members.running[slot], disks)
 
                 async def refusal() -> str:
                     try:
