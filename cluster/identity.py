@@ -167,7 +167,7 @@ def operator_name(config: Config) -> str:
     methods refuse them. A member without a folder has moved away, and its key may not be registered.
     """
     folder = config.path(config.identity.tls)
-    members = [node for node in config.member if config.path(node.directory).exists()]
+    members = [node for node in config.member if os.path.exists(config.path(node.directory))]
     nodes: list[NodeConfig] = [*members, *config.steward, *config.member, *config.api, *config.chunkd]
     for node in nodes:
         if (folder / f"{node.name}.key").exists():

@@ -9,6 +9,7 @@ import errno
 import functools
 import ipaddress
 import random
+import re
 import socket
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
@@ -19,6 +20,7 @@ from cluster.errors import Refused
 
 _EPHEMERAL_FILE = Path("/proc/sys/net/ipv4/ip_local_port_range")
 _LISTEN = "0A"  # TCP_LISTEN in /proc/net/tcp
+_LOCAL_ROUTE = re.compile(r"(\S+)\n +/32 host LOCAL")
 _LOWEST = 10_240
 _TRIES = 2_000
 
@@ -39,6 +41,11 @@ def parse_listen(text: str) -> tuple[str, int]:
 def join_listen(host: str, port: int) -> str:
     """`HOST:PORT`, with an IPv6 address in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def with_host(listen: str, host: str) -> str:
+    """`HOST:PORT` with another host. Raises Refused (BadAddress)."""
+    return join_listen(host, parse_listen(listen)[1])
 
 
 def listen_address(host: str, port: int) -> tuple[socket.AddressFamily, socket.SocketKind, int, Any]:
@@ -87,6 +94,15 @@ def require_reachable_name(host: str) -> None:
         raise Refused(
             "BadAddress", f"{host} is {place} on this host (/etc/hosts), which others cannot reach: use its address"
         )
+
+
+def own_addresses() -> list[str]:
+    """The IPv4 addresses of this machine. The loopback address counts only if there is no other."""
+    try:
+        found = _LOCAL_ROUTE.findall(Path("/proc/net/fib_trie").read_text())
+    except OSError:
+        found = []
+    return [host for host in found if not is_loopback(host)] or ["127.0.0.1"]
 
 
 def all_addresses(host: str) -> str:

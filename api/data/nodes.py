@@ -343,9 +343,11 @@ class Nodes:
             with suppress(Refused):  # it has no valid address
                 added[node.name] = self._connect(node, self._config, self.me)
         for client in tuple(self._nodes.values()):
-            same = added.pop(client.name, None)
+            same = added.get(client.name)
             if client.name not in self._configured and (same is None or same.address != client.address):
                 self._drop(client)
+            elif same is not None:
+                del added[client.name]
         for client in added.values():
             self._nodes[client.disk_id] = client
             self._registered.add(client.disk_id)

@@ -15,6 +15,8 @@ from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.identity import read_cluster_keys
+from cluster.local.address import apply_change, own_servers
+from cluster.local.hosts import AddressChange
 from cluster.local.key_files import accepted_file
 from cluster.local.public import PUBLIC_FILES
 from cluster.local.settings import change_settings, setting_value, use_certificate
@@ -29,6 +31,8 @@ one. It is apart from `CERTIFICATE`, which also changes when a host joins."""
 AUTHORITY = "key of the CA"
 SETTING = "setting "
 """Begins the name of a setting's item, as in `setting s3.region`."""
+ADDRESS = "address of "
+"""Begins the name of an item with the `AddressChange` of a host, for the hosts whose cluster.toml has its nodes."""
 
 type Contents = tuple[bytes | None, ...]
 """The contents of an item's files. None stands for a file that does not exist."""
@@ -67,6 +71,8 @@ def write_items(config: Config, items: Mapping[str, bytes]) -> None:
     for name, content in items.items():
         if files_of(config, name):
             _write_files(config, name, decode_contents(content))
+        elif name.startswith(ADDRESS):
+            _follow_address(config, msgspec.json.decode(content, type=AddressChange))
     values = {
         name.removeprefix(SETTING): msgspec.json.decode(content)
         for name, content in items.items()
@@ -77,6 +83,14 @@ def write_items(config: Config, items: Mapping[str, bytes]) -> None:
     if CERTIFICATE_USE in items:
         files_of(config, CERTIFICATE)[-1].stat()  # raises if the certificate could not be written
         note_change(config, use_certificate(config))
+
+
+def _follow_address(config: Config, change: AddressChange) -> None:
+    is_own = any(node.name in change.nodes for node in own_servers(config)[1])  # it may have moved again since
+    if change.cluster_id == config.cluster_id and not is_own:
+        after = apply_change(config, change)
+        if after.chunkd != config.chunkd:  # running processes find members through the log
+            note_change(config, after)
 
 
 def _write_files(config: Config, name: str, contents: Contents) -> None:

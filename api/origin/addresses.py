@@ -1,6 +1,5 @@
 """Finds the URLs and the certificates with which an edge on another host reaches the object port."""
 
-import re
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -10,11 +9,9 @@ from urllib.parse import urlsplit
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
 from cluster.local.public import AUTHORITY, CERTIFICATE, has_authority
-from cluster.ports import is_loopback, join_listen, parse_listen
+from cluster.ports import is_loopback, join_listen, own_addresses, parse_listen
 
 ORIGINS_MAX = 16
-
-_LOCAL_ROUTE = re.compile(r"(\S+)\n +/32 host LOCAL")
 
 
 class Listener(NamedTuple):
@@ -67,7 +64,7 @@ def default_origins(listener: Listener, hosts: Iterable[str]) -> tuple[str, ...]
     found = [listener.address]
     if not is_loopback(listener.address):
         is_any = listener.address in ("0.0.0.0", "::")  # noqa: S104 - binds nothing
-        found = [host for host in hosts if host] or (_own_addresses() if is_any else found)
+        found = [host for host in hosts if host] or (own_addresses() if is_any else found)
     if listener.chain is not None:
         names = _names(listener.chain)
         found = [host for host in found if host in names] or names or found
@@ -97,12 +94,3 @@ def _names(chain: Path) -> list[str]:
         return []
     found = (*names.get_values_for_type(x509.DNSName), *map(str, names.get_values_for_type(x509.IPAddress)))
     return [name for name in found if "*" not in name]
-
-
-def _own_addresses() -> list[str]:
-    """The IPv4 addresses of this machine. The loopback address counts only if there is no other."""
-    try:
-        found = _LOCAL_ROUTE.findall(Path("/proc/net/fib_trie").read_text())
-    except OSError:
-        found = []
-    return [host for host in found if not is_loopback(host)] or ["127.0.0.1"]

@@ -13,13 +13,56 @@ from pathlib import Path
 import msgspec
 
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, StewardConfig, UnixAddress, address
-from cluster.ports import host_of
+from cluster.disk import write_file
+from cluster.errors import UNDECODABLE
+from cluster.ports import host_of, with_host
 
 _ANYWHERE = "localhost"
 """The default value of `host`, which means that no host is set."""
 
 LISTEN_FILE = "listen"
 """File in a member's folder with its listen address, if that differs from the configured one."""
+
+ADDRESS_FILE = "address.json"
+"""File in the cluster folder with the last `AddressChange`."""
+
+
+class AddressChange(msgspec.Struct, frozen=True):
+    """The `nodes` of a host have got this `address`. `former` has all its earlier addresses, and `leaving` those that
+    the cluster may still use for it. Until the change `is_published`, members are also looked for at the `peers`."""
+
+    cluster_id: str
+    address: str = ""
+    nodes: tuple[str, ...] = ()
+    former: tuple[str, ...] = ()
+    leaving: tuple[str, ...] = ()
+    peers: tuple[str, ...] = ()
+    is_published: bool = False
+
+    def translated(self, place: str) -> str:
+        """`tcp:HOST:PORT` or `HOST:PORT` with the new address in place of a former one. Other text stays."""
+        listen = place.removeprefix("tcp:")
+        is_former = listen.rpartition(":")[0].strip("[]") in self.former
+        return place.removesuffix(listen) + with_host(listen, self.address) if is_former else place
+
+
+def read_change(config: Config) -> AddressChange | None:
+    """The last change of this host's address, if this cluster has had one."""
+    with contextlib.suppress(OSError, *UNDECODABLE):
+        found = msgspec.json.decode(Path(config.base, ADDRESS_FILE).read_bytes(), type=AddressChange)
+        return found if found.cluster_id == config.cluster_id else None
+    return None
+
+
+def pending_change(config: Config) -> AddressChange | None:
+    """That change, if the cluster does not know it yet."""
+    change = read_change(config)
+    return None if change is None or change.is_published else change
+
+
+def write_change(config: Config, change: AddressChange) -> None:
+    """Raises OSError."""
+    write_file(Path(config.base, ADDRESS_FILE), msgspec.json.encode(change), 0o644)
 
 
 def local_nodes_only(config: Config) -> Config:
@@ -65,8 +108,10 @@ def moved_to(config: Config, node: MemberConfig | ChunkdConfig) -> str:
     """The address in a member's folder, if the member was created for another address than the configured one. For all
     other nodes, an empty string."""
     if isinstance(node, MemberConfig):
-        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-            return Path(config.path(node.directory), LISTEN_FILE).read_text("utf-8").strip()
+        with contextlib.suppress(OSError):  # a failed drive must not keep the other nodes from starting
+            place = Path(config.path(node.directory), LISTEN_FILE).read_text("utf-8").strip()
+            # The file is not rewritten, because its drive may be away while the host's address changes.
+            return change.translated(place) if (change := read_change(config)) else place
     return ""
 
 

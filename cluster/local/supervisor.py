@@ -8,6 +8,7 @@ Rules:
 * A process that exits with a code of `NOT_RESTARTED` is reported and stays down, until an operator has fixed the cause
   and requests a start (`ask_to_start`: a file NAME.start beside the lock, and SIGUSR1). A request that arrives before
   such an exit also counts, unless the process becomes ready after the request.
+* A member or chunk daemon that was refused for lack of its data starts when that appears, as on a late mount.
 * A request to start an unknown node makes the supervisor read the configuration again and add the node. This works only
   for chunk daemons, and for members that have moved to this host.
 * A request to end a chunk daemon or a member (`ask_to_end`: NAME.end) ends its process and forgets the node. A start
@@ -16,7 +17,7 @@ Rules:
   next supervisor.
 * Other programs read a node's state from files: NAME.stopped means stopped on request, and NAME.ready means ready.
 * A bad request file or a bad configuration never ends the supervisor. It reports the error and continues.
-* Roles are started as modules by name (`python -P -m ROLE`); the supervisor knows nothing else of them.
+* Roles are started as modules by name (`python -P -m ROLE`); the supervisor imports none of them.
 * The lock file shows that a supervisor runs. The children end with their supervisor, and the next supervisor waits for
   those that are still ending.
 * A full disk or a closed terminal does not end the supervisor. Output that cannot be written is dropped.
@@ -29,6 +30,7 @@ import os
 import signal
 import subprocess
 import sys
+from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -71,6 +73,7 @@ _STABLE_S = 5.0  # after running this long, the backoff is reset, as after readi
 _EXITS_MAX = 3  # from so many exits on, a process counts as failed whenever it is not ready (chosen)
 _LOG_BYTES_MAX = 64 * 1024 * 1024  # a larger log is rotated, so each process has at most two logs of this size
 _LOG_CHECK_S = 30.0
+_MOUNT_CHECK_S = 2.0
 _SHUTDOWN_ORDER = (("api", "api.steward"), ("metaraft",), ("chunkd",))  # clients before their servers
 
 _log = get_logger("supervisor")
@@ -171,6 +174,7 @@ class Supervisor:
         self._ports = ports
         self._end_with_parent = end_with_parent()
         self._ending = False
+        self._looking = defaultdict[str, trio.CapacityLimiter](lambda: trio.CapacityLimiter(1))  # a drive may hang
         self.children = [Child(node, self._command(node)) for node in config.nodes]
 
     def _command(self, node: NodeConfig) -> list[str]:
@@ -259,6 +263,9 @@ class Supervisor:
                 child.paused = False
                 backoff = timings.restart_backoff_min_s
                 continue
+            lacked_data = await self._has_data(child.node) is False  # a mount may come between the refusal and the exit
+            if child.stopping.is_set() or child.paused:
+                continue
             started = trio.current_time()
             end = await self._run_once(child)
             if child.stopping.is_set():
@@ -268,9 +275,11 @@ class Supervisor:
             if end in NOT_RESTARTED:
                 assert isinstance(end, int)
                 child.given_up = end
+                awaits_data = lacked_data and end == RoleExit.CONFIG
                 child.failure = self._with_reason(child, f"{describe_exit(end)} and is not restarted")
+                child.failure += "; it starts by itself when its folder is back" if awaits_data else ""
                 self._report(child.failure)
-                await child.wanted.wait()
+                await (self._wait_for_data(child) if awaits_data else child.wanted.wait())
                 child.given_up = None
                 backoff = timings.restart_backoff_min_s
                 continue
@@ -286,6 +295,29 @@ class Supervisor:
             with trio.move_on_after(backoff):
                 await child.stopping.wait()
             backoff = min(backoff * 2, timings.restart_backoff_max_s)
+
+    async def _wait_for_data(self, child: Child) -> None:
+        """Return when a node's data is there, or its start is requested."""
+        while True:
+            with trio.move_on_after(_MOUNT_CHECK_S):
+                await child.wanted.wait()
+                return
+            if await self._has_data(child.node):
+                self._report(f"the folder of {child.name} is back")
+                return
+
+    async def _has_data(self, node: NodeConfig) -> bool | None:
+        """Whether a node's folder has data that no command is still creating. None: it has no folder, or that hangs."""
+        if isinstance(node, ChunkdConfig | MemberConfig):
+            folder = Path(self._config.base, node.directory)
+            data = folder / ("format" if isinstance(node, ChunkdConfig) else "journal")
+            with trio.move_on_after(_MOUNT_CHECK_S):
+                return await trio.to_thread.run_sync(
+                    lambda: os.path.exists(data) and not os.path.exists(f"{folder}.replacing"),
+                    abandon_on_cancel=True,
+                    limiter=self._looking[node.name],
+                )
+        return None
 
     def _with_reason(self, child: Child, what: str) -> str:
         why = last_reason(self.log_file(child.name))

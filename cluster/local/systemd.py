@@ -1,8 +1,12 @@
 """Runs a host's processes as a systemd service: the unit, and the messages of a service of the type `notify`."""
 
 import os
+import re
 import socket
 from collections.abc import Sequence
+from pathlib import Path
+
+_NAME_MAX = 255
 
 _UNIT = """\
 [Unit]
@@ -10,6 +14,7 @@ Description=Trilith {what} in {folder}
 Wants=network-online.target
 # A cluster on several hosts recognises its nodes by the addresses of the host.
 After=network-online.target
+RequiresMountsFor={folder}
 
 [Service]
 Type=notify
@@ -54,9 +59,20 @@ WantedBy=multi-user.target
 """
 
 
-def unit(program: str, folder: str, user: str) -> str:
-    """The unit that runs `trilith up` on a folder. `program` and `folder` are absolute paths."""
-    return _filled(_UNIT, "object store", program, ("up", folder), folder, user)
+def unit(program: str, folder: str, user: str, drives: Sequence[Path] = ()) -> str:
+    """The unit that runs `trilith up` on a folder, after the mounts of the folders `drives`. All paths are absolute."""
+    points = {point for drive in drives for point in (drive, *drive.parents) if not Path(folder).is_relative_to(point)}
+    after = "".join(f"After={name}\n" for name in sorted(map(_mount_unit, points)) if len(name) <= _NAME_MAX)
+    why = "# Waits for these mounts if they exist, and starts also if one fails.\n" if after else ""
+    return _filled(
+        _UNIT.replace("\n[Service]", f"{why}{after}\n[Service]"), "object store", program, ("up", folder), folder, user
+    )
+
+
+def _mount_unit(point: Path) -> str:
+    """The name of a mount point's unit (systemd.unit, 'String Escaping'). WantsMountsFor= would need systemd 256."""
+    escaped = re.sub(rb"^\.|[^\w:./]", lambda found: b"\\x%02x" % found[0][0], bytes(point).strip(b"/"))
+    return f"{escaped.decode().replace('/', '-')}.mount"
 
 
 def edge_unit(program: str, folder: str, user: str, options: Sequence[str], *, low_port: bool) -> str:

@@ -187,6 +187,13 @@ def with_keys_in_use(registry: Registry, host: str, keys: Collection[NodeKey], s
     return replace(registry, entries=tuple(entries))
 
 
+def with_address(registry: Registry, keys: Collection[NodeKey], former: Collection[str], host: str) -> Registry:
+    """Give all entries of the host that uses these keys its new address, if they have one of its `former` ones."""
+    left = {entry.host for entry in registry.active if entry.key in keys and entry.host in former}
+    entries = (replace(entry, host=host) if entry.host in left else entry for entry in registry.entries)
+    return replace(registry, entries=tuple(entries))
+
+
 def without_hosts(registry: Registry, hosts: Collection[str], chunkds: Collection[str]) -> Registry:
     """Withdraw all keys of the hosts that have one of these addresses, or one of these chunk daemons. A node's
     name serves as the address of a key whose host is not known.

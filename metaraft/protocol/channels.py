@@ -1,12 +1,20 @@
-"""One channel to each member, for a client or another member. Channels come and go with the slots."""
+"""One channel to each member, for a client or another member. Channels come and go with the slots.
+
+While this host changes its address, the log may have only addresses that are gone. A member that does not respond is
+then also looked for at its port of this host and of the given peers. Its certificate tells whether it was found.
+"""
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 
 import trio
 
-from cluster.config import Address, Config
+from cluster.config import Address, Config, TcpAddress
+from cluster.errors import TrilithError
 from cluster.identity import NodeIdentity
+from cluster.local.hosts import pending_change
+from cluster.rpc.handshake import connect
 from cluster.rpc.server import Channel
 from metaraft.protocol.messages import SERVICE
 
@@ -29,13 +37,17 @@ class MemberChannels:
         self._me = me
         self._on_change = on_change
         self._beside = beside
+        self._given: dict[str, Address] = {}  # by name
+        self._hosts = {change.address, *change.peers} - {""} if (change := pending_change(config)) else set()
         self._scopes: dict[int, trio.CancelScope] = {}
         self._nursery: trio.Nursery | None = None
 
     def connect(self, slot: int, name: str, dial: Address) -> None:
         """Keep a connection to the member in a slot, at this address from now on."""
+        before, self._given[name] = self._given.get(name), dial
         if slot in self.by_slot:
-            self.by_slot[slot].redial(dial)
+            if dial != before:  # otherwise the member stays where it was found
+                self.by_slot[slot].redial(dial)
             return
         limits, timings = self._config.limits, self._config.timings
         self.by_slot[slot] = Channel(dial, name, SERVICE, self._me, limits, timings, partial(self._on_change, slot))
@@ -67,5 +79,18 @@ class MemberChannels:
         with scope:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(channel.run)
+                for host in (*self._hosts, "") if self._hosts else ():
+                    nursery.start_soon(self._search, channel, host)
                 if self._beside is not None:
                     nursery.start_soon(self._beside, channel)
+
+    async def _search(self, channel: Channel, host: str) -> None:
+        """Whenever a channel is down, look for its member at a host; without one, at the given address."""
+        timings = self._config.timings
+        while True:
+            if not channel.connected and isinstance(given := self._given[channel.peer], TcpAddress):
+                place = TcpAddress(host or given.host, given.port)
+                with suppress(TrilithError):
+                    (await connect(place, SERVICE, "transfer", channel.peer, self._me, timings.connect_s)).close()
+                    channel.redial(place)
+            await trio.sleep(timings.reconnect_s)

@@ -189,10 +189,12 @@ class MembersResponse(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Introduction(msgspec.Struct, frozen=True, array_like=True):
-    """Body of INTRODUCE: the address of the sender by its membership, and the index of that membership."""
+    """Body of INTRODUCE: the address of the sender by its membership, and the index of that membership. An address that
+    no membership has yet comes with an index above all."""
 
     address: str
     index: int
+    incarnation: str = ""
 
 
 class MoveLeader(msgspec.Struct, frozen=True, array_like=True):

@@ -6,7 +6,8 @@ addresses, and ends the process if its own slot was given to a successor or remo
 * Once a second each member requests the assignments of another one. If its own incarnation was replaced there, by
   entries that are applied, it ends (`SlotLost`): its disk is an old one, and its data no longer counts.
 * Once a second each member sends its own address to the others. A member that has missed the addition or the move of
-  the leader could otherwise never respond to it, and so never receive the entry with that address.
+  the leader could otherwise never respond to it, and so never receive the entry with that address. So does a member
+  whose host has a new address, because the majority that commits the address may need that member.
 * A slot is identified by its member's name, which is from the peer's certificate.
 * Only operators change members or the leader (`metaraft.protocol.authorization`), and the log names the operator.
 """
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 
 from cluster.config import Config, MemberConfig, address
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
+from cluster.local.hosts import moved_to, pending_change
 from cluster.log import get_logger
 from cluster.rpc.server import Reply, Request
 from metaraft.protocol.addresses import added_member, dial_address, new_address, with_members
@@ -51,6 +53,8 @@ from metaraft.storage.database import Store
 
 ASK_S = 1.0
 """Interval of the requests to other members, and the timeout of each."""
+
+_UNLOGGED = 1 << 62
 
 _log = get_logger("membership")
 
@@ -86,6 +90,7 @@ class MembershipSync:
         self._removed: tuple[int, ...] = ()  # by applied entries
         self._introduced: dict[int, Introduction] = {}
         self._calls = 0
+        self._new_address = (moved_to(config, node) or node.dial or node.listen) if pending_change(config) else ""
 
     def retired(self, membership: Membership) -> SlotLost | None:
         """The error to end with if this member's incarnation had the slot and has lost it."""
@@ -105,6 +110,8 @@ class MembershipSync:
         members = {member.slot: member for member in config.member}
         places = {slot: dial_address(self._config, member, membership) for slot, member in members.items()}
         for slot, introduction in self._introduced.items():
+            if slot in membership.assignments and membership.excludes(slot, introduction.incarnation):
+                continue
             if introduction.index > membership.index or slot not in membership.assignments:
                 members.setdefault(slot, added_member(slot, introduction.address))
                 places[slot] = address(introduction.address, self._config.base)
@@ -122,9 +129,13 @@ class MembershipSync:
 
     def _introduce(self) -> None:
         membership, slot = self._in_force, self._node.slot
-        if membership.is_assigned(slot, self._incarnation) and (own := membership.assignments[slot].address):
+        if not membership.is_assigned(slot, self._incarnation):
+            return
+        logged = membership.assignments[slot].address
+        if own := self._new_address or logged:
+            body = encode(Introduction(own, membership.index if own == logged else _UNLOGGED, self._incarnation))
             for channel in self._channels.by_slot.values():
-                channel.post_nowait(Method.INTRODUCE, encode(Introduction(own, membership.index)))
+                channel.post_nowait(Method.INTRODUCE, body)
 
     async def run(self) -> None:
         """Check the assignments, each time at another member, until cancelled. Raises SlotLost, DiskFailed."""

@@ -12,7 +12,7 @@ Rules:
 import msgspec
 
 from metaraft.protocol.command_and_query import Done
-from metaraft.protocol.commands.disks import ChangeDisk, NoteDown, RegisterDisk, RemoveDisk, ReplaceDisk
+from metaraft.protocol.commands.disks import ChangeDisk, NoteDown, RegisterDisk, RemoveDisk, RenameZone, ReplaceDisk
 from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
 from metaraft.protocol.model import Disk, UnderReplicated
 from metaraft.protocol.results import Failed, Result, refused
@@ -78,6 +78,21 @@ def change_disk(counters: Counters, space: int, command: ChangeDisk) -> Result:
     if changed == disk:
         return Done(counters.revision(space))
     counters.put_disk(changed)
+    return Done(counters.revise(space))
+
+
+def rename_zone(counters: Counters, space: int, command: RenameZone) -> Result:
+    """Rename a zone, also in its removed disks, which may return. No two zones become one."""
+    disks = sorted(counters.disks.values(), key=lambda disk: disk.disk_id)
+    renamed = [msgspec.structs.replace(disk, zone=command.name) for disk in disks if disk.zone == command.zone]
+    if not renamed:
+        return Done(counters.revision(space))
+    if any(disk.zone == command.name and disk.state != "removed" for disk in disks):
+        return refused("ZoneExists", f"there is a zone {command.name} already")
+    if (invalid := _invalid(renamed[0])) is not None:
+        return invalid
+    for disk in renamed:
+        counters.put_disk(disk)
     return Done(counters.revise(space))
 
 

@@ -248,6 +248,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.disks.RegisterDisk: disks.register_disk,
     commands.disks.ReplaceDisk: disks.replace_disk,
     commands.disks.ChangeDisk: disks.change_disk,
+    commands.disks.RenameZone: disks.rename_zone,
     commands.disks.RemoveDisk: disks.remove_disk,
     commands.disks.NoteDown: fenced(disks.note_down),
     commands.steward.ReportRepair: fenced(disks.report_repair),

@@ -68,6 +68,8 @@ def test_a_host_without_the_folder_of_a_disk_serves_and_names_the_disk(host):
     assert done.stderr.startswith("Trilith serves, but something is missing:\n  chunk-2 ")
     assert str(host.folder / "chunk-2") in done.stderr
     assert Http(host.access())("PUT", "/objects/k", bytes(100_000)).status == 201
+    (host.folder / "chunk-2.aside").rename(host.folder / "chunk-2")
+    block_until(lambda: read_endpoints(host.folder).missing is None)
 
 
 def test_a_host_without_a_quorum_is_ready_once_its_members_are_back(host, notified):
@@ -78,7 +80,6 @@ def test_a_host_without_a_quorum_is_ready_once_its_members_are_back(host, notifi
     assert "READY" not in block_until(notified, lambda text: "no quorum" in text)
     for name in ("meta-2", "meta-3"):
         (host.folder / f"{name}.aside").rename(host.folder / name)
-        host.command("process", "start", name, "--dir", str(host.folder))
         block_until(notified, lambda text: "READY=1" in text)
     block_until(lambda: "Trilith is ready." in (host.folder / "run/supervisor.out").read_text())
     assert read_endpoints(host.folder).missing is None
@@ -120,8 +121,8 @@ def test_a_host_with_another_address_names_the_one_that_it_lacks(host, notified)
         assert (host.folder / "cluster.toml").read_bytes() == before
         host.down()
     assert (done.returncode, done.stdout) == (CommandExit.UNAVAILABLE, "")
-    for name in ("meta-1", "chunk-1"):
-        assert f"{name} is not started, because this host does not have the address {address_of(1)};" in done.stderr
+    assert f"meta-1, chunk-1: not started, because this host does not have the address {address_of(1)};" in done.stderr
+    assert f"up {host.folder} --detach --address {address_of(2)}`" in done.stderr
 
 
 @NEEDED

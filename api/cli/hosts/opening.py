@@ -20,6 +20,7 @@ from api.data.space import disks_in_use, host_of_disk
 from cluster.config import ChunkdConfig, Config, MemberConfig, TcpAddress, address, role_of
 from cluster.errors import Refused, Unavailable
 from cluster.identity import make_ca, make_node_certificate
+from cluster.local.address import address_advice
 from cluster.local.hosts import local_nodes_only, own_host
 from cluster.local.public import PublicAccess, provide
 from cluster.local.sections import set_dials
@@ -48,13 +49,15 @@ def open_to_hosts(config: Config, host: str | None) -> Config:
     configuration. Raises Refused (OneMachine, BadAddress, NoFreePorts, LevelTooLow, BadConfig), Unavailable."""
     present = own_host(config)
     if present and host not in (None, present):
-        raise Refused("BadAddress", f"other hosts reach this one at {present}, not at {host}; leave out --address")
+        raise Refused(
+            "BadAddress", f"other hosts reach this one at {present}, not at {host}; `trilith up --address` changes that"
+        )
     if not present:
         if any(host_of(address(node.dial or node.listen, config.base)) for node in config.member):
             raise Refused(
                 "BadAddress",
-                "the cluster is open to other hosts already, and no member or disk has an address of this host. If the "
-                "address has changed, restore it, or see `trilith host replace --help`",
+                "the cluster is open to other hosts already, and "
+                + (address_advice(config) or "no member or disk has an address of this host"),
             )
         if host is None:
             raise one_machine()

@@ -23,15 +23,18 @@ from cluster.config import FILE_NAME, Config, UnixAddress, address
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.identity import read_cluster_key
+from cluster.local.address import PENDING, lost_address
 from cluster.local.create import ensure_private_folder
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, Missing, write_endpoints
 from cluster.local.hints import program
+from cluster.local.hosts import AddressChange, pending_change
 from cluster.local.supervisor import Supervisor
 from cluster.local.systemd import notify
 from cluster.ports import is_loopback, join_listen, listens_on_all_addresses, parse_listen
 
 READY_S = 120.0  # a start that takes longer prints a message, and continues
 _STATUS_S = 5.0  # timeout of one status request
+_PUBLISH_S = 45.0  # how long a start that has a quorum waits for the cluster to store a new address (chosen)
 _POLL_S = 0.1
 _RECHECK_S = 2.0  # while something is missing; the pace of `trilith status --watch`
 
@@ -58,8 +61,49 @@ def socket_folders(config: Config) -> Iterator[None]:
                     folder.rmdir()
 
 
-async def run(supervisor: Supervisor, config: Config, folder: Path, left_out: dict[str, str]) -> None:
-    """Run the cluster until SIGINT, SIGTERM or SIGHUP. Raises Unavailable (StartFailed) if it cannot start."""
+class _HostAddress:
+    """This host's address during one run of its processes. `whole` has the nodes of all hosts."""
+
+    def __init__(self, whole: Config, change: AddressChange | None) -> None:
+        self.left_out = readiness.left_out(whole)
+        self._whole = whole
+        self._change = change
+        self._failure = ""
+        self._patient_until = trio.current_time() + _PUBLISH_S
+
+    async def publish(self) -> None:
+        if self._change is not None:
+            from api.cli.local.new_address import complete_change  # the supervisor would keep megabytes of modules
+
+            await complete_change(self._whole, self._change, self._note_failure)
+            self._change = None
+
+    def _note_failure(self, cause: str) -> None:
+        self._failure = cause
+
+    async def wait_changed(self) -> None:
+        """Return when a command has recorded another address, or the lost one is back."""
+        while pending_change(self._whole) in (None, self._change):
+            await trio.sleep(_RECHECK_S)
+            if self.left_out and not await trio.to_thread.run_sync(lost_address, self._whole, abandon_on_cancel=True):
+                return
+
+    def added_to(self, found: Missing | str | None) -> Missing | str | None:
+        """A host is not ready until the cluster knows its address."""
+        if self._change is None or isinstance(found, str):
+            return found
+        if found is not None and not found.serves:
+            return replace(found, cluster=f"{found.cluster}\n  {PENDING}".strip())
+        text = f"the cluster does not know the new address yet{self._failure and ': '}{self._failure}"
+        return text if trio.current_time() < self._patient_until else Missing(True, found.nodes if found else {}, text)
+
+
+async def run(
+    supervisor: Supervisor, whole: Config, config: Config, folder: Path, change: AddressChange | None
+) -> bool:
+    """Run this host's nodes, which `config` has, until SIGINT, SIGTERM or SIGHUP, and publish a `change`. Returns True
+    if they have ended to start with another address. Raises Unavailable (StartFailed) if they cannot start."""
+    own, again = _HostAddress(whole, change), False
     wanted = [number for number in _SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]
     failure: TrilithError | None = None
     with trio.open_signal_receiver(*wanted) as signals:
@@ -69,42 +113,53 @@ async def run(supervisor: Supervisor, config: Config, folder: Path, left_out: di
                 async def announce() -> None:
                     nonlocal failure
                     try:
-                        await _announce(supervisor, config, folder, left_out)
+                        await _announce(supervisor, config, folder, own)
                     except (TrilithError, OSError) as error:
                         failure = error if isinstance(error, TrilithError) else Unavailable("StartFailed", str(error))
                         nursery.cancel_scope.cancel()
 
-                nursery.start_soon(announce)
+                async def restart() -> None:
+                    nonlocal again
+                    await own.wait_changed()
+                    again = True
+                    nursery.cancel_scope.cancel()
+
+                for task in (announce, restart, own.publish):
+                    nursery.start_soon(task)
                 async for _ in signals:
+                    again = False
                     break
                 nursery.cancel_scope.cancel()
             (folder / ENDPOINTS_FILE).unlink(missing_ok=True)
-            say("stopping")
-            notify("STOPPING=1")
-            draining.start_soon(_drain, signals)
+            say("restarting with the address" if again else "stopping")
+            if not again:
+                notify("STOPPING=1")
+
+            async def drain() -> None:
+                nonlocal again
+                async for number in signals:
+                    again = False
+                    say(f"{signal.Signals(number).name}: still stopping")
+
+            draining.start_soon(drain)
             await supervisor.end()
             draining.cancel_scope.cancel()
     if failure is not None:
         raise failure
+    return again
 
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-async def _drain(signals: Any) -> None:
-    """Report further signals during shutdown."""
-    async for number in signals:
-        say(f"{signal.Signals(number).name}: still stopping")
-
-
-async def _announce(supervisor: Supervisor, config: Config, folder: Path, left_out: dict[str, str]) -> None:
+async def _announce(supervisor: Supervisor, config: Config, folder: Path, own: _HostAddress) -> None:
     """Report the outcome of the start. If something is missing, report each change until the host is ready."""
     logs, late_at, contact_until = config.path(config.run), trio.current_time() + READY_S, math.inf
     while True:
         if config.api and {api.name for api in config.api} <= supervisor.given_up:
             raise Unavailable("StartFailed", f"no API process can run; see above, and the logs in {logs}")
-        found, may_find_more = await _examine(supervisor, config, left_out)
-        if not isinstance(found, str):
+        found, may_find_more = await _examine(supervisor, config, own.left_out)
+        if not isinstance(found := own.added_to(found), str):
             contact_until = min(contact_until, trio.current_time() + CONTACT_S)
             if not may_find_more or trio.current_time() >= contact_until:
                 break
@@ -116,8 +171,8 @@ async def _announce(supervisor: Supervisor, config: Config, folder: Path, left_o
     _report(replace(supervisor.endpoints, missing=found), config, folder)
     while found is not None:
         await trio.sleep(_RECHECK_S)
-        latest, _ = await _examine(supervisor, config, left_out)
-        if not isinstance(latest, str) and latest != found:
+        latest, _ = await _examine(supervisor, config, own.left_out)
+        if not isinstance(latest := own.added_to(latest), str) and latest != found:
             found = latest
             with contextlib.suppress(OSError):  # a full disk or a closed terminal must not end a running cluster
                 _report(replace(supervisor.endpoints, missing=found), config, folder)

@@ -7,10 +7,10 @@ of this host work. Nodes of other hosts may be down.
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from cluster.config import ChunkdConfig, Config, MemberConfig
+from cluster.config import Config
 from cluster.exit_codes import CommandExit
+from cluster.local.address import address_advice, own_servers
 from cluster.local.endpoints import Missing
-from cluster.local.hosts import required_host
 
 type Facts = dict[str, Any]
 """The response to `GET /status`."""
@@ -19,15 +19,10 @@ _UNREGISTERED = "disks and the default bucket are not registered yet"
 _UNUSABLE = ("failed", "read_only", "new_disk")
 
 
-def left_out(whole: Config, own: Config) -> dict[str, str]:
-    """Why the members and disks in this folder are not started, if the host has the address of none of them."""
-    nodes: list[MemberConfig | ChunkdConfig] = [] if own.member or own.chunkd else [*whole.member, *whole.chunkd]
-    return {
-        node.name: f"{node.name} is not started, because this host does not have the address "
-        f"{required_host(whole, node)}; restore that address, or see `trilith host replace --help`"
-        for node in nodes
-        if whole.path(node.directory).exists() and (whole.path(whole.identity.tls) / f"{node.name}.key").exists()
-    }
+def left_out(whole: Config) -> dict[str, str]:
+    """Why the members and disks in this folder are not started, if the host has lost their address."""
+    names, advice = [node.name for node in own_servers(whole)[1]], address_advice(whole)
+    return dict.fromkeys(names, f"{', '.join(names)}: not started, because {advice}") if advice else {}
 
 
 def awaited(facts: Facts, own: Collection[str], failed: Collection[str]) -> str | None:
@@ -84,7 +79,7 @@ def exit_code(found: Missing | None) -> CommandExit:
 def describe(found: Missing) -> str:
     """A heading, and a line for each missing thing. Scripts look for the word "ready", so the heading avoids it."""
     heading = "Trilith serves, but something is missing:" if found.serves else "Trilith runs, but does not serve yet:"
-    return "\n  ".join(filter(None, (heading, *found.nodes.values(), found.cluster)))
+    return "\n  ".join(filter(None, (heading, *dict.fromkeys(found.nodes.values()), found.cluster)))
 
 
 def _is_forming(facts: Facts) -> bool:

@@ -21,6 +21,7 @@ from api.operator.schema import ChunkdFacts, Finding, MemberFacts, RepairFacts, 
 from cluster.config import FILE_NAME, Address, ChunkdConfig, MemberConfig, address, load
 from cluster.errors import Unavailable
 from cluster.exit_codes import CommandExit
+from cluster.local.address import address_advice
 from cluster.local.hosts import local_nodes_only
 from cluster.local.role_logs import last_error
 from cluster.local.supervisor import PID_FILE, RUN_NAME, STOPPED_SUFFIX
@@ -70,6 +71,8 @@ def _show(folder: str | None, endpoint: str | None, *, as_json: bool, in_full: b
     except Unavailable:
         if endpoint is None and not as_json and (existing_directory(folder) / FILE_NAME).exists():
             _print_processes(list(processes(existing_directory(folder))))  # known without the API
+            if advice := address_advice(load(existing_directory(folder) / FILE_NAME)):
+                click.echo(advice)
         raise
     if endpoint is None:
         facts["processes"] = list(processes(existing_directory(folder)))

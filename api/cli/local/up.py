@@ -1,6 +1,7 @@
 """`trilith init`, `up`, `down` and `service`: create, run and stop the cluster of this host."""
 
 import contextlib
+import os
 import select
 import shlex
 import signal
@@ -33,12 +34,14 @@ from api.client.endpoint import directory_of
 from cluster.config import FILE_NAME, Config, address, load
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
-from cluster.identity import read_credentials
+from cluster.identity import file_version, read_credentials
 from cluster.limits import Timings
+from cluster.local.address import address_advice, apply_change, own_servers
 from cluster.local.create import STEWARD_NAME, Shape, create
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, read_endpoints
 from cluster.local.hints import program
-from cluster.local.hosts import local_nodes_only, own_host
+from cluster.local.hosts import local_nodes_only, own_host, pending_change, read_change
+from cluster.local.public import has_authority
 from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, Supervisor, locked
 from cluster.local.systemd import unit
@@ -114,8 +117,6 @@ def _check_first_start(config: Config, options: dict[str, Any]) -> None:
             raise Refused(
                 "ShapeFixed", f"{folder} is no disk of this host: start without it, and `trilith disk add` it"
             )
-    if given.get("address") not in (None, own_host(config)):
-        raise Refused("ShapeFixed", "this host was made without that --address; see `trilith host add --address`")
     if take_public_access(given) is not None and not config.s3.public_listen:
         raise Refused("ShapeFixed", "this cluster was made without --public-url; `trilith certificate` opens it")
     key = root_key(given.get("root_key_file"))
@@ -131,17 +132,24 @@ def _say_advice(config: Config) -> None:
 @click.command()
 @directory_argument()
 @click.option("--detach", is_flag=True, help="Run in the background; return when it is ready, or say what is missing.")
-@address_option
+@click.option("--address", help="Where other hosts reach this one: at the first start, or after it has changed.")
+@click.option(
+    "--peer",
+    "peers",
+    metavar="ADDRESS",
+    multiple=True,
+    help="The new address of another host, if most have changed; repeatable.",
+)
 @disk_option
 @member_dir_option
 @root_key_option
 @public_options
 @shape_options()
-def up(directory: str | None, detach: bool, **shape: Any) -> None:
+def up(directory: str | None, detach: bool, peers: tuple[str, ...], **shape: Any) -> None:
     """Run the cluster in DIRECTORY (default ./data; created at the first start) until Ctrl-C.
 
     If the cluster has several hosts, this runs the processes of this one. The first start takes the options of `trilith
-    init`.
+    init`. With a new --address or --peer, a host that runs already restarts its processes.
 
     \b
     Exit codes with --detach: 0 ready, or only other hosts are missing;
@@ -150,25 +158,66 @@ def up(directory: str | None, detach: bool, **shape: Any) -> None:
     folder = directory_of(directory)
     if shape["chunkds"] is not None:
         _refuse_if_running(folder)
+    refuse_unfinished_recovery(folder)
+    if (folder / FILE_NAME).exists():
+        if _change_address(folder, shape.pop("address"), peers, detach=detach):
+            sys.exit(_report_start(folder))
+    elif peers:
+        raise click.UsageError(f"--peer is for a host of a cluster, and {folder} has none")
     if detach:
         sys.exit(start_and_report(folder, shape))
     with locked(folder / RUN_NAME), _supervisor_log(folder):
-        whole = _config(folder, shape)
-        config = local_nodes_only(whole)
-        foreground.check_startable(whole, config)
-        known_clusters.remember(folder)
-        if not config.member and not config.chunkd:
-            say("no member and no chunk daemon has an address of this host; if one was just added, start this again")
-        _say_advice(whole)
-        if not whole.steward:
-            say(_without_steward(whole))
-        with reserved_ports(config.api) as ports, foreground.socket_folders(config):
-            supervisor = Supervisor(config, say=say, ports=ports)
-            try:
-                trio.run(foreground.run, supervisor, config, folder, readiness.left_out(whole, config))
-            except* (OSError, TrilithError) as errors:
-                raise next(leaves(errors)) from errors
+        while _run_host(folder, shape):
+            (folder / RUN_NAME / PID_FILE).touch()  # its time tells when the processes have read their settings
     say("stopped")
+
+
+def _run_host(folder: Path, shape: dict[str, Any]) -> bool:
+    """Run the processes of this host. Returns whether they are to start again."""
+    change = None
+    if (folder / FILE_NAME).exists() and (change := pending_change(stored := load(folder / FILE_NAME))):
+        apply_change(stored, change)
+    whole = _config(folder, shape)
+    config = local_nodes_only(whole)
+    if advice := address_advice(whole):
+        say(advice)
+    foreground.check_startable(whole, config)
+    known_clusters.remember(folder)
+    if not config.member and not config.chunkd and not advice:
+        say("no member and no chunk daemon has an address of this host; if one was just added, start this again")
+    _say_advice(whole)
+    if not whole.steward:
+        say(_without_steward(whole))
+    with reserved_ports(config.api) as ports, foreground.socket_folders(config):
+        supervisor = Supervisor(config, say=say, ports=ports)
+        try:
+            return trio.run(foreground.run, supervisor, whole, config, folder, change)
+        except* (OSError, TrilithError) as errors:
+            raise next(leaves(errors)) from errors
+
+
+def _change_address(folder: Path, new: str | None, peers: tuple[str, ...], *, detach: bool) -> bool:
+    """Record new addresses, if there are any. Returns whether a supervisor runs, once it has restarted with them.
+    Raises as `record_change`, and Unavailable (NotReady)."""
+    config, pid_file = load(folder / FILE_NAME), folder / RUN_NAME / PID_FILE
+    if not peers and (
+        new is None or (new == (own_servers(config)[0] or own_host(config)) and read_change(config) is None)
+    ):
+        return False
+    from api.cli.local.new_address import record_change  # the supervisor would keep megabytes of modules
+
+    started = file_version(pid_file)
+    is_news = record_change(config, new, peers)
+    if is_news and new and config.s3.public_listen and not has_authority(config.path(config.identity.tls)):
+        say(f"if clients use the address {new} itself, give your certificate that name: `trilith certificate set`")
+    deadline = time.monotonic() + foreground.READY_S
+    while (is_news or detach) and read_pid(pid_file) is not None:
+        if (not is_news or file_version(pid_file) != started) and (folder / ENDPOINTS_FILE).exists():
+            return True
+        if time.monotonic() > deadline:
+            raise Unavailable("NotReady", f"this host has not restarted yet; logs are in {pid_file.parent}")
+        time.sleep(0.05)
+    return False
 
 
 @click.command()
@@ -198,7 +247,13 @@ def service(directory: str | None, user: str, edge: str | None) -> None:
         return
     if not folder.is_dir():
         raise Refused("NoSuchDirectory", f"there is no {folder}; `{program()} init {folder}` creates a cluster there")
-    click.echo(unit(executable, str(folder), user or folder.owner()), nl=False)
+    drives: list[Path] = []
+    if os.access(folder / FILE_NAME, os.R_OK):
+        config = load(folder / FILE_NAME)
+        drives += [config.path(node.directory) for nodes in (config.member, config.chunkd) for node in nodes]
+    else:
+        say(f"{folder / FILE_NAME} cannot be read, so the unit waits for no drives but that of {folder}")
+    click.echo(unit(executable, str(folder), user or folder.owner(), drives), nl=False)
 
 
 def _without_steward(config: Config) -> str:
@@ -305,6 +360,10 @@ def start_and_report(folder: Path, shape: dict[str, Any]) -> int:
     except subprocess.CalledProcessError as exited:
         say(exited.output)
         sys.exit(max(exited.returncode, CommandExit.REFUSED))
+    return _report_start(folder)
+
+
+def _report_start(folder: Path) -> int:
     endpoints = read_endpoints(folder, needs_api=False)
     _print_outcome(folder, endpoints)
     _say_advice(load(folder / FILE_NAME))

@@ -154,6 +154,7 @@ class Status:
     async def _survey(self) -> Survey:
         config, meta, nodes, memory = self._config, self._meta, self._nodes, self._memory
         pems = await trio.to_thread.run_sync(certificates.load, config)
+        address = await hosts.own_address(config, memory)
         await nodes.polls.poll_all()
         reported, statuses = await read_workers(nodes), await meta.status()
         memory.drives |= {one.slot: one.drive for one in statuses if one.role != "unreachable"}
@@ -190,7 +191,9 @@ class Status:
         )
         facts.hosts = hosts.host_facts(facts, config.base, partial(capacity_of, nodes))
         calls = MetaCalls(meta, until=trio.current_time() + METADATA_SHARE * config.timings.metadata_deadline_s)
-        return Survey(config, meta, nodes, self._keys, memory, statuses, daemons, space, facts, reported, calls, pems)
+        return Survey(
+            config, meta, nodes, self._keys, memory, statuses, daemons, space, facts, reported, calls, pems, address
+        )
 
 
 async def _read_subjects(survey: Survey, reports: Mapping[str, Report]) -> dict[str, str]:

@@ -1,21 +1,45 @@
-"""The nodes of the status by host, and the hosts that are down. Pure."""
+"""The nodes of the status by host, and the hosts that are down."""
 
 from collections.abc import Callable
+from contextlib import suppress
+
+import trio
 
 from api.data.layout import name_order
 from api.operator.schema import HostFacts, StatusFacts
-from api.operator.status.report import Report, Survey
-from cluster.config import Address, TcpAddress
+from api.operator.status.report import Memory, OwnAddress, Report, Survey
+from cluster.config import Address, Config, TcpAddress
+from cluster.local.address import PENDING, likely_address, lost_address
 from cluster.local.hints import replace_host, status
+from cluster.local.hosts import pending_change
 from cluster.volumes import Capacity
 
 type _CapacityOf = Callable[[list[bytes]], Capacity]
 
+_LOOK_S = 1.0
+
+
+async def own_address(config: Config, memory: Memory) -> OwnAddress:
+    """What is wrong with this host's address; nothing if a name server or a member's drive fails or hangs."""
+
+    def look() -> OwnAddress:
+        lost = lost_address(config)
+        return OwnAddress(lost, lost and likely_address(lost), pending_change(config) is not None)
+
+    with trio.move_on_after(_LOOK_S), suppress(OSError):
+        return await trio.to_thread.run_sync(look, abandon_on_cancel=True, limiter=memory.looking)
+    return OwnAddress()
+
 
 def read(survey: Survey, report: Report) -> None:
     """Report each host that is down. The other subjects leave out its nodes."""
+    if (own := survey.address).lost:
+        text = f"this host does not have the address {own.lost}, at which the others look for its members and disks"
+        report.add("degraded", text, "up", "--detach", "--address", own.likely)
+    elif own.is_pending:
+        report.add("degraded", PENDING)
     for host in survey.facts.hosts:
-        if host.state == "down":
+        if host.state == "down" and host.name != own.lost:
             times = [one.down_since_ms for one in survey.facts.chunkds if one.name in host.disks]
             since_ms = max(filter(None, times), default=None) if all(times) else None
             report.add("degraded", describe_down(host), "up", "--detach", host=host.name, since_ms=since_ms)

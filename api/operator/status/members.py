@@ -46,7 +46,8 @@ def read(survey: Survey, report: Report) -> None:
     leaders = [one for one in facts.members if one.name == facts.leader]
     if survey.space is None:
         report.add("unavailable", "no leader has a majority of the members")
-        if 2 * sum(one.up for one in facts.members) <= len(facts.members):
+        is_moving = survey.address.lost or survey.address.is_pending
+        if not is_moving and 2 * sum(one.up for one in facts.members) <= len(facts.members):
             report.add("advice", "first start the other members; only if most are lost for good, recover", "recover")
     elif any(one.refusal for one in survey.members if one.name == facts.leader):
         report.add("unavailable", "too few members have room, so changes that need space are refused")

@@ -50,6 +50,15 @@ class Certificate:
     renewal: tuple[str, ...]
 
 
+@dataclass(frozen=True)
+class OwnAddress:
+    """The address that this host has `lost`, its `likely` new one, and whether the cluster has yet to learn of one."""
+
+    lost: str = ""
+    likely: str = ""
+    is_pending: bool = False
+
+
 @dataclass
 class Memory:
     """What an API process remembers between two readings, because a node that is down cannot report it."""
@@ -57,6 +66,7 @@ class Memory:
     drives: dict[int, str] = field(default_factory=dict)  # by slot
     hosts: dict[str, str] = field(default_factory=dict)  # by chunk daemon
     folders: dict[tuple[str, str], str] = field(default_factory=dict)  # by host and node; without a node, the cluster's
+    looking: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))  # for the own address
     quorum_since_s: float = 0.0  # Unix time of the first reading after an outage; infinite during one
     schemes: tuple[float, dict[Scheme, list[str]]] = (-math.inf, {})  # until when they are fresh, and their buckets
 
@@ -78,6 +88,7 @@ class Survey:
     workers: ClusterWorkers
     calls: MetaCalls
     certificates: list[Certificate]
+    address: OwnAddress = field(default_factory=OwnAddress)
     _shared: dict[object, Any] = field(default_factory=dict)
     _locks: dict[object, trio.Lock] = field(default_factory=dict)
 

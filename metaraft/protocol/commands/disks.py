@@ -42,6 +42,16 @@ class ChangeDisk(Command[Done], frozen=True, tag="change_disk"):
     level_min, heavy, grows = 2, False, False
 
 
+class RenameZone(Command[Done], frozen=True, tag="rename_zone"):
+    """Give all disks of a zone another name for it. One disk after the other would split the zone meanwhile, so that
+    chunks move. Refused: ZoneExists, InvalidDisk."""
+
+    zone: str
+    name: str
+
+    level_min, heavy, grows = 4, False, False
+
+
 class RemoveDisk(Command[Done], frozen=True, tag="remove_disk"):
     """Remove a disk, so that its replicas and acknowledgements stop counting. `others` is as in ReplaceDisk.
 
@@ -68,4 +78,4 @@ class NoteDown(Command[Done], frozen=True, tag="note_down"):
     level_min, heavy, grows = 2, False, False
 
 
-type DiskCommand = RegisterDisk | ReplaceDisk | ChangeDisk | RemoveDisk | NoteDown
+type DiskCommand = RegisterDisk | ReplaceDisk | ChangeDisk | RemoveDisk | NoteDown | RenameZone

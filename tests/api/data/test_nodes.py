@@ -189,7 +189,9 @@ async def test_daemons_that_are_not_configured_are_found_by_their_disks_and_drop
         added = w.config.chunkd[3]
         disk = Disk(w.clients[3].disk_id, added.name, "far", 100, address=added.listen)
         w.meta.disks[b"unreachable"] = Disk(b"unreachable", "n9", "far", 1, address="nowhere")
-        w.meta.disks[disk.disk_id] = disk
+        w.meta.disks[disk.disk_id] = msgspec.structs.replace(disk, address=f"{added.listen}-old")
+        await until(lambda: w.nodes.node(disk.disk_id))
+        w.meta.disks[disk.disk_id] = disk  # it has moved
         await until(lambda: len(w.nodes.up()) >= 4)
         state = w.nodes.status()[3]
         assert (state.name, state.zone, state.registered) == ("n4", "far", True)

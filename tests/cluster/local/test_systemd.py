@@ -16,7 +16,10 @@ def test_the_unit_is_valid_for_any_folder(tmp_path: Path, name: str) -> None:
     shutil.copy("/bin/true", program)
     folder.mkdir()
     file = tmp_path / "trilith.service"
-    file.write_text(unit(str(program), str(folder), "root"))
+    file.write_text(unit(str(program), str(folder), "root", [Path("/mnt/a-1/ü b"), folder / "meta-1"]))
+    lines = file.read_text().splitlines()
+    assert {r"After=mnt-a\x2d1.mount", r"After=mnt-a\x2d1-\xc3\xbc\x20b.mount"} <= {*lines}
+    assert ["mnt" in line for line in lines if line.startswith("Requires")] == [False]
     line = ["systemd-analyze", "verify", "--man=no", file]
     done = subprocess.run(line, capture_output=True, text=True, check=False)
     ours = [line for line in done.stderr.splitlines() if "trilith" in line]

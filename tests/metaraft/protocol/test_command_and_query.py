@@ -65,6 +65,7 @@ TendSnapshots         3  heavy  never      all
 RegisterDisk          1  light  never      all
 ReplaceDisk           2  light  never      all
 ChangeDisk            2  light  never      all
+RenameZone            4  light  never      all
 RemoveDisk            2  light  never      all
 NoteDown              2  light  never      all
 AddHolders            1  light  always     none

@@ -286,6 +286,7 @@ FIELDS_OF_4 = {
     "SetBackupSchedule": ["destination", "schedule"],
     "BackupSchedule": ["every_s", "keep"],
     "NoteOldRuns": ["destination", "message"],
+    "RenameZone": ["zone", "name"],
     "ForgetBackup": ["destination"],
     "Resume": [],
 }

@@ -12,7 +12,7 @@ from metaraft.protocol.commands.chunks import (
     StoredChunk,
     SurplusReplica,
 )
-from metaraft.protocol.commands.disks import ChangeDisk, NoteDown, RegisterDisk, RemoveDisk, ReplaceDisk
+from metaraft.protocol.commands.disks import ChangeDisk, NoteDown, RegisterDisk, RemoveDisk, RenameZone, ReplaceDisk
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.steward import CountUnderReplicated, RaiseLevel, ReportRepair
 from metaraft.protocol.model import Disk, RepairProgress, SpaceInfo, UnderReplicated
@@ -276,3 +276,12 @@ def test_from_level_3_on_disks_that_the_reader_knows_are_left_out() -> None:
         assert metadata.ask(GetSpace(known.disks_version)).space == msgspec.structs.replace(known.space, disks=())
         assert isinstance(metadata.do(change), Done)
         assert metadata.ask(GetSpace(known.disks_version)).space == space(metadata) != known.space
+
+
+def test_a_zone_is_renamed_at_once_and_never_merged():
+    metadata = with_bucket(disks=3)
+    revision = metadata.do(ChangeDisk(disk_id(2), zone="zone1")).revision
+    assert metadata.do(RenameZone("zone1", "zone3")).code == "ZoneExists"
+    assert metadata.do(RenameZone("zone1", "x" * 1000)).code == "InvalidDisk"
+    assert metadata.do(RenameZone("zone1", "new")) == metadata.do(RenameZone("zone1", "new")) == Done(revision + 1)
+    assert [disk.zone for disk in space(metadata).disks] == ["new", "new", "zone3"]

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from api.cli.local.first_start import ROOT_VARIABLES, advice_for_clients, root_key, stale_url_advice
-from api.cli.local.up import _check_first_start, _new_shape, _options
+from api.cli.local.up import _check_first_start, _options, new_shape
 from api.cli.main import main
 from cluster.config import FILE_NAME, S3Config, load
 from cluster.errors import Refused
@@ -39,10 +39,10 @@ def test_init_takes_disks_a_root_key_and_a_public_url(tmp_path: Path) -> None:
     assert f"--pinnedpubkey {key_pin(folder / 'tls')} https://s3.example.com:9000/" in advice_for_clients(config, "")
 
     _check_first_start(config, {"disks": disks, "public_url": "https://s3.example.com:9000"})
-    for other in ({"disks": (str(tmp_path / "c"),)}, {"address": "10.0.0.1"}):
-        with pytest.raises(Refused) as refused:
-            _check_first_start(config, other)
-        assert refused.value.code == "ShapeFixed"
+    with pytest.raises(Refused) as refused:
+        _check_first_start(config, {"disks": (str(tmp_path / "c"),)})
+    assert refused.value.code == "ShapeFixed"
+    assert "ShapeFixed" in CliRunner().invoke(main, ["up", str(folder), "--address", "192.0.2.1"]).output
 
 
 def test_a_public_url_of_a_host_that_has_left_is_named_with_the_remedy(tmp_path: Path) -> None:
@@ -75,7 +75,7 @@ def test_a_disk_with_other_files_is_refused_and_keeps_them(tmp_path: Path) -> No
     ],
 )
 def test_listen_of_init_keeps_both_meanings(given: dict[str, object], address: str, listen: str) -> None:
-    shape = _new_shape(given)
+    shape = new_shape(given)
     assert (shape.address, shape.listen, shape.public) == (address, listen, None)
     assert (shape.transport, shape.chunkds) == (("tcp", 1) if address else ("unix", 3))
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from api.cli.local.up import _new_shape
+from api.cli.local.up import new_shape
 from api.cli.main import main
 from cluster.config import FILE_NAME, Config, MemberConfig, dump
 from cluster.identity import peer_role
@@ -44,7 +44,7 @@ def test_an_address_of_this_host_makes_a_cluster_that_others_can_join(
 ) -> None:
     given = dict.fromkeys(("members", "chunkds", "apis", "transport", "port", "admin_port", "listen"))
     options = dict(options)
-    found = _new_shape(given | {"insecure_listen": False, "former_listen": options.pop("listen", None)} | options)
+    found = new_shape(given | {"insecure_listen": False, "former_listen": options.pop("listen", None)} | options)
     if address is None:
         assert not found.address
         return
