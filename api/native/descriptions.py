@@ -109,7 +109,7 @@ def stored(written: Written) -> ObjectStored:
     )
 
 
-def entry(listed: ListedObject, *, is_unreadable: bool) -> ObjectEntry:
+def entry(listed: ListedObject, *, is_unreadable: bool = False) -> ObjectEntry:
     """An object in a listing."""
     return ObjectEntry(
         key=listed.key,
