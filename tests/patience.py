@@ -5,6 +5,7 @@ seconds fails a request. Tests that measure what the defaults achieve do not use
 A stall of 1.5 s, also one just before a heartbeat is due, causes no election here.
 """
 
+import re
 from contextlib import contextmanager
 from dataclasses import replace
 
@@ -23,9 +24,12 @@ PATIENT = {
 
 
 def be_patient(folder, **timings):
-    """Add the patient timings, and these others, to a configuration without timings. It may be an old release's."""
-    with (folder / FILE_NAME).open("a") as file:
-        file.write("\n[timings]\n" + "".join(f"{name} = {value}\n" for name, value in (PATIENT | timings).items()))
+    """Replace the timings of a configuration by the patient ones and these others. It may be an old release's."""
+    rest = re.sub(r"\[timings\][^\[]*", "", (folder / FILE_NAME).read_text())
+    with (folder / FILE_NAME).open("w") as file:
+        file.write(
+            f"{rest}\n[timings]\n" + "".join(f"{name} = {value}\n" for name, value in (PATIENT | timings).items())
+        )
 
 
 def patient(folder, shape=None, **timings):

@@ -17,6 +17,14 @@ from api.operator.metrics.token import PREFIX, derived_tokens
 from cluster.config import MetricsConfig
 from cluster.identity import NodeIdentity, make_ca, make_token, write_cluster_keys
 from cluster.sealing import ClusterKeys
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.commands.backups import (
+    BackupProgress,
+    BackupSchedule,
+    ReportBackup,
+    SetBackupSchedule,
+    StartBackup,
+)
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.replication import SetReplication
 from metaraft.protocol.commands.targets import SetTarget
@@ -124,6 +132,10 @@ async def test_the_reference_has_every_metric_and_no_other() -> None:
         await cluster.call("PUT", "/buckets/coded/versioning", b'{"versioning": "enabled"}')
         rules = SetReplication("coded", Rules(b"", ("far",), ()))
         await cluster.apps.meta.commit(rules, deadline=trio.current_time() + 60)
+        meta, start = MetaCalls(cluster.apps.meta, cluster.config.timings), StartBackup("/b", "host", full=True)
+        await meta.commit(ReportBackup("/b", (await meta.commit(start)).revision, BackupProgress(), ended=True))
+        for command in (start, SetBackupSchedule("/b", BackupSchedule(86400))):
+            await meta.commit(command)
         make_ca(Path(cluster.config.base, "tls"), "test")
         await cluster.start("steward-1")
         found: dict[str, set[str]] = {}
