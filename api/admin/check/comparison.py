@@ -11,7 +11,6 @@ from typing import Self
 import msgspec
 
 from api.admin.action import Admin
-from api.admin.check.mirrors import check_mirrors
 from api.admin.check.orphans import Orphans, find_old_orphans, replicas_move
 from api.admin.check.reading import Read, Reading
 from api.admin.check.replicas import Fault, ReplicaCheck
@@ -151,9 +150,6 @@ class Comparison:
         report.orphans_compared = not replicas_move(space) and not space.paused
         if report.orphans_compared:
             await self._find_orphans()
-        reads_all = report.read is not None and not report.read.scope
-        report.mirrors, unread = await check_mirrors(self._admin.meta, read=reads_all)
-        report.unchecked += unread
         report.silent = sorted(check.silent)
         if report.silent or report.beyond:  # a chunk may then lack replicas without being among the faults
             report.objects_repaired = 0

@@ -10,6 +10,7 @@ from api.admin.action import Admin
 from api.admin.check import consistency
 from api.admin.check.comparison import Affected, Comparison, Report
 from api.admin.check.lost import Deletion, apply_deletion, plan_deletion
+from api.admin.check.mirrors import check_mirrors
 from api.admin.check.reading import Read, Reading
 from api.admin.check.replicas import Fault
 from api.cli.check.counters import compare_counters
@@ -82,6 +83,8 @@ def check(directory: str | None, read: str | None, repair: bool, delete_lost: bo
         report = _compare(config, None, repair=False).report
         report.deleted, report.made, report.added = deleted, comparison.report.made, comparison.report.added
         report.read, report.damaged = comparison.report.read, comparison.report.damaged
+    report.mirrors, unread = operate(config, lambda meta, _nodes: check_mirrors(meta, read=read == ""))
+    report.unchecked += unread
     if as_json:
         print_json(report)
     else:
