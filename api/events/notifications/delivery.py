@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from api.events.notifications.messages import event_message, gap_message
+from api.events.notifications.messages import event_message, gap_message, stream_id
 from api.events.notifications.rules import Selector
 from api.events.records import Source
 from api.events.senders import Sender, load
@@ -101,7 +101,7 @@ class _Notifier:
     parallel = PARALLEL
 
     def __init__(self, cluster_id: str, source: Source, subscription: Subscription, sender: Sender) -> None:
-        self._cluster_id = cluster_id
+        self._stream = stream_id(cluster_id, subscription.name)
         self._source = source
         self._generation = subscription.generation
         self._selector = Selector(subscription.subscriber.config)
@@ -113,7 +113,7 @@ class _Notifier:
     async def handle(self, change: Change) -> None:
         rule_id = self._selector.rule_for(change)
         assert rule_id is not None, "only wanted changes are handled"
-        await self._sender.send(event_message(self._cluster_id, self._source, change, rule_id))
+        await self._sender.send(event_message(self._stream, self._generation, self._source, change, rule_id))
 
     async def handle_gap(self, gap: Gap) -> None:
-        await self._sender.send(gap_message(self._cluster_id, self._source.bucket, self._generation, gap))
+        await self._sender.send(gap_message(self._stream, self._source.bucket, self._generation, gap))

@@ -1,5 +1,6 @@
 """The messages that a target gets: events, S3's test event, and the notice of a gap."""
 
+import hashlib
 import secrets
 import time
 
@@ -21,13 +22,19 @@ TEST_S = 20.0
 _encode = msgspec.json.Encoder().encode
 
 
-def event_message(cluster_id: str, source: Source, change: Change, rule_id: str) -> Message:
-    """The event of a change. A revision is never used twice, not even after a restore, so it identifies the event."""
+def stream_id(cluster_id: str, target: str) -> str:
+    """The start of the ids of a target's messages. Several targets may lead to one receiver that drops repeated ids."""
+    return f"{cluster_id[:8]}_{hashlib.sha256(target.encode()).hexdigest()[:12]}"
+
+
+def event_message(stream: str, generation: int, source: Source, change: Change, rule_id: str) -> Message:
+    """The event of a change. Its revision identifies it in a cluster, and a restored cluster has another id."""
     body = _encode({"Records": [event_record(change, source, rule_id)]})
-    return Message(f"event_{cluster_id[:8]}_{change.revision:016x}", f"{source.bucket}/{change.key}", body)
+    replayed = generation if change.revision < generation else 0
+    return Message(f"event_{stream}_{change.revision:016x}", f"{source.bucket}/{change.key}", body, replayed)
 
 
-def gap_message(cluster_id: str, bucket: str, generation: int, gap: Gap) -> Message:
+def gap_message(stream: str, bucket: str, generation: int, gap: Gap) -> Message:
     """The notice that events of a bucket are missing or undone, in the form of the test event."""
     notice = {
         "Service": "Trilith",
@@ -39,7 +46,7 @@ def gap_message(cluster_id: str, bucket: str, generation: int, gap: Gap) -> Mess
         "To": iso_time(gap.to_ms),
         "Changes": gap.changes,
     }
-    return Message(f"gap_{cluster_id[:8]}_{generation:016x}_{bucket.replace('.', '_')}", f"{bucket}/", _encode(notice))
+    return Message(f"gap_{stream}_{generation:016x}_{bucket.replace('.', '_')}", f"{bucket}/", _encode(notice))
 
 
 async def send_test(target: Target, sealer: Sealer, bucket: str, request_id: str) -> None:

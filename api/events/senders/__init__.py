@@ -47,11 +47,15 @@ class Destination:
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A JSON `body`. A repeated delivery has the same `id`. A broker keeps the order of each `key`, `BUCKET/KEY`."""
+    """A JSON `body`. A repeated delivery has the same `id`. A broker keeps the order of each `key`, `BUCKET/KEY`.
+
+    `generation` distinguishes a repetition that the operator has asked for, which a broker must not drop.
+    """
 
     id: str
     key: str
     body: bytes
+    generation: int = 0
 
 
 class Sender(Protocol):

@@ -2,6 +2,11 @@
 
 A message is persistent, and counts as acknowledged if the broker confirms it and has not returned it: a broker also
 confirms a message that no queue took.
+
+AMQP drops no repeated message, so two rules keep repetitions rare:
+* A broker that is short of memory or disk blocks the connection, and takes the messages in it later. So that connection
+  stays open, and the repetition of such a message only waits for its first confirmation.
+* If one queue of an exchange rejects a message, the other queues still take it. So the whole target then pauses.
 """
 
 import asyncio
@@ -14,7 +19,9 @@ import pika
 from pika.adapters.asyncio_connection import AsyncioConnection
 from pika.channel import Channel
 from pika.frame import Method
-from pika.spec import Basic, BasicProperties
+from pika.spec import Basic, BasicProperties, Connection
+from cluster.backoff import Backoff
+from api.events.senders.pace import Overloaded
 
 from api.events.senders import Destination, Message, Sender
 from api.events.senders.broker import BrokerError, BrokerUrl, in_thread, invalid_url, parse_url, set_if_pending
@@ -24,9 +31,12 @@ _FORM = "amqp://HOST[:PORT][,HOST...][/VHOST]?queue=NAME or ?exchange=NAME[&rout
 _NAME_BYTES_MAX = 255
 _PERSISTENT = 2
 
+_FULL_QUEUE, _FULL_EXCHANGE = Backoff(0.25, 5.0), Backoff(5.0, 600.0)
+"""The pauses after a rejection (chosen)."""
+
 
 def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
-    return in_thread(lambda: _Connection(destination))
+    return in_thread(*(partial(_Connection, destination, *server) for server in check(destination).servers))
 
 
 def check(destination: Destination) -> BrokerUrl:
@@ -42,7 +52,6 @@ def check(destination: Destination) -> BrokerUrl:
 
 def _parameters(to: Destination, host: str, port: int, virtual_host: str) -> pika.ConnectionParameters:
     parameters = pika.ConnectionParameters(host, port, virtual_host, client_properties={"connection_name": "trilith"})
-    parameters.socket_timeout = 3  # so that the next server gets its turn
     if to.user:
         parameters.credentials = pika.PlainCredentials(to.user, to.secret)
     elif to.certificate:
@@ -53,8 +62,9 @@ def _parameters(to: Destination, host: str, port: int, virtual_host: str) -> pik
 
 
 class _Connection:
-    def __init__(self, destination: Destination) -> None:
+    def __init__(self, destination: Destination, host: str, port: int) -> None:
         self._destination = destination
+        self._server = host, port
         self._url = check(destination)
         self._exchange = self._url.options.get("exchange", "")
         self._routing_key = self._url.options.get("queue") or self._url.options.get("routing_key", "")
@@ -63,21 +73,25 @@ class _Connection:
         self._tags = count(1)
         self._waiting: dict[int, tuple[str, asyncio.Future[Any]]] = {}
         """The id and result of each unconfirmed message, by its tag. The tag 0 is a step of the opening."""
+        self._published: dict[Message, asyncio.Future[Any]] = {}
+        """The results that no caller has received yet."""
+        self._blocked: asyncio.Future[str] = asyncio.Future()
+        """Has the broker's reason while the connection is blocked."""
 
     @property
     def is_open(self) -> bool:
         return self._channel is not None and self._channel.is_open
 
     async def open(self) -> None:
-        await self._url.open_any(self._open)
-
-    async def _open(self, host: str, port: int) -> None:
+        host, port = self._server
         parameters = _parameters(self._destination, host, port, self._url.path or "/")
         opened = self._expect(0)
         self._connection = connection = AsyncioConnection(
             parameters, partial(set_if_pending, opened), self._closed, self._closed
         )
         await opened
+        connection.add_on_connection_blocked_callback(self._note_blocked)
+        connection.add_on_connection_unblocked_callback(self._note_unblocked)
         channel = connection.channel(on_open_callback=partial(set_if_pending, opened := self._expect(0)))
         channel.add_on_close_callback(self._closed)
         channel.add_on_return_callback(self._returned)
@@ -88,9 +102,23 @@ class _Connection:
 
     async def publish(self, message: Message) -> None:
         assert self._channel is not None
-        properties = BasicProperties("application/json", delivery_mode=_PERSISTENT, message_id=message.id)
-        self._channel.basic_publish(self._exchange, self._routing_key, message.body, properties, mandatory=True)
-        await self._expect(next(self._tags), message.id)
+        blocked, result = self._blocked, self._published.get(message)
+        if result is None and not blocked.done():
+            properties = BasicProperties("application/json", delivery_mode=_PERSISTENT, message_id=message.id)
+            self._channel.basic_publish(self._exchange, self._routing_key, message.body, properties, mandatory=True)
+            result = self._published[message] = self._expect(next(self._tags), message.id)
+        if result is not None:
+            await asyncio.wait([result, blocked], return_when=asyncio.FIRST_COMPLETED)
+        if result is None or not result.done():
+            raise BrokerError(f"the broker blocks all publishers ({blocked.result()}); free its memory or its disk")
+        self._published.pop(message, None)
+        result.result()
+
+    def _note_blocked(self, _: object, frame: Method[Connection.Blocked]) -> None:
+        set_if_pending(self._blocked, str(frame.method.reason))
+
+    def _note_unblocked(self, *_: object) -> None:
+        self._blocked = asyncio.Future()
 
     def _expect(self, tag: int, message_id: str = "") -> asyncio.Future[Any]:
         self._waiting[tag] = message_id, asyncio.get_running_loop().create_future()
@@ -99,17 +127,22 @@ class _Connection:
     def _confirmed(self, frame: Method[Basic.Ack | Basic.Nack]) -> None:
         last = frame.method.delivery_tag
         tags = list(takewhile(lambda tag: tag <= last, self._waiting)) if frame.method.multiple else [last]
-        self._settle(tags, "the broker rejected the message" if isinstance(frame.method, Basic.Nack) else None)
+        self._settle(tags, self._rejection() if isinstance(frame.method, Basic.Nack) else None)
+
+    def _rejection(self) -> Overloaded:
+        queue = f"a queue of the exchange {self._exchange}" if self._exchange else f"the queue {self._routing_key}"
+        text = f"the broker rejected the message, because {queue} is full or down; empty it, or raise its limit"
+        return Overloaded("TargetUnavailable", text, _FULL_EXCHANGE if self._exchange else _FULL_QUEUE)
 
     def _returned(self, _channel: object, _method: object, properties: BasicProperties, _body: bytes) -> None:
         tags = [tag for tag, (message_id, _) in self._waiting.items() if message_id == properties.message_id]
         where = f"is bound to the exchange {self._exchange} for the key" if self._exchange else "has the name"
-        self._settle(tags, f"no queue {where} {self._routing_key!r}")
+        self._settle(tags, BrokerError(f"no queue {where} {self._routing_key!r}"))
 
     def _closed(self, _: object, cause: BaseException) -> None:
-        self._settle(list(self._waiting), f"no connection to the AMQP broker: {str(cause) or repr(cause)}")
+        self._settle(list(self._waiting), BrokerError(f"no connection to the AMQP broker: {str(cause) or repr(cause)}"))
 
-    def _settle(self, tags: list[int], failure: str | None) -> None:
+    def _settle(self, tags: list[int], failure: Exception | None) -> None:
         for tag in tags:
             _, result = self._waiting.pop(tag, ("", None))
             if result is None or result.done():
@@ -117,11 +150,18 @@ class _Connection:
             if failure is None:
                 result.set_result(None)
             else:
-                result.set_exception(BrokerError(failure))
+                result.set_exception(failure)
+                result.exception()  # otherwise asyncio logs it if no caller waits
 
     async def close(self) -> None:
-        if self._connection is not None and not self._connection.is_closed:
-            self._connection.close()
-            while not self._connection.is_closed:
+        connection = self._connection
+        if connection is None or connection.is_closed:
+            return
+        try:
+            connection.close()
+            while not connection.is_closed:
                 with suppress(BrokerError):  # the channel closes first, and then the connection
                     await self._expect(0)
+        finally:
+            if not connection.is_closed:  # pika has no public way to end a connection whose broker does not respond
+                connection._adapter_disconnect_stream()

@@ -3,7 +3,8 @@
 import asyncio
 import contextlib
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 from urllib.parse import parse_qsl, unquote, urlsplit
@@ -13,6 +14,13 @@ import trio
 from api.events.senders import Message, Sender
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BROKER_WAIT_S
+from api.events.senders.pace import Overloaded, Paced
+
+_PARALLEL_MAX = 1024
+"""Messages in progress to one target, of all its buckets (chosen)."""
+
+_SERVERS_IN_WAIT = 3
+"""Up to this many servers share `BROKER_WAIT_S` to accept a connection. Further ones get as long as these (chosen)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,14 +30,6 @@ class BrokerUrl:
     servers: tuple[tuple[str, int], ...]
     path: str
     options: Mapping[str, str]
-
-    async def open_any(self, open_one: Callable[[str, int], Awaitable[None]]) -> None:
-        """Try the servers in turn, until `open_one` raises no `BrokerError`."""
-        *others, last = self.servers
-        for server in others:
-            with contextlib.suppress(BrokerError):
-                return await open_one(*server)
-        return await open_one(*last)
 
 
 def address(host: str, port: int) -> str:
@@ -75,16 +75,16 @@ class Connection(Protocol):
     async def open(self) -> None: ...
 
     async def publish(self, message: Message) -> None:
-        """Return once the broker has acknowledged the message."""
+        """Return once the broker has acknowledged the message. After TimeoutError the next server is used."""
 
     async def close(self) -> None: ...
 
 
 @contextlib.asynccontextmanager
-async def in_thread(new_connection: Callable[[], Connection]) -> AsyncIterator[Sender]:
-    """A sender whose connections live in an asyncio loop of their own."""
+async def in_thread(*servers: Callable[[], Connection]) -> AsyncIterator[Sender]:
+    """A sender whose connections live in an asyncio loop of their own. Each of `servers` makes a connection."""
     loop, stopped = asyncio.new_event_loop(), asyncio.Event()
-    publisher = _Publisher(new_connection)
+    publisher = _Publisher(servers)
 
     def run() -> None:
         with asyncio.Runner(loop_factory=lambda: loop) as runner:
@@ -94,7 +94,7 @@ async def in_thread(new_connection: Callable[[], Connection]) -> AsyncIterator[S
     thread = threading.Thread(target=run, name="broker", daemon=True)
     thread.start()
     try:
-        yield _Sender(loop, publisher)
+        yield Paced(_Sender(loop, publisher), _PARALLEL_MAX, BROKER_WAIT_S)
     finally:
         loop.call_soon_threadsafe(stopped.set)
         with trio.CancelScope(shield=True):
@@ -104,14 +104,14 @@ async def in_thread(new_connection: Callable[[], Connection]) -> AsyncIterator[S
 class _Publisher:
     """Publishes through one connection at a time. All that wait for a connection share one attempt to open it."""
 
-    def __init__(self, new_connection: Callable[[], Connection]) -> None:
-        self._new_connection = new_connection
+    def __init__(self, servers: Collection[Callable[[], Connection]]) -> None:
+        self._servers = deque(servers)  # the next one to try is the first
         self._connection: Connection | None = None
         self._opening: asyncio.Task[Connection] | None = None
         self._silent = False
 
-    async def publish(self, message: Message) -> str | None:
-        """Returns the reason if the message was not acknowledged."""
+    async def publish(self, message: Message) -> Unavailable | None:
+        """Returns the error if the message was not acknowledged."""
         try:
             connection = await self._connected()
             try:
@@ -119,10 +119,11 @@ class _Publisher:
             except TimeoutError:
                 self._silent |= connection is self._connection  # a cut link closes no socket
                 raise
-        except TimeoutError:
-            return f"the broker did not respond within {BROKER_WAIT_S:g} s"
+        except Overloaded as error:
+            return error
         except Exception as error:  # noqa: BLE001 - no failure of a library may end the steward
-            return str(error) or repr(error)
+            kind = Overloaded if isinstance(error, TimeoutError) else Unavailable
+            return kind("TargetUnavailable", _reason(error, BROKER_WAIT_S))
         return None
 
     async def _connected(self) -> Connection:
@@ -135,17 +136,30 @@ class _Publisher:
 
     async def _reconnect(self) -> Connection:
         await self.disconnect()
-        self._connection = connection = self._new_connection()
-        self._silent = True
-        await asyncio.wait_for(connection.open(), BROKER_WAIT_S)
-        self._silent = False
-        return connection
+        reasons, wait_s = [], BROKER_WAIT_S / min(len(self._servers), _SERVERS_IN_WAIT)
+        for _ in range(len(self._servers)):
+            self._connection = connection = self._servers[0]()
+            self._servers.rotate(-1)
+            try:
+                await asyncio.wait_for(connection.open(), wait_s)
+            except (BrokerError, OSError) as error:
+                reasons.append(_reason(error, wait_s))
+                await self.disconnect()
+            else:
+                self._silent = False
+                return connection
+        raise BrokerError("; ".join(dict.fromkeys(reasons)))
 
     async def disconnect(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
             with contextlib.suppress(Exception):  # it is broken, or of no further use
                 await asyncio.wait_for(connection.close(), 1)
+
+
+def _reason(error: Exception, wait_s: float) -> str:
+    is_silence = isinstance(error, TimeoutError)
+    return str(error) or (f"the broker did not respond within {wait_s:.2g} s" if is_silence else repr(error))
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,5 +175,5 @@ class _Sender:
             await done.wait()
         finally:
             result.cancel()
-        if reason := result.result():
-            raise Unavailable("TargetUnavailable", reason)
+        if error := result.result():
+            raise error

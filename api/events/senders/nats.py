@@ -1,6 +1,7 @@
 """Messages to a subject of NATS JetStream. The stream acknowledges each one, and drops a repeated one by its id."""
 
 import re
+from functools import partial
 from contextlib import AbstractAsyncContextManager
 
 from nats.aio.client import Client
@@ -17,7 +18,7 @@ _SUBJECT = re.compile(r"[^\s.*>]+(\.[^\s.*>]+)*")
 
 
 def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
-    return in_thread(lambda: _Connection(destination))
+    return in_thread(*(partial(_Connection, destination, *server) for server in check(destination).servers))
 
 
 def check(destination: Destination) -> BrokerUrl:
@@ -28,8 +29,9 @@ def check(destination: Destination) -> BrokerUrl:
 
 
 class _Connection:
-    def __init__(self, destination: Destination) -> None:
+    def __init__(self, destination: Destination, host: str, port: int) -> None:
         self._destination = destination
+        self._server = host, port
         self._url = check(destination)
         self._client = Client()
         self._error: Exception | None = None
@@ -39,10 +41,8 @@ class _Connection:
         return self._client.is_connected
 
     async def open(self) -> None:
-        await self._url.open_any(self._open)
-
-    async def _open(self, host: str, port: int) -> None:
-        self._client, to = Client(), self._destination
+        host, port = self._server
+        to = self._destination
         try:
             await self._client.connect(
                 f"nats://{address(host, port)}",
@@ -57,7 +57,6 @@ class _Connection:
                 reconnect_time_wait=0,
             )
         except (Error, OSError) as error:
-            await self.close()
             cause = self._error if isinstance(error, NoServersError) else error
             raise BrokerError(f"no connection to NATS: {str(cause) or repr(cause)}") from error
 
@@ -65,11 +64,15 @@ class _Connection:
         self._error = error
 
     async def publish(self, message: Message) -> None:
-        stream = self._client.jetstream(timeout=2 * BROKER_WAIT_S)
+        stream = self._client.jetstream(timeout=0.9 * BROKER_WAIT_S)  # before our own timeout, which knows no reason
+        subject, unique = self._url.path, f"{message.id}_{message.generation:x}" if message.generation else message.id
         try:
-            await stream.publish(self._url.path, message.body, headers={"Nats-Msg-Id": message.id})
+            await stream.publish(subject, message.body, headers={"Nats-Msg-Id": unique, "id": message.id})
         except NoStreamResponseError:
-            raise BrokerError(f"no stream of JetStream takes the subject {self._url.path}") from None
+            raise BrokerError(f"no stream of JetStream takes the subject {subject}; add it to a stream") from None
+        except TimeoutError:  # the server reports a missing permission apart from the request
+            cause = self._error or "the server is silent, or the subject has subscribers but no stream"
+            raise TimeoutError(f"no stream has acknowledged a message for the subject {subject}: {cause}") from None
 
     async def close(self) -> None:
         if self._client.servers:

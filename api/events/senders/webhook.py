@@ -23,6 +23,10 @@ import httptools
 import trio
 
 from api.events.senders import Destination, Message, Sender
+from api.events.senders.pace import Overloaded, Paced
+from api.outbound.retry_after import retry_after_s
+from cluster.backoff import Backoff
+from cluster.text import human_seconds
 from api.outbound.tls import tls_context
 from api.outbound.tunnel import open_proxy, open_stream
 from cluster.errors import Refused, Unavailable
@@ -30,13 +34,16 @@ from cluster.limits import KIB
 from cluster.outside_proxy import proxy_for
 
 CONNECTIONS_MAX = 32
-"""Requests in progress to one webhook (chosen: 1,000 events a second if it responds within 30 ms)."""
+"""The most requests in progress to one webhook (chosen: 1,000 events a second if it responds within 30 ms)."""
 
 RESPONSE_S = 15.0
 """How long a webhook may take to respond. Standard Webhooks recommends 15 to 30 s."""
 
 RESPONSE_BYTES_MAX = 64 * KIB
 """What is read of a response (chosen). A longer body only costs the connection."""
+
+_RATE_LIMITED, _GONE = Backoff(0.25, 30.0), Backoff(60.0, 600.0)
+"""The pauses after the statuses 429 and 410, unless the response has Retry-After (chosen)."""
 
 _BODY_S = 1.0
 """How long the body of a response may follow its status, if the connection is to be used again (chosen)."""
@@ -71,7 +78,7 @@ async def connect(destination: Destination) -> AsyncIterator[Sender]:
     tls = await trio.to_thread.run_sync(tls_context, destination.ca, destination.certificate) if is_secure else None
     webhook = _Webhook(destination, tls)
     try:
-        yield webhook
+        yield Paced(webhook, CONNECTIONS_MAX, RESPONSE_S)
     finally:
         webhook.close()
 
@@ -91,8 +98,13 @@ class _Response:
         self.parser = httptools.HttpResponseParser(self)
         self.size = 0
         self.status = 0
+        self.retry_after = ""
         self.keeps_alive = False
         self.is_complete = False
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if name.lower() == b"retry-after":
+            self.retry_after = value.decode("latin-1")
 
     def on_headers_complete(self) -> None:
         status = self.parser.get_status_code()
@@ -115,8 +127,8 @@ class _Connection:
             self._stream = trio.SSLStream(plain, context, server_hostname=host, https_compatible=True)
         self.idle_since: float | None = None
 
-    async def exchange(self, request: bytes) -> int:
-        """Send a request, and return the status of the response. Raises one of `_FAILURES`."""
+    async def exchange(self, request: bytes) -> _Response:
+        """Send a request, and return the response. Raises one of `_FAILURES`."""
         response, self.idle_since = _Response(), None
         try:
             await self._stream.send_all(request)
@@ -131,7 +143,7 @@ class _Connection:
         finally:
             if self.idle_since is None:
                 self.close()
-        return response.status
+        return response
 
     def is_fresh(self) -> bool:
         """Whether the connection was used lately, and nothing has arrived since, such as its end."""
@@ -166,21 +178,18 @@ class _Webhook:
             f"User-Agent: Trilith\r\nContent-Type: application/json\r\n{_authorization(destination)}{login}"
         ).encode()
         self._idle: list[_Connection] = []
-        self._places = trio.Semaphore(CONNECTIONS_MAX)
         self._is_closed = False
 
     async def send(self, message: Message) -> None:
-        async with self._places:
-            try:
-                with trio.fail_after(RESPONSE_S):
-                    status = await self._post(self._request(message))
-            except trio.TooSlowError:
-                raise Unavailable("TargetFailed", f"{self._place} did not respond within {RESPONSE_S:.0f} s") from None
-            except _FAILURES as error:
-                raise Unavailable("TargetFailed", f"{self._place}: {_reason(error)}") from None
-        if not 200 <= status < 300:
-            redirect = "; redirects are not followed" if 300 <= status < 400 else ""
-            raise Unavailable("TargetFailed", f"{self._place} responded with the status {status}{redirect}")
+        try:
+            with trio.fail_after(RESPONSE_S):
+                response = await self._post(self._request(message))
+        except trio.TooSlowError:
+            raise Overloaded("TargetFailed", f"{self._place} did not respond within {RESPONSE_S:.0f} s") from None
+        except _FAILURES as error:
+            raise Unavailable("TargetFailed", f"{self._place}: {_reason(error)}") from None
+        if not 200 <= response.status < 300:
+            raise _failure(self._place, response)
 
     def close(self) -> None:
         self._is_closed = True
@@ -193,7 +202,7 @@ class _Webhook:
         fields = b"webhook-id: %b\r\nwebhook-timestamp: %d\r\nwebhook-signature: v1,%b\r\n" % (name, now, signature)
         return b"%b%bContent-Length: %d\r\n\r\n%b" % (self._head, fields, len(message.body), message.body)
 
-    async def _post(self, request: bytes) -> int:
+    async def _post(self, request: bytes) -> _Response:
         while self._idle and not self._idle[-1].is_fresh():
             self._idle.pop().close()
         if self._idle:
@@ -202,13 +211,32 @@ class _Webhook:
         plain = await (open_proxy(self._proxy) if self._proxy else open_stream(self._host, self._port))
         return await self._exchange(_Connection(plain, self._context, self._host), request)
 
-    async def _exchange(self, connection: _Connection, request: bytes) -> int:
-        status = await connection.exchange(request)
+    async def _exchange(self, connection: _Connection, request: bytes) -> _Response:
+        response = await connection.exchange(request)
         if self._is_closed:
             connection.close()
         elif connection.idle_since is not None:
             self._idle.append(connection)
-        return status
+        return response
+
+
+def _failure(place: str, response: _Response) -> Unavailable:
+    status = response.status
+    text = f"{place} responded with the status {status}"
+    if status == 410:
+        remedy = "give the target another URL with `trilith target set`, or remove it with `trilith target remove`"
+        return Overloaded("TargetFailed", f"{text}, so it wants no more events; {remedy}", _GONE)
+    if 300 <= status < 400:
+        remedy = "give the target the new URL with `trilith target set`"
+        return Unavailable("TargetFailed", f"{text}; redirects are not followed, so {remedy}")
+    if pause_s := retry_after_s(response.retry_after):
+        text += f", and asks for a pause of {human_seconds(pause_s)}"
+        return Overloaded("TargetFailed", text, Backoff(pause_s, pause_s))
+    if status == 429:
+        return Overloaded("TargetFailed", f"{text}, so events are sent more slowly", _RATE_LIMITED)
+    if status in (401, 403):
+        text += "; give the target valid credentials with `trilith target set`"
+    return (Overloaded if status in (408, 502, 503, 504) else Unavailable)("TargetFailed", text)
 
 
 def _authorization(destination: Destination) -> str:

@@ -6,6 +6,7 @@ import os
 import shutil
 import subprocess
 import time
+from pathlib import Path
 
 import nats
 import pika
@@ -89,7 +90,9 @@ class Nats(Server):
         (self.folder / "nats.conf").write_text(f"""
             listen: "127.0.0.1:{self.port}"
             jetstream {{ store_dir: "data" }}
-            authorization {{ user: "{USER}", password: "{PASSWORD}" }}
+            authorization {{ users: [
+                {{ user: "{USER}", password: "{PASSWORD}", permissions: {{ publish: {{ deny: "events.denied" }} }} }}
+            ] }}
             tls {{ cert_file: "server.crt", key_file: "server.key", ca_file: "client.crt", verify: true }}
         """)
         return [debian("nats-server", "/usr/sbin/nats-server"), "-c", "nats.conf"]
@@ -107,7 +110,7 @@ class Nats(Server):
         return asyncio.run(run())
 
     def declare(self):
-        self._with_stream(lambda stream: stream.add_stream(name="events", subjects=["events"]))
+        self._with_stream(lambda stream: stream.add_stream(name="events", subjects=["events", "events.*"]))
 
     def received(self):
         async def read(stream):
@@ -217,18 +220,24 @@ class RabbitMq(Server):
             self.mapper.kill()
             self.mapper.wait()
 
-    def _connect(self):
+    def control(self, *words):
+        """The output of rabbitmqctl."""
+        line = [Path(shutil.which("rabbitmq-server")).resolve().with_name("rabbitmqctl"), "--silent", *words]
+        variables = self.variables | {"RABBITMQ_CTL_ERL_ARGS": self.variables["RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS"]}
+        return subprocess.run(line, env=variables, check=True, capture_output=True, text=True).stdout
+
+    def connect(self):
         credentials = pika.PlainCredentials(USER, PASSWORD)
         return pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", self.plain_port, "/", credentials))
 
     def declare(self):
-        with self._connect() as connection:
+        with self.connect() as connection:
             channel = connection.channel()
             channel.queue_declare("events", durable=True, arguments={"x-queue-type": "quorum"})
             channel.queue_bind("events", "amq.topic", "store.*")
 
     def received(self):
-        with self._connect() as connection:
+        with self.connect() as connection:
             channel = connection.channel()
             while body := channel.basic_get("events", auto_ack=True)[2]:
                 self._bodies.append(body)

@@ -1,6 +1,7 @@
 """Each sender against its real server: only what is stored counts as sent, and a failure names its cause."""
 
 import re
+import socket
 from dataclasses import replace
 
 import pytest
@@ -35,6 +36,14 @@ def test_a_server_that_is_down_is_passed_over(broker):
     (unused,) = free_ports(1)
     send(replace(broker.destination, url=broker.url.replace("://", f"://127.0.0.1:{unused},")), b'"second server"')
     assert b'"second server"' in broker.received()
+
+
+def test_a_server_that_is_silent_is_passed_over(broker):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = broker.url.replace("://", f"://127.0.0.1:{silent.getsockname()[1]},")
+        for number in range(5 if isinstance(broker, Kafka) else 1):  # its library begins with a random server
+            send(replace(broker.destination, url=url), body := b'"after silence %d"' % number)
+    assert body in broker.received()
 
 
 def test_a_wrong_password_is_named(broker):

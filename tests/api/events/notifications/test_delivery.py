@@ -185,3 +185,13 @@ async def test_the_steward_names_a_wrong_cluster_key_and_follows_a_rotation():
         assert [await encrypt_again(site.cluster.apps.meta, rotation, config) for _ in range(2)] == [1, 0]
         await site.until(lambda: site.inbox.keys == ["key"])
         assert is_signed(site.inbox.taken[-1], secret)
+
+
+async def test_two_targets_with_one_receiver_share_no_id():
+    async with running_site() as site:
+        for name in ("one", "two"):
+            await site.trilith("target", "add", name, site.inbox.url)
+        await site.s3("PUT", "/default?notification", configuration(rule("one"), rule("two")))
+        await site.s3("PUT", "/default/key")
+        await site.until(lambda: len(site.inbox.keys) == 2)
+    assert len({posted.headers["webhook-id"] for posted in site.inbox.taken}) == 4

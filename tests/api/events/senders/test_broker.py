@@ -107,13 +107,13 @@ async def test_many_messages_share_a_connection_and_a_cancelled_one_is_given_up(
     assert [connection.is_open for connection in made] == [False]
 
 
-async def test_a_connection_that_falls_silent_is_replaced(monkeypatch):
-    made = []
-    async with broker.in_thread(lambda: Scripted(made)) as sender:
+async def test_a_connection_that_falls_silent_is_replaced_by_one_to_the_next_server(monkeypatch):
+    first, second = [], []
+    async with broker.in_thread(lambda: Scripted(first), lambda: Scripted(second)) as sender:
         await sender.send(MESSAGE)
         with monkeypatch.context() as patch:
             patch.setattr(broker, "BROKER_WAIT_S", 0.01)
             with pytest.raises(Unavailable, match="did not respond"):
                 await sender.send(Message("lost", "", b""))
         await sender.send(MESSAGE)
-        assert [connection.is_open for connection in made] == [False, True]
+        assert [[connection.is_open for connection in made] for made in (first, second)] == [[False], [True]]

@@ -1,0 +1,104 @@
+"""A real broker has each event that counts as delivered, and not many times."""
+
+import json
+from collections import Counter
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from tests.api.events.notifications.site import configuration, rule, running_site
+from tests.clients.brokers.servers import PASSWORD, USER, Nats, RabbitMq
+from tests.polling import PATIENCE_S, until
+
+pytestmark = [pytest.mark.clients, pytest.mark.filterwarnings("ignore:.*BlockingConnection:DeprecationWarning")]
+
+
+@pytest.fixture
+def nats(tmp_path):
+    with Nats(tmp_path) as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def rabbit(tmp_path_factory):
+    with RabbitMq(tmp_path_factory.mktemp("rabbit")) as server:
+        yield server
+
+
+@asynccontextmanager
+async def notifying(broker, **urls):
+    files = ["--ca", str(broker.folder / "server.crt"), "--certificate", str(broker.folder / "client.pem")]
+    async with running_site() as site:
+        for name, url in urls.items():
+            await site.trilith("target", "add", name, url, "--login", USER, *files, TRILITH_TARGET_SECRET=PASSWORD)
+        assert (await site.s3("PUT", "/default?notification", configuration(*map(rule, urls)))).status == 200
+        yield site
+
+
+async def write(site, prefix, count):
+    keys = [f"{prefix}{number}" for number in range(count)]
+    for key in keys:
+        await site.cluster.put(f"/objects/{key}", b"x")
+    return keys
+
+
+async def copies(broker, keys):
+    """How often the broker has the event of each key."""
+    bodies = [json.loads(body) for body in await trio.to_thread.run_sync(broker.received)]
+    found = Counter(record["s3"]["object"]["key"] for body in bodies for record in body.get("Records", ()))
+    return [found[key] for key in keys]
+
+
+async def degraded_by(site, cause):
+    async def reasons():
+        await trio.sleep(0.5)
+        return (await site.cluster.call("GET", "/status", app=site.cluster.apps.operator)).json["reasons"]
+
+    await until(reasons, lambda found: any(cause in reason for reason in found), timeout_s=2 * PATIENCE_S)
+
+
+async def test_one_stream_has_all_events_of_two_targets_and_of_a_replay(nats):
+    async with notifying(nats, one=f"{nats.url}.one", two=f"{nats.url}.two") as site:
+        keys = await write(site, "k", 100)
+        for target in (0, 1):
+            await site.delivery(lambda one: one["delivered"] >= 100 and not one["lag"], target)
+        assert await copies(nats, keys) == [2] * 100
+        await site.trilith("target", "replay", "one", "--since", "1h")
+        await site.delivery(lambda one: not one["lag"])
+        assert await copies(nats, keys) == [3] * 100
+
+
+async def test_a_missing_permission_in_nats_is_named(nats):
+    async with notifying(nats, one=nats.url) as site:
+        await site.trilith("target", "set", "one", "--url", f"{nats.url}.denied", TRILITH_TARGET_SECRET=PASSWORD)
+        await write(site, "k", 1)
+        assert "permissions violation" in (await site.delivery(lambda one: one["failing"]))["error"]
+
+
+async def test_a_memory_alarm_is_named_and_multiplies_neither_connections_nor_events(rabbit):
+    async with notifying(rabbit, one=rabbit.url) as site:
+        await trio.to_thread.run_sync(rabbit.control, "set_vm_memory_high_watermark", "0.00001")
+        keys = await write(site, "alarm", 5)
+        await degraded_by(site, "the broker blocks all publishers (low on memory); free its memory")
+        assert (await trio.to_thread.run_sync(rabbit.control, "list_connections", "state")).split() == ["blocked"]
+        await trio.to_thread.run_sync(rabbit.control, "set_vm_memory_high_watermark", "0.6")
+        await site.delivery(lambda one: not one["lag"])
+        assert await copies(rabbit, keys) == [1] * 5
+
+
+async def test_a_full_queue_is_named_and_does_not_flood_the_other_queues(rabbit):
+    with rabbit.connect() as connection:
+        channel = connection.channel()
+        channel.queue_declare("full", durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+        channel.queue_bind("full", "amq.topic", "store.*")
+    url = rabbit.url.replace("queue=events", "exchange=amq.topic&routing_key=store.a")
+    async with notifying(rabbit, one=url) as site:  # the test event fills the queue
+        keys = await write(site, "full", 5)
+        await degraded_by(site, "a queue of the exchange amq.topic is full")
+        with rabbit.connect() as connection:
+            connection.channel().queue_delete("full")
+        await site.delivery(lambda one: not one["lag"])
+        found = await copies(rabbit, keys)
+        assert min(found) >= 1
+        assert sum(found) <= 12
