@@ -8,11 +8,20 @@ from msgspec.structs import asdict, replace
 
 from api.access.call import Call
 from api.http.timestamps import iso_time
-from api.kms.material import VaultCredentials, credentials_of, new_key_id, new_version, opens, with_credentials
-from api.kms.problems import WRONG_CLUSTER_KEY, KeyProblems
+from api.kms.material import (
+    VaultCredentials,
+    VaultNotes,
+    credentials_of,
+    new_key_id,
+    new_version,
+    opens,
+    with_credentials,
+)
+from api.kms.problems import WRONG_CLUSTER_KEY, KeyProblems, expiry_text
 from api.kms.registry import read_keys
 from api.kms.schema import KeyChangeBody, NamedKeyEntry, NamedKeyList, NewKeyBody, VaultBody, VaultEntry
 from api.kms.service import KeyService
+from api.kms.vault_notes import add_samples, notes_of
 from cluster.config import KEY_NAME
 from cluster.errors import Corrupt, Refused, Unavailable, suppress_refused
 from cluster.ports import is_loopback
@@ -51,11 +60,13 @@ class KeyAdministration:
     async def show_all(self, call: Call) -> NamedKeyList:
         """All keys with their uses."""
         listed = await read_keys(MetaCalls(self._meta, until=call.deadline))
-        problems = await self._problems.find(listed)
+        states = await self._problems.find(listed)
         names: dict[str, str] = {}
         entries = [await self._entry(one, one.key, names, call) for one in listed if one.key is not None]
         for entry in entries:
-            entry.problem = problems.get(entry.name)
+            entry.problem = states.problems.get(entry.name)
+            if expiry := states.expiries.get(entry.name):
+                entry.warning = expiry_text(entry.name, expiry)
         return NamedKeyList(entries, {one.name: one.unreadable for one in listed if one.unreadable})
 
     async def show(self, name: str, call: Call) -> NamedKeyEntry:
@@ -75,7 +86,7 @@ class KeyAdministration:
         users, key_id = await self._ids_of(new.users, call), new_key_id()
         vault = None
         if new.vault is not None:
-            vault = await self._in_vault(new.name, VaultKey("", "transit", new.name, "", b""), new.vault)
+            vault = await self._in_vault(new.name, VaultKey("", "transit", new.name, "", b""), new.vault, None)
         version = new_version(self._keys.sealer, key_id, 1, in_vault=vault is not None)
         await self._commit(AddNamedKey(new.name, key_id, version, vault, users), new.name, call)
 
@@ -89,7 +100,8 @@ class KeyAdministration:
                 raise Refused("InvalidArgument", f"the key {name!r} is held by the cluster, and cannot move to Vault")
             if change.vault.key not in (None, key.vault.key):
                 raise Refused("InvalidArgument", "no other key of Vault would decrypt the objects")
-            vault = await self._in_vault(name, key.vault, change.vault)
+            samples = notes_of(self._keys.sealer, key).samples if opens(self._keys.sealer, key) else ()
+            vault = await self._in_vault(name, key.vault, change.vault, VaultNotes(samples))
             if replace(vault, sealed=b"") != replace(key.vault, sealed=b""):
                 await self._require_same_key(name, key.vault, vault)
         await self._commit(ChangeNamedKey(name, change.enabled, users, vault), name, call)
@@ -100,11 +112,14 @@ class KeyAdministration:
         Raises Refused (NoSuchNamedKey, NamedKeyDisabled, TooManyKeyVersions), Corrupt (BadSeal).
         """
         key, warning = await self._find(name, call), None
+        number = key.versions[0].number + 1
         if key.vault is not None and key.enabled:
             vault = await self._keys.vault(name, key.vault)
             await vault.probe(key.vault)  # tells refused credentials from a missing right to rotate
             warning = None if await vault.rotate(key.vault) else _NOT_ROTATED
-        version = new_version(self._keys.sealer, key.key_id, key.versions[0].number + 1, in_vault=key.vault is not None)
+            sample = await vault.probe(key.vault)
+            await add_samples(MetaCalls(self._meta, until=call.deadline), self._keys.sealer, key, {number: sample})
+        version = new_version(self._keys.sealer, key.key_id, number, in_vault=key.vault is not None)
         await self._commit(RotateNamedKey(name, key.key_id, version), name, call)
         return warning
 
@@ -124,27 +139,44 @@ class KeyAdministration:
             raise _no_such_key(name)
         return key
 
-    async def _in_vault(self, name: str, old: VaultKey, body: VaultBody) -> VaultKey:
-        """The key `old` with the changes of `body`, once Vault has encrypted and decrypted with it."""
+    async def _in_vault(self, name: str, old: VaultKey, body: VaultBody, notes: VaultNotes | None) -> VaultKey:
+        """The key `old` with the changes of `body`, once Vault has encrypted and decrypted with it. A new key has no
+        `notes` yet."""
+        if body.kubernetes_role or body.auth_mount:
+            await self._meta.require_level(4, "a login to Vault by Kubernetes or at another path")
+        vault, credentials = self._changed(name, old, body)
+        client = await self._keys.vault(name, with_credentials(self._keys.sealer, name, vault, credentials))
+        try:
+            if credentials.logs_in and (body.secret or body.kubernetes_role):
+                await client.log_in()
+            sample = await client.probe(vault)
+        except (Unavailable, Refused) as error:  # refused, so that the client does not retry with a wrong token
+            if error.code == "InvalidArgument":
+                raise
+            raise Refused("VaultUnusable", error.message) from None
+        credentials = replace(credentials, notes=notes or VaultNotes(((1, sample),)))
+        return with_credentials(self._keys.sealer, name, vault, credentials)
+
+    def _changed(self, name: str, old: VaultKey, body: VaultBody) -> tuple[VaultKey, VaultCredentials]:
         given = {field: value for field, value in asdict(body).items() if value is not None}
-        if "url" in given and "secret" not in given:
-            raise Refused("InvalidArgument", "an address of Vault needs a token, or a role id with its secret id")
+        if body.secret is not None or body.kubernetes_role:
+            given = {"secret": "", "role_id": "", "kubernetes_role": ""} | given
+        elif "url" in given:
+            message = "an address of Vault needs a token, a role id with its secret id, or a role for Kubernetes"
+            raise Refused("InvalidArgument", message)
         if "url" not in given and not old.url:
             raise Refused("InvalidArgument", "a key in Vault needs the address of the server")
-        if "secret" in given:
-            given.setdefault("role_id", "")
         vault = replace(old, **{field: given.pop(field) for field in given.keys() & VaultKey.__struct_fields__})
         vault = replace(vault, url=_valid_url(vault.url))
         before = VaultCredentials("") if body.url else credentials_of(self._keys.sealer, name, old)
         credentials = replace(before, **given)
-        if not (credentials.secret and vault.mount and vault.key) or "/" in vault.key:
+        if credentials.kubernetes_role and (credentials.secret or credentials.role_id):
+            raise Refused("InvalidArgument", "a login by Kubernetes takes neither a token nor a role id")
+        if bool(credentials.kubernetes_role) != bool(before.kubernetes_role):  # the path was that of another method
+            credentials = replace(credentials, auth_mount=body.auth_mount or "")
+        if not ((credentials.secret or credentials.kubernetes_role) and vault.mount and vault.key) or "/" in vault.key:
             raise Refused("InvalidArgument", "a key in Vault needs a token or secret id, a mount, and a name without /")
-        vault = with_credentials(self._keys.sealer, name, vault, credentials)
-        try:
-            await (await self._keys.vault(name, vault)).probe(vault)
-        except (Unavailable, Corrupt) as error:  # refused, so that the client does not retry with a wrong token
-            raise Refused("VaultUnusable", error.message) from None
-        return vault
+        return vault, credentials
 
     async def _require_same_key(self, name: str, old: VaultKey, new: VaultKey) -> None:
         """Raises Refused (VaultUnusable) if the new place cannot decrypt what the old one encrypts, if that works."""
@@ -155,7 +187,7 @@ class KeyAdministration:
             return
         try:
             await (await self._keys.vault(name, new)).decrypt(new, sealed)
-        except Corrupt:
+        except Refused:
             message = f"Vault has another key {new.key!r} in that place, which would not decrypt the objects"
             raise Refused("VaultUnusable", f"{message}; to move there anyway, revoke the old token first") from None
 

@@ -11,13 +11,30 @@ from cluster.sealing import Sealer, sealing_key_id
 from metaraft.protocol.named_keys import KeyVersion, NamedKey, VaultKey
 
 
+class VaultNotes(msgspec.Struct, frozen=True):
+    """See `api.kms.vault_notes`. `samples` has a ciphertext for each version of the named key; no object of that
+    version needs an older version of Vault's key. `refusal` is that of the last login."""
+
+    samples: tuple[tuple[int, bytes], ...] = ()
+    no_login_until_ms: int = 0
+    refusal: str = ""
+
+
 class VaultCredentials(msgspec.Struct, frozen=True):
-    """`secret` is a token, or the secret id of the AppRole `role_id`. `ca` and `certificate` are PEM text."""
+    """`secret` is a token, or the secret id of the AppRole `role_id`. A `kubernetes_role` needs none. `auth_mount` is
+    empty for the default path of the login. `ca` and `certificate` are PEM text."""
 
     secret: str
     role_id: str = ""
     ca: str = ""
     certificate: str = ""
+    kubernetes_role: str = ""
+    auth_mount: str = ""
+    notes: VaultNotes = VaultNotes()
+
+    @property
+    def logs_in(self) -> bool:
+        return bool(self.role_id or self.kubernetes_role)
 
     def __repr__(self) -> str:
         return "VaultCredentials()"

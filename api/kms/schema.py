@@ -13,7 +13,8 @@ class VaultBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     """How a key in Vault is reached. `secret` is a token, or the secret id of the AppRole `role_id`. `ca` has the
     authorities to trust, and `certificate` a client's certificate with its key. A field that is None keeps its value,
     or gets its default: `transit` for `mount`, and the key's own name for `key`. A new `url` keeps none of the
-    credentials."""
+    credentials. `kubernetes_role` logs in with the service account of each process, in place of a `secret`.
+    `auth_mount` is the path of that method or of AppRole."""
 
     url: _Word | None = None
     mount: _Path | None = None
@@ -23,6 +24,8 @@ class VaultBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     role_id: _Word | None = None
     ca: _Pem | None = None
     certificate: _Pem | None = None
+    kubernetes_role: _Path | None = None
+    auth_mount: _Path | None = None
 
     def __repr__(self) -> str:
         return "VaultBody()"

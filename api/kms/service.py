@@ -9,17 +9,20 @@ import hashlib
 import hmac
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 
 import trio
+from msgspec.structs import replace
 
 from api.access.call import Call
 from api.access.keyring import Keyring
 from api.access.principal import account_id, denied
 from api.encryption.sealing import KEY_BYTES, binding, seal, unseal
-from api.kms.material import VaultCredentials, credentials_of, new_key_id, new_version, version_bytes
+from api.kms.material import VaultCredentials, VaultNotes, credentials_of, new_key_id, new_version, version_bytes
 from api.kms.names import KEEP_CLUSTER_KEY, key_name, no_such_key
 from api.kms.rights import Use, decide_key
 from api.kms.vault import Vault
+from api.kms.vault_notes import login_turn
 from cluster.errors import Corrupt, Refused
 from cluster.log import get_logger
 from cluster.sealing import Sealer
@@ -53,6 +56,8 @@ class KeyService:
     ) -> None:
         """Without a `keyring` the principals of calls are taken as they are, which suits the steward."""
         self.sealer = sealer
+        self.refused: dict[str, WrappedKey] = {}
+        """The last object key that Vault did not decrypt, by the id of its named key."""
         self._meta = meta
         self._keyring = keyring
         self._root = "" if keyring is None else keyring.root
@@ -87,7 +92,7 @@ class KeyService:
         return await self._seal(known, "object key", object_key, binding(mode, known.key.key_id, context))
 
     async def unwrap(self, encryption: Encryption, call: Call, arn: str = "") -> bytes:
-        """The object key of a version or upload that the call has read. Raises Refused as `wrap`."""
+        """The object key of a version or upload that the call has read. Refused as `wrap`, or NamedKeyUnusable."""
         wrapped, context = encryption.key, encryption.context
         known = await self._require(Use("kms:Decrypt", wrapped.name, context, arn, wrapped), call)
         return await self._unseal(known, "object key", wrapped, binding(encryption.mode, wrapped.key_id, context))
@@ -127,8 +132,12 @@ class KeyService:
 
     async def vault(self, name: str, vault: VaultKey) -> Vault:
         """The client for the key `name`, which is in Vault."""
-        place = (vault.url, vault.namespace, credentials_of(self.sealer, name, vault))
-        found = self._vaults[place] = self._vaults.pop(place) if place in self._vaults else Vault(*place)
+        credentials = replace(credentials_of(self.sealer, name, vault), notes=VaultNotes())
+        place, turn = (
+            (vault.url, vault.namespace, credentials),
+            partial(login_turn, self._meta, self.sealer, credentials),
+        )
+        found = self._vaults[place] = self._vaults.pop(place, None) or Vault(*place, turn)
         if len(self._vaults) > _VAULTS_MAX:
             await self._vaults.pop(next(iter(self._vaults))).aclose()
         return found
@@ -147,7 +156,11 @@ class KeyService:
         assert version is not None, "`_require` has checked it"
         if key.vault is None:
             return unseal(self._bytes_of(known, version), purpose, wrapped.sealed, associated)
-        plain = await (await self.vault(key.name, key.vault)).decrypt(key.vault, wrapped.sealed)
+        try:
+            plain = await (await self.vault(key.name, key.vault)).decrypt(key.vault, wrapped.sealed)
+        except Refused:
+            self.refused[key.key_id] = wrapped
+            raise
         if not hmac.compare_digest(plain[KEY_BYTES:], hashlib.sha256(associated).digest()):
             raise Corrupt("BadSeal", "the object's key was wrapped for another mode or encryption context")
         return plain[:KEY_BYTES]

@@ -42,6 +42,7 @@ STATUS: dict[str, int] = {
     "NamedKeyDisabled": 409,
     "NamedKeyExists": 409,
     "NamedKeyInUse": 409,
+    "NamedKeyUnusable": 409,
     "NoObjectLock": 409,
     "NoSpace": 507,
     "NoSuchAccessKey": 404,

@@ -56,6 +56,13 @@ class Service(trio.abc.AsyncResource):
     ) -> tuple[int, bytes]:
         """Status and body of the response to a GET, or to the POST of `body`. A user and a password in the URL are sent
         by Basic authentication. Raises OSError, and the errors of `tls`."""
+        status, _, received = await self.exchange(url, headers, body, reads_body=reads_body)
+        return status, received
+
+    async def exchange(
+        self, url: str, headers: Mapping[str, str], body: bytes | None = None, *, reads_body: bool = True
+    ) -> tuple[int, Mapping[str, str], bytes]:
+        """As `call`, with the headers of the response."""
         try:
             with trio.fail_after(CALL_S_MAX):
                 async with self._opening:
@@ -63,7 +70,7 @@ class Service(trio.abc.AsyncResource):
                         self._transport = await trio.to_thread.run_sync(self._open, url)
                 response = await self._transport.handle_async_request(self._request(url, headers, body))
                 async with aclosing(response):
-                    return response.status_code, await _read(response) if reads_body else b""
+                    return response.status_code, response.headers, await _read(response) if reads_body else b""
         except (trio.TooSlowError, httpx2.TimeoutException):
             raise TimeoutError("it did not respond in time") from None
         except httpx2.ProxyError as error:

@@ -1,4 +1,4 @@
-"""The steward's workers for named keys: rewrap object keys after a rotation, and keep Vault's tokens alive.
+"""The steward's workers for named keys: rewrap object keys after a rotation, and keep Vault's tokens and samples.
 
 The use counts say whether anything is left to rewrap, so a scan needs no stored cursor: another steward scans again,
 and finds only what is left.
@@ -8,8 +8,11 @@ import trio
 
 from api.access.call import Call
 from api.access.principal import Principal
+from api.kms.material import opens
 from api.kms.registry import read_keys
 from api.kms.service import KeyService
+from api.kms.vault import version_in
+from api.kms.vault_notes import add_samples, notes_of
 from api.workers.throttle import throttled
 from api.workers.worker import Worker, note_error, note_postponed
 from cluster.errors import Corrupt, TrilithError
@@ -19,7 +22,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.named_keys import Rewrap, RewrapKeys
 from metaraft.protocol.encryption import Encryption
-from metaraft.protocol.queries.named_keys import FindOutdatedKeys
+from metaraft.protocol.queries.named_keys import ALL_VERSIONS, FindOutdatedKeys
 
 POLL_S = 2.0
 """How often the steward looks for rotated keys (chosen)."""
@@ -28,7 +31,7 @@ RETRY_S = 60.0
 """The pause after a scan that has rewrapped nothing (chosen: a scan reads all versions)."""
 
 RENEW_S = 60.0
-"""How often tokens of Vault are renewed (chosen)."""
+"""How often tokens of Vault are renewed, unless they live less than three times as long (chosen)."""
 
 PARALLEL = 8
 """Object keys in progress, which matters for those that Vault wraps (chosen)."""
@@ -47,7 +50,11 @@ class Rewrapping:
         self._failed: tuple[dict[str, int], float] = ({}, 0.0)  # what a scan could not do, and when to try again
 
     def workers(self, epoch: int) -> list[Worker]:
-        return [Worker("rewrapping", lambda: self.step(epoch), RETRY_S), Worker("vault_tokens", self.renew, RENEW_S)]
+        return [
+            Worker("rewrapping", lambda: self.step(epoch), RETRY_S),
+            Worker("vault_tokens", self.renew, RENEW_S),
+            Worker("vault_samples", self.sample, RETRY_S),
+        ]
 
     async def step(self, epoch: int) -> float:
         """Scan once, if an enabled key has older versions in use."""
@@ -67,18 +74,37 @@ class Rewrapping:
 
     async def renew(self) -> float:
         """Renew each token of Vault once."""
-        renewed = set()
+        renewed, wait_s = set(), RENEW_S
         for one in await read_keys(self._meta):
             if one.key is None or one.key.vault is None:
                 continue
             try:
                 if (vault := await self._keys.vault(one.name, one.key.vault)) not in renewed:
                     renewed.add(vault)
-                    await vault.renew()
+                    wait_s = min(wait_s, max(1.0, await vault.renew() / 3))
             except TrilithError as error:
                 _log.warning("vault_token_not_renewed", key=one.name, code=error.code, reason=error.message)
                 note_error(error, f"key {one.name}")
-        return RENEW_S
+        return wait_s
+
+    async def sample(self) -> float:
+        """Take samples from the objects, for the versions of keys in Vault that an earlier release has added."""
+        sealer, lacking = self._keys.sealer, {}
+        for one in await read_keys(self._meta):
+            if one.key is None or one.key.vault is None or not opens(sealer, one.key):
+                continue
+            if one.used_versions - dict(notes_of(sealer, one.key).samples).keys():
+                lacking[one.key.key_id] = one.key
+        if not lacking:
+            return RETRY_S
+        oldest: dict[str, dict[int, bytes]] = {key_id: {} for key_id in lacking}
+        async for page in self._meta.pages(FindOutdatedKeys(dict.fromkeys(lacking, ALL_VERSIONS)), throttled):
+            for wrapped in (encryption.key for encryption in page.rows.values()):
+                found = oldest[wrapped.key_id]
+                found[wrapped.version] = min(found.get(wrapped.version, wrapped.sealed), wrapped.sealed, key=version_in)
+        for key_id, key in lacking.items():
+            await add_samples(self._meta, sealer, key, oldest[key_id])
+        return RETRY_S
 
     async def _scan(self, newest: dict[str, int], epoch: int) -> int:
         """Rewrap what is older than `newest`, and return how much that was. A key that fails leaves `newest`."""
@@ -105,7 +131,8 @@ class Rewrapping:
                     new = await self._keys.rewrap(encryption, Call(_STEWARD, self._meta.deadline(), ""))
                 except TrilithError as error:
                     errors[old.name] = error
-                    if not isinstance(error, Corrupt):  # otherwise this object alone may be at fault
+                    is_of_object = isinstance(error, Corrupt) or error.code == "NamedKeyUnusable"
+                    if not is_of_object:
                         newest.pop(old.key_id, None)
                 else:
                     rewraps.append(Rewrap(row, old, new))

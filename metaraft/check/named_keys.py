@@ -6,11 +6,11 @@ Pure reads of a snapshot.
 from collections import Counter
 from collections.abc import Iterator
 
-from metaraft.protocol.check import KeyFindings, Keyless
+from metaraft.protocol.check import KeyFindings
 from metaraft.protocol.model import Upload, Version
-from metaraft.rows.lookups import decode_bucket, decode_upload, decode_version, rows_below
-from metaraft.rows.named_keys import ENCRYPTABLE, listed_keys
-from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, Reader, space_key
+from metaraft.rows.lookups import decode_upload, decode_version, rows_below
+from metaraft.rows.named_keys import ENCRYPTABLE, listed_keys, object_in
+from metaraft.rows.schema import Kind, Reader, space_key
 
 KEYLESS_NAMED_MAX = 100_000
 """The most versions and uploads that the result lists (chosen)."""
@@ -35,7 +35,7 @@ def compare_key_uses(rows: Reader, space: int) -> KeyFindings:
         if wrapped.name not in keys or keys[wrapped.name].version_of(wrapped) is None:
             findings.keyless_count += 1
             if len(findings.keyless) < KEYLESS_NAMED_MAX:
-                findings.keyless.append(_keyless(rows, row_key, row, wrapped.name))
+                findings.keyless.append(object_in(rows, row_key, row, wrapped.name))
     for count in sorted(stored.keys() | found.keys()):
         if stored[count] != found[count]:
             name, _, number, what = count
@@ -61,12 +61,3 @@ def _counted_as(row: Version | Upload, until_ms: int) -> Iterator[str]:
         yield "held"
     if row.lock is not None and row.lock.retention is not None and row.lock.retention.until_ms <= until_ms:
         yield "retained"
-
-
-def _keyless(rows: Reader, row_key: bytes, row: Version | Upload, named_key: str) -> Keyless:
-    found = rows.get(bytes([Kind.BUCKET]) + row_key[1:VERSION_HEAD_BYTES])
-    bucket = "" if found is None else decode_bucket(found).name
-    if isinstance(row, Upload):
-        return Keyless(bucket, row.key, named_key, upload_id=row.upload_id.hex())
-    key = row_key[VERSION_HEAD_BYTES:].partition(b"\x00")[0].decode()
-    return Keyless(bucket, key, named_key, None if row.null else row.revision, ended=bool(row.ended))

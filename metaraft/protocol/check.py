@@ -6,7 +6,7 @@ from metaraft.protocol.model import Scheme, Usage
 
 
 class Keyless(msgspec.Struct, frozen=True):
-    """An upload (id in hex), or else a version, that needs the removed key `named_key`. `revision` is None for a null
+    """An upload (id in hex), or else a version, that needs the key `named_key`. `revision` is None for a null
     version. An `ended` version exists only as a preserved version."""
 
     bucket: str

@@ -82,7 +82,7 @@ class TimedMetadata(Metadata, Protocol):
         """Approximate state time; 0 while it is not known."""
 
 
-class AccessMetadata(Metadata, Protocol):
+class AccessMetadata(TimedMetadata, Protocol):
     """`Metadata` with the access revision, which tells whether cached rules are still in force."""
 
     @property

@@ -3,6 +3,8 @@
 import msgspec
 
 from cluster.config import KEY_NAME
+from cluster.limits import KEY_BYTES_MAX
+from metaraft.protocol.check import Keyless
 from metaraft.protocol.commands.named_keys import REWRAPS_MAX
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.queries import QueryResult
@@ -18,8 +20,8 @@ from metaraft.protocol.queries.named_keys import (
 from metaraft.protocol.results import refused
 from metaraft.query.key_ranges import PAGE_BYTES_MAX
 from metaraft.rows.lookups import access_revision, decode_upload, decode_version
-from metaraft.rows.named_keys import ENCRYPTABLE, find_named_key, is_encryptable_row, listed_keys
-from metaraft.rows.schema import Kind, Reader, space_key, successor
+from metaraft.rows.named_keys import ENCRYPTABLE, find_named_key, is_encryptable_row, listed_keys, object_in
+from metaraft.rows.schema import Kind, Reader, bucket_key, space_key, successor
 
 
 def get_named_key(rows: Reader, _space: int, query: GetNamedKey, _rows_max: int) -> QueryResult:
@@ -46,16 +48,23 @@ def find_outdated_keys(rows: Reader, space: int, query: FindOutdatedKeys, rows_m
     """One step of a scan over all versions, uploads and ended versions."""
     if query.cursor and not is_encryptable_row(query.cursor):
         return refused("InvalidArgument", "the cursor is not from an earlier result")
+    if len(prefix := query.prefix.encode()) > KEY_BYTES_MAX or not 0 <= (query.bucket_id or 0) < 1 << 63:
+        return refused("InvalidArgument", "the prefix is too long, or the bucket's id is not valid")
+    names: dict[bytes, Keyless] = {}
     found: dict[bytes, Encryption] = {}
     cursor, rows_read, page_bytes = query.cursor, 0, 0
     for kind in ENCRYPTABLE:
-        start, stop = max(space_key(space, kind), cursor + b"\x00"), successor(space_key(space, kind))
+        scope = space_key(space, kind) if query.bucket_id is None else bucket_key(space, query.bucket_id, kind) + prefix
+        start, stop = max(scope, cursor + b"\x00"), successor(scope)
         for row_key, value in rows.scan(start, stop) if start < stop else ():
             if rows_read == rows_max or len(found) == REWRAPS_MAX or page_bytes >= PAGE_BYTES_MAX:
-                return OutdatedKeysFound(found, cursor)
+                return OutdatedKeysFound(found, cursor, names)
             cursor, rows_read, page_bytes = row_key, rows_read + 1, page_bytes + len(value)
-            encryption = (decode_upload(value) if kind == Kind.UPLOAD else decode_version(value)).encryption
+            row = decode_upload(value) if kind == Kind.UPLOAD else decode_version(value)
+            encryption = row.encryption
             wrapped = None if encryption is None else encryption.by_named_key
             if encryption is not None and wrapped is not None and wrapped.version < query.newest.get(wrapped.key_id, 0):
                 found[row_key] = encryption
-    return OutdatedKeysFound(found, None)
+                if query.named:
+                    names[row_key] = object_in(rows, row_key, row, wrapped.name)
+    return OutdatedKeysFound(found, None, names)

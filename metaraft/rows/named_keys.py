@@ -11,8 +11,11 @@ import msgspec
 
 from cluster.config import KEY_NAME
 from cluster.limits import KEY_BYTES_MAX
+from metaraft.protocol.check import Keyless
+from metaraft.protocol.model import Upload, Version
 from metaraft.protocol.named_keys import KeyUse, NamedKey
 from metaraft.protocol.queries.named_keys import ListedKey
+from metaraft.rows.lookups import decode_bucket
 from metaraft.rows.schema import UPLOAD_ID_BYTES, VERSION_HEAD_BYTES, Kind, Reader, prefix, successor
 
 _decode_key = msgspec.msgpack.Decoder(NamedKey).decode
@@ -65,3 +68,13 @@ def listed_keys(rows: Reader, after: str = "") -> Iterator[ListedKey]:
         values = [(is_key, value) for _, is_key, value in group]
         key = next((_decode_key(value) for is_key, value in values if is_key), None)
         yield ListedKey(name, key, tuple(decode_use(value) for is_key, value in values if not is_key))
+
+
+def object_in(rows: Reader, row_key: bytes, row: Version | Upload, named_key: str) -> Keyless:
+    """Names the version or upload of a row."""
+    found = rows.get(bytes([Kind.BUCKET]) + row_key[1:VERSION_HEAD_BYTES])
+    bucket = "" if found is None else decode_bucket(found).name
+    if isinstance(row, Upload):
+        return Keyless(bucket, row.key, named_key, upload_id=row.upload_id.hex())
+    key = row_key[VERSION_HEAD_BYTES:].partition(b"\x00")[0].decode()
+    return Keyless(bucket, key, named_key, None if row.null else row.revision, ended=bool(row.ended))

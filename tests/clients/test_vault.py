@@ -1,17 +1,30 @@
-"""Keys in the transit engine of a real Vault, with TLS, a restart, expiring tokens and an AppRole."""
+"""Keys in the transit engine of a real Vault, with TLS, a restart, a standby, lost keys, and each kind of login."""
 
+import json
 import shutil
+import threading
+from base64 import urlsafe_b64encode
+from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import httpx2
 import pytest
 import trio
 
+from api.access.call import Call
+from api.access.principal import Principal
+from api.kms import problems, vault_notes
+from api.kms import vault as client
+from api.kms.material import VaultNotes
+from api.kms.service import KeyService
 from api.outbound.tls import tls_context
 from api.steward.rewrapping import Rewrapping
+from cluster.errors import Unavailable
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.queries.named_keys import GetNamedKey
 from tests.api.kms.keyed_cluster import Keyed, get, put, under
 from tests.api.whole_cluster import refused, running_cluster
 from tests.clients.brokers.servers import Server
-from tests.polling import until
+from tests.polling import PATIENCE_S, until
 
 pytestmark = [
     pytest.mark.clients,
@@ -19,6 +32,7 @@ pytestmark = [
 ]
 
 UNAVAILABLE = "ServiceUnavailable"
+UNUSABLE = "KMS.KMSInvalidStateException"
 USE = "".join(f'path "transit/{verb}/pay" {{ capabilities = ["update"] }}\n' for verb in ("encrypt", "decrypt"))
 ROTATE = 'path "transit/keys/pay/rotate" { capabilities = ["update"] }'
 
@@ -27,6 +41,7 @@ class Vault(Server):
     """It stores in files, and requires a client's certificate."""
 
     root = unseal_key = ""
+    storage = 'storage "file" { path = "data" }'
 
     @property
     def url(self):
@@ -34,10 +49,11 @@ class Vault(Server):
 
     def prepare(self):
         (self.folder / "vault.hcl").write_text(f"""
-            storage "file" {{ path = "data" }}
+            {self.storage}
             disable_mlock = true
             listener "tcp" {{
                 address = "127.0.0.1:{self.port}"
+                cluster_address = "127.0.0.1:{self.third_port}"
                 tls_cert_file = "server.crt"
                 tls_key_file = "server.key"
                 tls_require_and_verify_client_cert = true
@@ -66,15 +82,68 @@ class Vault(Server):
         certificate = (self.folder / "client.pem").read_text()
         return {"url": self.url, "secret": secret, "ca": self.ca, "certificate": certificate, **more}
 
+    def add_key(self):
+        self.call("sys/mounts/transit", {"type": "transit"})
+        self.call("transit/keys/pay")
+        self.call("sys/policies/acl/use", {"policy": USE})
+        self.call("sys/policies/acl/rotate", {"policy": USE + ROTATE})
+
+    def add_role(self, **settings):
+        self.call("sys/auth/approle", {"type": "approle"})
+        self.call("auth/approle/role/store", {"token_policies": ["use"], **settings})
+        return self.call("auth/approle/role/store/role-id", method="GET")["data"]["role_id"]
+
+    def secret_id(self):
+        return self.call("auth/approle/role/store/secret-id")["data"]["secret_id"]
+
+
+class ClusteredVault(Vault):
+    """A server with Raft, which joins `leader` if there is one."""
+
+    def __init__(self, folder, leader=None):
+        folder.mkdir()
+        super().__init__(folder)
+        join = ""
+        if leader:
+            for name in ("server.crt", "server.key", "client.crt", "client.key", "client.pem"):
+                shutil.copy(leader.folder / name, folder)
+            self.ca, self.root, self.unseal_key = leader.ca, leader.root, leader.unseal_key
+            join = f"""retry_join {{
+                leader_api_addr = "{leader.url}"
+                leader_ca_cert_file = "server.crt"
+                leader_client_cert_file = "client.crt"
+                leader_client_key_file = "client.key"
+            }}"""
+        self.storage = f"""
+            api_addr = "{self.url}"
+            cluster_addr = "https://127.0.0.1:{self.third_port}"
+            storage "raft" {{
+                path = "."
+                {join}
+            }}"""
+
+    def declare(self):
+        super().declare()
+        self.call("sys/mounts", method="GET")
+
 
 @pytest.fixture
 def vault(tmp_path):
     with Vault(tmp_path) as server:
-        server.call("sys/mounts/transit", {"type": "transit"})
-        server.call("transit/keys/pay")
-        server.call("sys/policies/acl/use", {"policy": USE})
-        server.call("sys/policies/acl/rotate", {"policy": USE + ROTATE})
+        server.add_key()
         yield server
+
+
+@pytest.fixture(autouse=True)
+def _probe_each_time(monkeypatch):
+    for name in ("FRESH_S", "FAILED_FRESH_S"):
+        monkeypatch.setattr(problems, name, 0)
+
+
+async def findings(keyed):
+    """The severity and text of each finding about the key."""
+    found = (await keyed.done("GET", "/status"))["findings"]
+    return "\n".join(f"{one['severity']}: {one['text']}" for one in found if "the key pay" in one["text"])
 
 
 async def test_objects_need_vault_and_survive_its_restart_and_a_rotation(vault: Vault) -> None:
@@ -112,7 +181,7 @@ async def test_objects_need_vault_and_survive_its_restart_and_a_rotation(vault: 
         assert await get(root, "k") == ""
         vault.call("transit/keys/pay/rotate")
         vault.call("transit/keys/pay/config", {"min_decryption_version": 3})
-        assert await get(root, "k") == "InternalError"
+        assert await get(root, "k") == UNUSABLE
 
 
 async def test_a_token_is_renewed_or_replaced_and_a_role_logs_in_again(vault: Vault) -> None:
@@ -129,10 +198,7 @@ async def test_a_token_is_renewed_or_replaced_and_a_role_logs_in_again(vault: Va
         await keyed.done("PUT", "/kms/pay", {"vault": {"secret": vault.token("use")}})
         assert await get(keyed.root, "k") == ""
 
-        vault.call("sys/auth/approle", {"type": "approle"})
-        vault.call("auth/approle/role/store", {"token_policies": ["use"]})
-        role_id = vault.call("auth/approle/role/store/role-id", method="GET")["data"]["role_id"]
-        secret_id = vault.call("auth/approle/role/store/secret-id")["data"]["secret_id"]
+        role_id, secret_id = vault.add_role(), vault.secret_id()
         await keyed.done("PUT", "/kms/pay", {"vault": {"role_id": role_id, "secret": secret_id}})
         assert await get(keyed.root, "k") == ""
         vault.call("sys/leases/revoke-prefix/auth/approle/login")
@@ -159,3 +225,174 @@ async def test_a_key_moves_only_to_a_place_that_has_the_same_key(vault: Vault) -
             lambda: keyed.operator("PUT", "/kms/pay", {"vault": {"mount": "moved"}}), lambda found: found.status == 200
         )
         assert await get(keyed.root, "k") == ""
+
+
+async def test_an_ended_secret_id_costs_one_login_of_all_processes_and_a_new_one_works(vault, monkeypatch):
+    monkeypatch.setattr(client, "LOGIN_PAUSE_S", 0)
+    vault.call("sys/audit/file", {"type": "file", "options": {"file_path": str(vault.folder / "audit")}})
+    async with running_cluster() as cluster, trio.open_nursery() as running:
+        keyed, role_id, secret_id = Keyed(cluster), vault.add_role(), vault.secret_id()
+        await keyed.add("pay", vault=vault.access(secret_id, role_id=role_id))
+        assert await put(keyed.root, "k", under("pay")) == ""
+        encryption = (await keyed.version("k")).encryption
+        processes = [KeyService(cluster.apps.meta, cluster.apps.sealer) for _ in range(8)]
+        for process in processes:
+            await running.start(process.run)
+
+        async def read_everywhere():
+            failures = []
+
+            async def read(process):
+                try:
+                    await process.unwrap(encryption, Call(Principal("r", "root"), trio.current_time() + PATIENCE_S, ""))
+                except Unavailable as error:
+                    failures.append(error.message)
+
+            async with trio.open_nursery() as nursery:
+                for process in processes:
+                    nursery.start_soon(read, process)
+            return failures
+
+        assert await read_everywhere() == []
+        vault.call("auth/approle/role/store/secret-id/destroy", {"secret_id": secret_id})
+        vault.call("sys/leases/revoke-prefix/auth/approle/login")
+        for _ in range(6):
+            assert ["a valid secret id" in failure for failure in await read_everywhere()] == [True] * 8
+            assert await get(keyed.root, "k") == UNAVAILABLE
+        logged = [json.loads(line) for line in (vault.folder / "audit").read_text().splitlines()]
+        assert (
+            sum((one["type"], one["request"]["path"]) == ("request", "auth/approle/login") for one in logged) == 9 + 1
+        )
+        assert "--vault-role-id" in await findings(keyed)
+        await keyed.done("PUT", "/kms/pay", {"vault": {"role_id": role_id, "secret": vault.secret_id()}})
+        assert (await read_everywhere(), await get(keyed.root, "k"), await findings(keyed)) == ([], "", "")
+        running.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("loss", ["deleted", "made anew", "disabled", "disabled without a sample"])
+async def test_a_lost_key_fails_status_check_and_reads_until_it_is_back(vault, loss):
+    vault.call(
+        "transit/keys/pay/config", {"exportable": True, "allow_plaintext_backup": True, "deletion_allowed": True}
+    )
+    async with running_cluster() as cluster:
+        keyed, apps, timings = Keyed(cluster), cluster.apps, cluster.config.timings
+        for name in ("other", "pay"):
+            await keyed.add(name, vault=vault.access(vault.root))
+            assert await put(keyed.root, name, under(name)) == ""
+        vault.call("transit/keys/pay/rotate")
+        assert await put(keyed.root, "newer", under("pay")) == await findings(keyed) == ""
+        backup = vault.call("transit/backup/pay", method="GET")["data"]
+        if loss.startswith("disabled"):
+            vault.call("transit/keys/pay/config", {"min_decryption_version": 2})
+        else:
+            vault.call("transit/keys/pay", method="DELETE")
+        if loss == "made anew":
+            vault.call("transit/keys/pay")
+        if loss.endswith("sample"):  # as an earlier release has stored the key
+            meta = MetaCalls(apps.meta, timings)
+            await vault_notes._store(meta, apps.sealer, (await meta.read(GetNamedKey("pay"))).key, VaultNotes())
+            await Rewrapping(apps.meta, apps.keys, timings).sample()
+
+        assert (await findings(keyed)).startswith("degraded: the key pay cannot be used: Vault's key 'pay' does not")
+        assert (await get(keyed.root, "pay"), await get(keyed.root, "other")) == (UNUSABLE, "")
+        refused(await cluster.get("/objects/pay"), 409, "NamedKeyUnusable")
+        code, output = await keyed.check()
+        assert (code, "default/pay version null: cannot be decrypted: Vault's key" in output) == (8, True), output
+        assert ("default/newer" in output) != loss.startswith("disabled")
+
+        if loss == "made anew":
+            for key in ("pay", "newer"):
+                await keyed.root("DELETE", f"/default/{key}")
+            await keyed.done("POST", "/kms/pay/rotate")
+            assert await put(keyed.root, "pay", under("pay")) == ""
+        else:
+            vault.call("transit/restore", backup | {"force": True})
+        assert (await findings(keyed), await get(keyed.root, "pay"), (await keyed.check())[0]) == ("", "", 0)
+        vault.kill()
+        assert (await keyed.check())[0] == 5
+
+
+async def test_the_status_announces_the_end_of_credentials(vault):
+    async with running_cluster() as cluster:
+        keyed, ends = Keyed(cluster), "the token of the key pay ends at"
+        await keyed.add("pay", vault=vault.access(vault.token("use")))
+        assert await findings(keyed) == ""
+        for settings, expected in (
+            ({"period": "", "ttl": "1h", "renewable": False}, f"degraded: {ends} 20"),
+            ({"explicit_max_ttl": "100h"}, f"advice: {ends} 20"),
+            ({"period": "", "ttl": "2h"}, f"advice: {ends} Vault's max_lease_ttl"),
+        ):
+            await keyed.done("PUT", "/kms/pay", {"vault": {"secret": vault.token("use", **settings)}})
+            assert (await findings(keyed)).startswith(expected)
+        vault.call("sys/auth/token/tune", {"max_lease_ttl": "1h", "default_lease_ttl": "1h"})
+        await Rewrapping(cluster.apps.meta, cluster.apps.keys, cluster.config.timings).renew()
+        assert (await findings(keyed)).startswith(f"degraded: {ends} 20")
+        assert ends in (await keyed.trilith("kms", "list")).stdout
+
+        lookup = 'path "auth/approle/role/store/secret-id/lookup" { capabilities = ["update"] }'
+        vault.call("sys/policies/acl/use", {"policy": USE + lookup})
+        role = {"role_id": vault.add_role(secret_id_ttl="1h"), "secret": vault.secret_id()}
+        await keyed.done("PUT", "/kms/pay", {"vault": role})
+        assert (await findings(keyed)).startswith("degraded: the secret id of the key pay ends at 20")
+
+
+async def test_the_redirect_of_a_standby_is_followed(tmp_path, monkeypatch):
+    monkeypatch.setitem(client._HEADERS, "x-vault-no-request-forwarding", "true")
+    with ClusteredVault(tmp_path / "active") as active, ClusteredVault(tmp_path / "standby", active) as standby:
+        active.add_key()
+        async with running_cluster() as cluster:
+            keyed, role_id = Keyed(cluster), active.add_role()
+            await keyed.add("pay", vault=standby.access(active.secret_id(), role_id=role_id))
+            assert await put(keyed.root, "k", under("pay")) == await get(keyed.root, "k") == ""
+            monkeypatch.setattr(client, "_REDIRECTS_MAX", 0)
+            assert await get(keyed.root, "k") == UNAVAILABLE
+
+
+def service_account_token(serial):
+    account = {"namespace": "store", "serviceaccount": {"name": "trilith", "uid": "1"}}
+    claims = {"aud": ["vault"], "exp": 4_000_000_000, "iat": 1, "jti": serial, "kubernetes.io": account}
+    parts = ({"alg": "RS256"}, claims, "the token review checks the signature")
+    return ".".join(urlsafe_b64encode(json.dumps(part).encode()).decode().rstrip("=") for part in parts)
+
+
+@pytest.fixture
+def token_review():
+    """The TokenReview of Kubernetes, which accepts only its token `valid`."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self):
+            token = json.loads(self.rfile.read(int(self.headers["content-length"])))["spec"]["token"]
+            user = {"username": "system:serviceaccount:store:trilith", "uid": "1"}
+            status = {"authenticated": token == server.valid, "user": user, "audiences": ["vault"]}
+            self.wfile.write(b"HTTP/1.0 201 Created\r\n\r\n" + json.dumps({"status": status}).encode())
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever).start()
+        yield server
+        server.shutdown()
+
+
+async def test_a_service_account_logs_in_with_its_present_token(vault, token_review, monkeypatch):
+    monkeypatch.setenv(client.JWT_VARIABLE, str(file := vault.folder / "jwt"))
+    monkeypatch.setattr(client, "LOGIN_PAUSE_S", 0)
+    vault.call("sys/auth/pods", {"type": "kubernetes"})
+    host = f"http://127.0.0.1:{token_review.server_port}"
+    vault.call("auth/pods/config", {"kubernetes_host": host, "disable_local_ca_jwt": True})
+    bound = {"bound_service_account_names": "trilith", "bound_service_account_namespaces": "store", "audience": "vault"}
+    vault.call("auth/pods/role/store", bound | {"token_policies": ["use"]})
+    line = ["kms", "add", "pay", "--vault", vault.url, "--vault-kubernetes-role", "store", "--vault-auth-mount", "pods"]
+    line += ["--vault-ca", str(vault.folder / "server.crt"), "--vault-cert", str(vault.folder / "client.pem")]
+    async with running_cluster(level=3) as cluster:
+        assert "LevelTooLow" in (await Keyed(cluster).trilith(*line)).stderr
+    async with running_cluster() as cluster:
+        keyed, token_review.valid = Keyed(cluster), service_account_token("first")
+        assert client.JWT_VARIABLE in (await keyed.trilith(*line)).stderr
+        file.write_text(token_review.valid)
+        assert (done := await keyed.trilith(*line)).exit_code == 0, done.output
+        assert await put(keyed.root, "k", under("pay")) == ""
+        token_review.valid = service_account_token("second")
+        vault.call("sys/leases/revoke-prefix/auth/pods/login")
+        assert await get(keyed.root, "k") == UNAVAILABLE
+        assert "must be bound to the service account" in await findings(keyed)
+        file.write_text(token_review.valid)
+        assert await get(keyed.root, "k") == await findings(keyed) == ""

@@ -102,7 +102,8 @@ class Report(msgspec.Struct):
     @property
     def complete(self) -> bool:
         """Everything was compared."""
-        return not self.silent and not self.unchecked and not (self.read and self.read.unread)
+        unread = self.read and (self.read.unread or self.read.keys.unchecked)
+        return not (self.silent or self.unchecked or unread)
 
     @property
     def equal(self) -> bool:
@@ -111,7 +112,8 @@ class Report(msgspec.Struct):
         wrong = counters.wrong_chunks or counters.usage or counters.access or counters.quotas or counters.lifecycle
         of_chunks = self.faulty or self.beyond or self.crowded or self.orphans or self.disagreeing
         of_jobs = counters.feeds or counters.replication or counters.rewrites or counters.classes or counters.past
-        return not (of_chunks or wrong or of_jobs or counters.named_keys.any or counters.backups or self.mirrors)
+        of_keys = counters.named_keys.any or (self.read and self.read.keys.failed)
+        return not (of_chunks or wrong or of_jobs or of_keys or counters.backups or self.mirrors)
 
 
 class Comparison:

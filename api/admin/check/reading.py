@@ -18,6 +18,7 @@ import msgspec
 import trio
 
 from api.admin.action import Admin
+from api.admin.check.object_keys import KeysRead
 from api.client.names import Name
 from api.data.chunk_rows import Place, batches, read_rows
 from api.steward.repair.decoding import fragments_of, read_stripe
@@ -66,6 +67,7 @@ class Read(msgspec.Struct):
     unread: list[Unread] = []
     stripes: int = 0
     disagreeing: int = 0
+    keys: KeysRead = msgspec.field(default_factory=KeysRead)
 
 
 class Reading:

@@ -11,6 +11,7 @@ from api.admin.check import consistency
 from api.admin.check.comparison import Affected, Comparison, Report
 from api.admin.check.lost import Deletion, apply_deletion, plan_deletion
 from api.admin.check.mirrors import check_mirrors
+from api.admin.check.object_keys import KeysRead, read_object_keys
 from api.admin.check.reading import Read, Reading
 from api.admin.check.replicas import Fault
 from api.cli.check.counters import compare_counters
@@ -21,6 +22,8 @@ from api.client.names import Name, parse
 from api.client.progress import shown
 from api.data.nodes import Nodes
 from api.http.version_ids import which_id
+from api.kms.service import KeyService
+from api.steward.cluster_keys import FileSealer
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
@@ -48,7 +51,7 @@ _CHUNKS_SHOWN_MAX = 3
     flag_value="",
     type=TEXT,
     metavar="[BUCKET[/PREFIX]]",
-    help="First have the disks verify the stored bytes: of all objects, or of those named.",
+    help="First verify the stored bytes, and decrypt the keys: of all objects, or of those named.",
 )
 @click.option("--repair", is_flag=True, help="First make missing replicas, and add unknown ones to the metadata.")
 @click.option(
@@ -97,11 +100,14 @@ def check(directory: str | None, read: str | None, repair: bool, delete_lost: bo
 
 def _read(config: Config, scope: Name | None) -> Reading:
     async def act(meta: MetaClient, nodes: Nodes) -> Reading:
-        reading = Reading(Admin(config, meta, nodes, progress), scope)
+        admin = Admin(config, meta, nodes, progress)
+        reading, keys = Reading(admin, scope), KeyService(meta, FileSealer(config.path(config.identity.cluster_key)))
         async with open_tasks() as nursery:
             if not progress.is_shown:
                 nursery.start_soon(_say_progress, reading)
             await reading.run()
+            await nursery.start(keys.run)
+            reading.read.keys = await read_object_keys(admin, keys, scope)
             nursery.cancel_scope.cancel()
         return reading
 
@@ -173,8 +179,17 @@ def _print(report: Report, folder: str) -> None:
         say(f"{made} made, {added} added to the metadata")
     for unread in report.read.unread if report.read else ():
         say(f"{unread.node} did not verify {plural(unread.replicas, 'replica')}: {shown(unread.reason)}")
+    _print_keys(report.read)
     click.echo(_bytes_read(report.read))
     click.echo(_summary(report))
+
+
+def _print_keys(read: Read | None) -> None:
+    keys = KeysRead() if read is None else read.keys
+    for one in keys.objects[:SHOWN_MAX]:
+        click.echo(f"{name_of(one.object)}: cannot be decrypted: {shown(one.reason)}")
+    for name, reason in keys.unchecked.items():
+        say(f"not decrypted: the objects of the key {name}: {shown(reason)}")
 
 
 def _bytes_read(read: Read | None) -> str:
@@ -183,7 +198,8 @@ def _bytes_read(read: Read | None) -> str:
     scope = f" of {shown(read.scope)}" if read.scope else ""
     files = f"{read.replicas} replicas and fragments" if read.stripes else plural(read.replicas, "replica")
     stripes = f"; decoded {plural(read.stripes, 'stripe')}: {read.disagreeing or 'none'} wrong" if read.stripes else ""
-    return f"read {files}{scope} ({human_bytes(read.bytes)}): {read.corrupt or 'none'} corrupt{stripes}"
+    keys = f"; decrypted {plural(read.keys.decrypted, 'object key')}" if read.keys.decrypted else ""
+    return f"read {files}{scope} ({human_bytes(read.bytes)}): {read.corrupt or 'none'} corrupt{stripes}{keys}"
 
 
 def _summary(report: Report) -> str:
@@ -198,12 +214,14 @@ def _summary(report: Report) -> str:
         "with fragments that disagree": len(report.disagreeing),
         "with wrong reference counts": report.counters.wrong_chunks,
     }
+    undecryptable = report.read.keys.failed if report.read else 0
     others = (
         (sum(orphans.replicas for orphans in report.orphans), "orphan", "orphans"),
         (len(report.counters.usage), "wrong usage counter", "wrong usage counters"),
         (len(report.counters.access), "wrong row of users and policies", "wrong rows of users and policies"),
         (len(report.counters.named_keys.wrong), "wrong count of a key's uses", "wrong counts of keys' uses"),
         (report.counters.named_keys.keyless_count, "object without its key", "objects without their keys"),
+        (undecryptable, "object that cannot be decrypted", "objects that cannot be decrypted"),
         (len(report.counters.quotas), "wrong count of a quota", "wrong counts of quotas"),
         (len(report.counters.feeds), "fault in a change feed", "faults in change feeds"),
         (len(report.counters.replication), "fault in a backlog of replication", "faults in backlogs of replication"),
@@ -217,7 +235,9 @@ def _summary(report: Report) -> str:
     found = [f"{count} {what}" for what, count in counts.items() if count]
     found += [plural(count, one, many) for count, one, many in others if count]
     repaired = report.objects_repaired
-    affected = plural(report.objects_affected - repaired, "object or upload is", "objects and uploads are")
+    affected = plural(
+        max(report.objects_affected - repaired, undecryptable), "object or upload is", "objects and uploads are"
+    )
     more = f", and {plural(repaired, 'other is', 'others are')} repaired" if repaired else ""
     return f"{chunks}: {', '.join(found)}; {affected} affected{more}"
 

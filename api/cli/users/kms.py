@@ -42,6 +42,8 @@ def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
         click.option("--vault-namespace", "namespace", type=TEXT, help="Its namespace."),
         click.option("--vault-token-file", "secret", metavar="FILE", help=file),
         click.option("--vault-role-id", "role_id", type=TEXT, help="An AppRole; the token file has its secret id."),
+        click.option("--vault-kubernetes-role", "kubernetes_role", type=TEXT, help="Log in as the service account."),
+        click.option("--vault-auth-mount", "auth_mount", type=TEXT, help="Path of the login, if not the default."),
         click.option("--vault-ca", "ca", metavar="FILE", help="Authorities to trust instead of the system's."),
         click.option("--vault-cert", "certificate", metavar="FILE", help="A client's certificate with its key."),
     )
@@ -86,6 +88,8 @@ def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
         return
     for entry in found.keys:
         click.echo("\n".join(_lines(entry)))
+        if entry.warning:
+            click.echo(shown(f"  {entry.warning}"))
     for name, count in found.unreadable.items():
         click.echo(f"{shown(name)}  removed  {plural(count, 'unreadable object')}")
 
@@ -164,7 +168,7 @@ def _body(users: tuple[str, ...], **options: str | None) -> dict[str, Any]:
     for name, what in (("secret", "token"), ("ca", "certificate"), ("certificate", "certificate")):
         if name in vault:
             vault[name] = read_document(vault[name], what).decode(errors="replace").strip()
-    if "url" in vault and "secret" not in vault:
+    if "url" in vault and not vault.keys() & {"secret", "kubernetes_role"}:
         if "role_id" in vault or not os.environ.get("VAULT_TOKEN"):
             raise click.UsageError("--vault needs --vault-token-file, or a token in the variable VAULT_TOKEN")
         vault["secret"] = os.environ["VAULT_TOKEN"].strip()

@@ -20,12 +20,12 @@ from pika.adapters.asyncio_connection import AsyncioConnection
 from pika.channel import Channel
 from pika.frame import Method
 from pika.spec import Basic, BasicProperties, Connection
-from cluster.backoff import Backoff
-from api.events.senders.pace import Overloaded
 
 from api.events.senders import Destination, Message, Sender
 from api.events.senders.broker import BrokerError, BrokerUrl, in_thread, invalid_url, parse_url, set_if_pending
+from api.events.senders.pace import Overloaded
 from api.outbound.tls import tls_context
+from cluster.backoff import Backoff
 
 _FORM = "amqp://HOST[:PORT][,HOST...][/VHOST]?queue=NAME or ?exchange=NAME[&routing_key=KEY], or amqps://... for TLS"
 _NAME_BYTES_MAX = 255

@@ -12,9 +12,9 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 import trio
 
 from api.events.senders import Message, Sender
+from api.events.senders.pace import Overloaded, Paced
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BROKER_WAIT_S
-from api.events.senders.pace import Overloaded, Paced
 
 _PARALLEL_MAX = 1024
 """Messages in progress to one target, of all its buckets (chosen)."""

@@ -1,8 +1,8 @@
 """Messages to a subject of NATS JetStream. The stream acknowledges each one, and drops a repeated one by its id."""
 
 import re
-from functools import partial
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 
 from nats.aio.client import Client
 from nats.errors import Error, NoServersError

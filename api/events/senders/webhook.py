@@ -25,13 +25,13 @@ import trio
 from api.events.senders import Destination, Message, Sender
 from api.events.senders.pace import Overloaded, Paced
 from api.outbound.retry_after import retry_after_s
-from cluster.backoff import Backoff
-from cluster.text import human_seconds
 from api.outbound.tls import tls_context
 from api.outbound.tunnel import open_proxy, open_stream
+from cluster.backoff import Backoff
 from cluster.errors import Refused, Unavailable
 from cluster.limits import KIB
 from cluster.outside_proxy import proxy_for
+from cluster.text import human_seconds
 
 CONNECTIONS_MAX = 32
 """The most requests in progress to one webhook (chosen: 1,000 events a second if it responds within 30 ms)."""

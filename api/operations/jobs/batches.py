@@ -37,6 +37,7 @@ _OF_ONE_KEY = frozenset(
         "KeyTooLong",
         "KeyExists",
         "NamedKeyDisabled",
+        "NamedKeyUnusable",
         "NoSuchNamedKey",
         "NoSuchKey",
         "ContentLost",

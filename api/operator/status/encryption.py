@@ -1,15 +1,21 @@
 """The state of named keys in the status, and whether the cluster key is kept apart from the data."""
 
+import time
+
 import trio
 
 from api.data.layout import Layout
 from api.http.counters import Row
+from api.kms.problems import KeyStates, expiry_text
 from api.kms.registry import read_keys
 from api.operator.schema import EncryptionFacts
 from api.operator.status.report import Report, Survey
 from cluster.text import plural
 from cluster.volumes import volume_of
 from metaraft.protocol.model import SpaceInfo
+
+ENDING_S = 24 * 3600
+"""Credentials for Vault that end within this time make the cluster degraded (chosen)."""
 
 _ENCRYPTION: tuple[Row[EncryptionFacts], ...] = (
     ("trilith_kms_keys", "Named keys.", lambda one: one.keys),
@@ -28,21 +34,31 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     drive = (await trio.to_thread.run_sync(volume_of, file)).drive if keys else ""
     drives = {*survey.memory.drives.values(), *(site.drive for site in Layout.of(space, survey.nodes).sites)}
     unreadable = sum(one.unreadable for one in found)
+    states = await survey.keys.find(found)
     survey.facts.encryption = facts = EncryptionFacts(
         keys=len(keys),
         disabled=sum(not key.enabled for key in keys),
         encrypted=sum(use.total for one in found for use in one.uses) - unreadable,
         outdated=sum(one.outdated for one in found),
         unreadable=unreadable,
-        problems=await survey.keys.find(found),
+        problems=states.problems,
         cluster_key_on_data_drive=bool(drive) and drive in drives,
     )
     for name, problem in facts.problems.items():
         report.add("degraded", f"the key {name} cannot be used: {problem}", "kms", "list")
     if (due := sum(one.outdated for one in found if one.key and one.key.enabled)) and report.is_stalled(due):
         report.add("degraded", f"rewrapping does not advance, with {plural(due, 'object')} left", "kms", "list")
+    _report_vault(states, report)
     _report_notes(facts, report)
     report.measure(_ENCRYPTION, [facts])
+
+
+def _report_vault(states: KeyStates, report: Report) -> None:
+    for name, expiry in states.expiries.items():
+        is_near = expiry.at_s is not None and expiry.at_s < time.time() + ENDING_S
+        report.add("degraded" if is_near else "advice", expiry_text(name, expiry), "kms", "list")
+    if states.unprobed:
+        report.add("advice", f"not probed yet: {plural(states.unprobed, 'key')} in Vault", "status")
 
 
 def _report_notes(facts: EncryptionFacts, report: Report) -> None:

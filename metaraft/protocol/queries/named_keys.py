@@ -2,9 +2,13 @@
 
 import msgspec
 
+from metaraft.protocol.check import Keyless
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.named_keys import KeyUse, NamedKey
+
+ALL_VERSIONS = 1 << 62
+"""As a newest version, it makes `FindOutdatedKeys` find every use of a key."""
 
 
 class NamedKeyFound(msgspec.Struct, frozen=True, tag="named_key_found"):
@@ -31,12 +35,17 @@ class ListedKey(msgspec.Struct, frozen=True, array_like=True):
         return sum(use.total for use in self.uses if use.key_id == key.key_id and use.version < key.versions[0].number)
 
     @property
+    def used_versions(self) -> set[int]:
+        """The numbers of the key's versions that are in use."""
+        return {use.version for use in self.uses if self.key is not None and use.key_id == self.key.key_id}
+
+    @property
     def needed(self) -> NamedKey | None:
         """The key with its newest version, and the older ones that are in use."""
         key = self.key
         if key is None:
             return None
-        used = {use.version for use in self.uses if use.key_id == key.key_id} | {key.versions[0].number}
+        used = self.used_versions | {key.versions[0].number}
         return msgspec.structs.replace(key, versions=tuple(one for one in key.versions if one.number in used))
 
     @property
@@ -57,6 +66,7 @@ class OutdatedKeysFound(msgspec.Struct, frozen=True, tag="outdated_keys_found"):
 
     rows: dict[bytes, Encryption]
     cursor: bytes | None
+    names: dict[bytes, Keyless] = {}
 
 
 class GetNamedKey(Query[NamedKeyFound], frozen=True, tag="get_named_key"):
@@ -71,10 +81,16 @@ class ListNamedKeys(Query[NamedKeysFound], frozen=True, tag="list_named_keys"):
 
 class FindOutdatedKeys(Query[OutdatedKeysFound], frozen=True, tag="find_outdated_keys"):
     """The versions and uploads after `cursor` whose keys were wrapped by an older version than the one that `newest`
-    has for that key id. One result has at most `REWRAPS_MAX`."""
+    has for that key id. One result has at most `REWRAPS_MAX`.
+
+    `named` asks for their `names`. `bucket_id` and `prefix` limit the scan. Members below level 4 ignore all three.
+    """
 
     newest: dict[str, int]
     cursor: bytes = b""
+    named: bool = False
+    bucket_id: int | None = None
+    prefix: str = ""
 
 
 type NamedKeyQuery = GetNamedKey | ListNamedKeys | FindOutdatedKeys

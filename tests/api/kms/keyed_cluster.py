@@ -2,18 +2,23 @@
 
 import json
 from base64 import b64encode
+from unittest.mock import patch
 from urllib.parse import urlencode
 
 import trio
 from click.testing import CliRunner, Result
 
+from api.cli.check import command
 from api.cli.main import main
 from api.s3.protocol import xml
 from api.steward.rewrapping import Rewrapping
+from cluster.identity import write_cluster_keys
+from cluster.sealing import ClusterKeys
+from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.queries.objects import GetObject
 from tests.api.s3.signed_client import Client, code
 from tests.api.served_cluster import served
-from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster
+from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, WholeCluster
 from tests.polling import PATIENCE_S
 
 SSE = "x-amz-server-side-encryption"
@@ -85,6 +90,16 @@ class Keyed:
         """One step of the steward's job."""
         apps = self.cluster.apps
         await Rewrapping(apps.meta, apps.keys, self.cluster.config.timings).step(0)
+
+    async def check(self, *scope: str, cluster_key: bytes = CLUSTER_KEY) -> tuple[int, str]:
+        """The exit code and output of `trilith check --read`. A member in memory has no database for the counters."""
+        config = self.cluster.config
+        write_cluster_keys(config.path(config.identity.cluster_key), ClusterKeys(cluster_key))
+        with patch.multiple(command, config_of=lambda _: config, compare_counters=lambda _: WrongCounters()):
+            done = await trio.to_thread.run_sync(
+                lambda: CliRunner().invoke(main, ["check", "--read", *scope], catch_exceptions=False)
+            )
+        return done.exit_code, done.output
 
     async def trilith(self, *arguments: str, given: str | None = None, env: dict | None = None) -> Result:
         """Run a command. Those of `kms` get the operator port."""

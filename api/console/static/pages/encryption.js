@@ -34,7 +34,8 @@ function State({ entry: { enabled, problem, outdated } }) {
 }
 
 function Key({ entry, onChange, onClose }) {
-  const { name, arn, enabled, vault, users, problem, versions, uploads, created, rotated } = entry;
+  const { name, arn, enabled, vault, users, versions, uploads, created, rotated } = entry;
+  const problem = entry.problem ?? entry.warning;
   const [dialog, setDialog] = useState(null);
   const close = () => setDialog(null);
   const change = (body) => call("PUT", keyPath(name), body).then(onChange);
