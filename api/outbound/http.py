@@ -51,12 +51,10 @@ class Service(trio.abc.AsyncResource):
         self._transport: httpx2.AsyncHTTPTransport | None = None
         self._opening = trio.Lock()
 
-    async def call(
-        self, url: str, headers: Mapping[str, str], body: bytes | None = None, *, reads_body: bool = True
-    ) -> tuple[int, bytes]:
+    async def call(self, url: str, headers: Mapping[str, str], body: bytes | None = None) -> tuple[int, bytes]:
         """Status and body of the response to a GET, or to the POST of `body`. A user and a password in the URL are sent
         by Basic authentication. Raises OSError, and the errors of `tls`."""
-        status, _, received = await self.exchange(url, headers, body, reads_body=reads_body)
+        status, _, received = await self.exchange(url, headers, body)
         return status, received
 
     async def exchange(

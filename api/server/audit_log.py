@@ -2,14 +2,15 @@
 something.
 
 Lines go to a file, and to a webhook if one is configured. Each destination has its own queue and task, so it delays
-neither a request nor the other destination. Lines that do not fit a queue, or whose write fails, are dropped. The next
-line written to that destination has their number. No line contains a secret, a signature or a query string.
+neither a request nor the other destination. A failed post is repeated. Lines that do not fit a queue, that the file
+does not take or that the webhook rejects are dropped. The next line written to that destination has their number. No
+line contains a secret, a signature or a query string.
 """
 
 import errno
+import math
 import os
 import time
-from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
@@ -20,11 +21,14 @@ import trio
 from api.http.messages import Notes, Request
 from api.http.timestamps import iso_time
 from api.outbound.http import Service
+from api.outbound.retry_after import retry_after_s
 from api.workers.states import WorkerState
+from cluster.backoff import Backoff
 from cluster.config import AuditConfig
+from cluster.errors import Refused, Unavailable
 from cluster.limits import MIB
 from cluster.log import get_logger
-from cluster.text import printable_json
+from cluster.text import plural, printable_json
 
 FILE_BYTES_MAX = 64 * MIB
 """A file that reaches this size is renamed to `.1`, after `.1` is renamed to `.2`, and so on."""
@@ -49,6 +53,15 @@ BATCH_S = 0.5
 WEBHOOK_S = 10.0
 """How long the webhook may be silent during a post."""
 
+RETRY = Backoff(0.5, 10.0)
+
+RETRY_AFTER_S_MAX = 60.0
+"""The longest pause that the webhook can ask for (chosen: the queue fills meanwhile)."""
+
+LOSS_SHOWN_S = 3600.0
+"""How long the status shows lost lines at least, after the destination works again (chosen)."""
+
+_REJECTING = frozenset({400, 413, 422})
 _OF_EDGES = frozenset({"EdgeCall", "EdgePoll"})
 _READING = frozenset({"GET", "HEAD", "OPTIONS"})
 _REFUSED = frozenset({401, 403})
@@ -130,7 +143,8 @@ class AuditLog:
 
 
 class _Destination:
-    """The file or the webhook, with its queue. `write` runs in a thread, and not before `wait` has returned."""
+    """The file or the webhook, with its queue. `write` runs in a thread. It raises Unavailable to get the lines again,
+    Refused to get fewer at once, and OSError to drop them. It is not called before `wait` has returned."""
 
     def __init__(
         self, name: str, write: Callable[[bytes], None], wait: Callable[[], Awaitable[None]] | None = None
@@ -139,16 +153,21 @@ class _Destination:
         self._name = name
         self._write = write
         self.state = WorkerState(f"audit_{name}")
-        self._queue: deque[Line] = deque()
+        self._queue: list[Line] = []
         self._queued = trio.Event()
         self._queued_objects = 0
         self._dropped = 0  # lines dropped after the last line in the queue
         self._failed = 0  # lines of all failed writes since the last success
+        self._taken: list[Line] = []  # from the queue, and not written yet
+        self._lines_max = QUEUE_MAX  # of one write
+        self._is_failing = False
+        self._lost, self._lost_at = 0, -math.inf
 
     def put_nowait(self, line: Line) -> None:
         objects = self._queued_objects + len(line.objects)
         if len(self._queue) >= QUEUE_MAX or objects > QUEUED_OBJECTS_MAX:
             self._dropped += 1
+            self._note_loss(1)
             return
         self._queue.append(_after_dropped(line, self._dropped))
         self._queued_objects, self._dropped = objects, 0
@@ -157,35 +176,69 @@ class _Destination:
     async def run(self) -> None:
         if self._wait is not None:
             await self._wait()
+        pause_s = 0.0
         try:
             while True:
-                await self._queued.wait()
-                await trio.sleep(BATCH_S)
-                await self._flush()
+                if not pause_s:
+                    await self._queued.wait()
+                await trio.sleep(pause_s or BATCH_S)
+                pause_s = await self._flush()
         finally:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + 1):
                 await self._flush()
+            if left := len(self._taken) + len(self._queue):
+                _log.warning("audit_log_failed", destination=self._name, reason=f"{left} lines are lost at the stop")
 
-    async def _flush(self) -> None:
-        """Write the queue. A failure is logged once until the next success."""
-        if not self._queue:
-            return
-        self._queue[0] = _after_dropped(self._queue[0], self._failed)
-        count = sum(1 + line.dropped for line in self._queue)
-        lines = b"".join(printable_json(_encode(line)) + b"\n" for line in self._queue)
-        self._queue.clear()
-        self._queued_objects = 0
-        self._queued = trio.Event()
+    async def _flush(self) -> float:
+        """Write all lines. Returns the pause before the next attempt, or 0 if none is needed."""
         try:
-            await trio.to_thread.run_sync(self._write, lines, abandon_on_cancel=True)
-        except (OSError, ValueError) as error:
-            if not self._failed:
-                _log.warning("audit_log_failed", destination=self._name, reason=str(error))
-            self._failed = count
-            self.state.note_error(f"lines are lost: {error}")
-        else:
-            self._failed = 0
-            self.state.note_success()
+            await self._write_taken()
+            self._taken, self._queue = self._queue, []
+            self._queued_objects, self._queued = 0, trio.Event()
+            await self._write_taken()
+        except Unavailable as error:
+            self._note_failure("lines are lost, as the queue is full" if self._dropped else "lines wait", error)
+            return max(RETRY.after(self.state.failures), min(error.retry_after_s or 0, RETRY_AFTER_S_MAX))
+        return 0
+
+    async def _write_taken(self) -> None:
+        while self._taken:
+            batch, self._taken = self._taken[: self._lines_max], self._taken[self._lines_max :]
+            counted = [_after_dropped(batch[0], self._failed), *batch[1:]]
+            lines = b"".join(printable_json(_encode(line)) + b"\n" for line in counted)
+            try:
+                await trio.to_thread.run_sync(self._write, lines, abandon_on_cancel=True)
+            except Unavailable:
+                self._taken[:0] = batch
+                raise
+            except (Refused, OSError, ValueError) as error:
+                if isinstance(error, Refused) and len(batch) > 1:
+                    self._taken[:0], self._lines_max = batch, len(batch) // 2
+                    continue
+                self._failed = sum(1 + line.dropped for line in counted)
+                self._note_loss(len(batch))
+                self._note_failure("lines are lost", error)
+                if self._taken:  # the webhook may reject every line
+                    await trio.sleep(BATCH_S)
+            else:
+                self._note_success()
+
+    def _note_loss(self, count: int) -> None:
+        self._lost, self._lost_at = self._lost + count, trio.current_time()
+
+    def _note_failure(self, effect: str, error: Exception) -> None:
+        """A failure is logged once until the next success."""
+        if not self._is_failing:
+            _log.warning("audit_log_failed", destination=self._name, reason=str(error))
+        self._is_failing = True
+        self.state.note_error(f"{effect}: {error}")
+
+    def _note_success(self) -> None:
+        self._failed, self._is_failing = 0, False
+        self._lines_max = min(self._lines_max + self._lines_max // 4 + 1, QUEUE_MAX)
+        self.state.note_success()
+        if trio.current_time() < self._lost_at + LOSS_SHOWN_S:
+            self.state.note_error(f"it works again, but has lost {plural(self._lost, 'line')}; see the field `dropped`")
 
 
 def _after_dropped(line: Line, count: int) -> Line:
@@ -216,12 +269,17 @@ def _numbered(file: Path, number: int) -> Path:
 
 
 async def _post(webhook: str, lines: bytes) -> None:
-    """Raises OSError, whose text contains neither the password nor the path, which may be a secret too."""
+    """Raises Refused if the body is at fault, or else Unavailable. No error has the password or the path."""
     headers = {"content-type": "application/x-ndjson"}
-    async with Service(WEBHOOK_S, uses_proxy=True) as service:
-        status, _ = await service.call(webhook.rstrip(), headers, lines, reads_body=False)
+    remedy = "repair the webhook, or correct the setting audit.webhook"
+    try:
+        async with Service(WEBHOOK_S, uses_proxy=True) as service:
+            status, fields, _ = await service.exchange(webhook.rstrip(), headers, lines, reads_body=False)
+    except OSError as error:
+        raise Unavailable("TargetFailed", f"{error}; {remedy}") from None
     if not 200 <= status < 300:
-        raise OSError(f"the response has status {status}")
+        kind, pause_s = Refused if status in _REJECTING else Unavailable, retry_after_s(fields.get("retry-after", ""))
+        raise kind("TargetFailed", f"the response has status {status}; {remedy}", retry_after_s=pause_s)
 
 
 def _line(request: Request, notes: Notes, status: int, code: str, now: float) -> Line:

@@ -9,6 +9,9 @@ from api.operator.status.report import Report, Survey, listed
 from api.workers.states import WorkerState
 from cluster.text import plural
 
+_OF_OUTSIDE_SERVICES = ("audit_webhook", "vault_tokens")
+"""Their errors name the remedy. A restart does not help, and loses the audit lines that wait."""
+
 _WORKERS: tuple[Row[WorkerFacts], ...] = (
     ("trilith_worker_failing", "Whether it keeps failing or hangs.", lambda one: one.state in ("failing", "stuck")),
     ("trilith_worker_success_timestamp_seconds", "Its last success, Unix time.", lambda one: one.succeeded_s),
@@ -43,6 +46,7 @@ def _report_worker(state: WorkerState, service: ServiceFacts, quorum_since_s: fl
         since_s, fault = state.stuck_since, "hangs"
     if since_s is not None:
         severity: Severity = "degraded" if is_failing or state.condition == "stuck" else "advice"
-        words = ("process", "restart", service.name) if severity == "degraded" else ()
+        may_help = state.condition == "stuck" or (is_failing and state.name not in _OF_OUTSIDE_SERVICES)
+        words = ("process", "restart", service.name) if may_help else ()
         text = f"the worker {state.name} of {service.name} {fault}"
         report.add(severity, text, *words, host=service.host, since_ms=int(1000 * since_s))

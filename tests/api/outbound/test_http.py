@@ -13,6 +13,7 @@ from api.iam.sts.web_identity import fetch
 from api.outbound import http
 from api.outbound.http import RESPONSE_BYTES_MAX, Service
 from api.server.audit_log import _post
+from cluster.errors import Unavailable
 from tests.api.client.certificates import plain_certificates
 from tests.api.client.http_script import answering, listening_on, scripted
 from tests.polling import PATIENCE_S
@@ -104,7 +105,7 @@ async def test_a_secure_audit_webhook_goes_through_a_tunnel(monkeypatch, tmp_pat
         monkeypatch.setenv("https_proxy", proxy.endpoint)
         monkeypatch.setenv("SSL_CERT_FILE", str(authority))
         await _post(f"https://localhost:{proxy.port}/in", b"{}\n")
-        with pytest.raises(OSError, match="the proxy has refused the connection: 407"):
+        with pytest.raises(Unavailable, match="the proxy has refused the connection: 407"):
             await _post(f"https://localhost:{proxy.port}/in", b"{}\n")
     assert proxy.seen[0].head.startswith(b"CONNECT localhost:")
     assert proxy.seen[0].body.startswith(b"POST /in ")

@@ -16,6 +16,7 @@ import trio
 from api.http.messages import Notes, ObjectNote, Request
 from api.server import audit_log
 from api.server.audit_log import AuditLog
+from chaos.harness.webhook import Webhook
 from cluster.config import AuditConfig, S3Config
 from tests.api.s3 import browser_forms
 from tests.api.s3.local_dialect import md5
@@ -180,7 +181,7 @@ async def test_a_webhook_gets_the_lines_with_the_password_of_its_url(tmp_path: P
     ids=["not HTTP", "nothing", "error", "redirect"],
 )
 @pytest.mark.exhaustive
-async def test_a_failing_webhook_is_logged_once_until_it_works_and_gets_the_number_of_lost_lines(
+async def test_a_failing_webhook_is_logged_once_until_it_works_and_then_gets_all_lines(
     response: bytes, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with receiver() as hook:
@@ -188,7 +189,8 @@ async def test_a_failing_webhook_is_logged_once_until_it_works_and_gets_the_numb
         for each in (response, response, response, ACCEPTED, response):
             hook.response = each
             await post(log)
-    assert [json.loads(body).get("dropped") for body in hook.bodies] == [None, 1, 2, 3, None]
+    assert [body.count(b"\n") for body in hook.bodies] == [1, 1, 1, 1, 3, 1]
+    assert b"".join(hook.bodies[3:]) == (tmp_path / "api-1.jsonl").read_bytes()
     assert [line.get("dropped") for line in lines(tmp_path / "api-1.jsonl")] == [None] * 5
     logged = capsys.readouterr().err
     assert logged.count("audit_log_failed") == 2
@@ -206,6 +208,26 @@ async def test_the_lines_for_the_webhook_wait_until_the_cluster_is_resumed(tmp_p
         await written(log)
         await until(lambda: hook.bodies)
     assert b"".join(hook.bodies) == (tmp_path / "api-1.jsonl").read_bytes()
+
+
+async def test_a_post_is_repeated_without_a_further_request_and_only_a_rejected_line_is_lost(tmp_path, nursery):
+    outage, taken = [503, 429], []
+
+    def respond(posted):
+        if outage or b"poison" in posted.body:
+            return outage.pop() if outage else 400
+        taken.extend(json.loads(line) for line in posted.body.splitlines())
+        return 204
+
+    skip_idle_time()
+    await nursery.start((hook := Webhook(respond)).run)
+    log = AuditLog(AuditConfig(webhook=hook.url), tmp_path, "api-1")
+    for user in ("ann", "poison", "bob"):
+        log.note(request(user=user), 200, "")
+    nursery.start_soon(log.run)
+    await until(lambda: "has lost 1 line" in log.workers[1].error)
+    assert [(line["user"], line.get("dropped")) for line in taken] == [("ann", None), ("bob", 1)]
+    assert log.workers[1].condition == "retrying"
 
 
 async def test_a_hanging_webhook_does_not_delay_the_file_and_has_a_bounded_queue(
