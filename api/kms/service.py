@@ -133,11 +133,10 @@ class KeyService:
     async def vault(self, name: str, vault: VaultKey) -> Vault:
         """The client for the key `name`, which is in Vault."""
         credentials = replace(credentials_of(self.sealer, name, vault), notes=VaultNotes())
-        place, turn = (
-            (vault.url, vault.namespace, credentials),
-            partial(login_turn, self._meta, self.sealer, credentials),
-        )
-        found = self._vaults[place] = self._vaults.pop(place, None) or Vault(*place, turn)
+        place = (vault.url, vault.namespace, credentials)
+        if place not in self._vaults:
+            self._vaults[place] = Vault(*place, partial(login_turn, self._meta, self.sealer, credentials))
+        found = self._vaults[place] = self._vaults.pop(place)
         if len(self._vaults) > _VAULTS_MAX:
             await self._vaults.pop(next(iter(self._vaults))).aclose()
         return found

@@ -59,7 +59,7 @@ class _Data(msgspec.Struct):
     expiration_time: str = ""  # of a secret id; the rest is of a token
     period: int = 0
     renewable: bool = False
-    creation_time: int = 0
+    issue_time: str = ""
     creation_ttl: int = 0
     explicit_max_ttl: int = 0
     last_renewal_time: int = 0
@@ -86,7 +86,7 @@ class Vault:
         url: str,
         namespace: str,
         credentials: VaultCredentials,
-        turn: Callable[[], AbstractAsyncContextManager[None]] = nullcontext,
+        turn: Callable[[], AbstractAsyncContextManager[None]],
     ) -> None:
         self._url = url
         self._headers = _HEADERS | ({"x-vault-namespace": namespace} if namespace else {})
@@ -141,7 +141,7 @@ class Vault:
         """The end of credentials that have just worked; None if they have none, or may not look it up."""
         if not self._credentials.logs_in:
             _, found = await self._call("auth/token/lookup-self", None, expected=403)
-            return found.data and _token_expiry(found.data)
+            return None if found.data is None else _token_expiry(found.data)
         if role := self._role_to_look_up:  # once for each login
             path = f"{self._auth}/role/{quote(role)}/secret-id/lookup"
             _, found = await self._send(path, {"secret_id": self._credentials.secret}, self._token)
@@ -224,10 +224,11 @@ class Vault:
         for _ in range(1 + _REDIRECTS_MAX):
             try:
                 status, fields, received = await self._service.exchange(url, headers, sent)
-                if status != 307:
-                    return status, msgspec.json.decode(received or b"{}", type=_Response)
             except OSError as error:
                 raise self._unavailable(f"{through}cannot be reached: {error}") from None
+            try:
+                if status != 307:
+                    return status, msgspec.json.decode(received or b"{}", type=_Response)
             except UNDECODABLE:
                 raise self._unavailable(f"{through}answered {status} without Vault's JSON") from None
             if not may_follow(url, location := fields.get("location", ""), path):
@@ -259,12 +260,12 @@ def _token_expiry(token: _Data) -> Expiry | None:
     if token.expire_time is None:
         return None
     remedy = f"create one with `vault token create -orphan -period=24h`, and store it by {_SET_COMMAND}"
-    expires_s = (parse_iso_ms(token.expire_time) or 0) / 1000
-    granted_s = expires_s - (token.last_renewal_time or token.creation_time)
+    issued_s, expires_s = ((parse_iso_ms(text) or 0) / 1000 for text in (token.issue_time, token.expire_time))
+    granted_s = expires_s - (token.last_renewal_time or issued_s)
     if not token.renewable or (not token.period and granted_s < token.creation_ttl - 1):
         return Expiry("token", expires_s, remedy)
     if token.explicit_max_ttl:
-        return Expiry("token", token.creation_time + token.explicit_max_ttl, remedy)
+        return Expiry("token", issued_s + token.explicit_max_ttl, remedy)
     return None if token.period else Expiry("token", None, remedy)
 
 

@@ -27,6 +27,7 @@ from api.steward.cluster_keys import FileSealer
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
+from cluster.outside_proxy import set_proxy
 from cluster.tasks import open_tasks
 from cluster.text import human_bytes, plural
 from metaraft.protocol.check import Keyless, WrongCounters
@@ -100,6 +101,7 @@ def check(directory: str | None, read: str | None, repair: bool, delete_lost: bo
 
 def _read(config: Config, scope: Name | None) -> Reading:
     async def act(meta: MetaClient, nodes: Nodes) -> Reading:
+        set_proxy(config.outbound)
         admin = Admin(config, meta, nodes, progress)
         reading, keys = Reading(admin, scope), KeyService(meta, FileSealer(config.path(config.identity.cluster_key)))
         async with open_tasks() as nursery:
