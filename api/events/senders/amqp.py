@@ -24,6 +24,7 @@ from pika.spec import Basic, BasicProperties, Connection
 from api.events.senders import Destination, Message, Sender
 from api.events.senders.broker import BrokerError, BrokerUrl, in_thread, invalid_url, parse_url, set_if_pending
 from api.events.senders.pace import Overloaded
+from api.events.senders.relay import route_to
 from api.outbound.tls import tls_context
 from cluster.backoff import Backoff
 
@@ -83,8 +84,12 @@ class _Connection:
         return self._channel is not None and self._channel.is_open
 
     async def open(self) -> None:
-        host, port = self._server
-        parameters = _parameters(self._destination, host, port, self._url.path or "/")
+        async with route_to(*self._server) as route:
+            await self._open(*route)
+
+    async def _open(self, host: str, port: int) -> None:
+        parameters = _parameters(self._destination, *self._server, self._url.path or "/")
+        parameters.host, parameters.port = host, port  # TLS keeps the name of the server
         opened = self._expect(0)
         self._connection = connection = AsyncioConnection(
             parameters, partial(set_if_pending, opened), self._closed, self._closed

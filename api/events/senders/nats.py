@@ -10,6 +10,7 @@ from nats.js.errors import NoStreamResponseError
 
 from api.events.senders import Destination, Message, Sender
 from api.events.senders.broker import BrokerError, BrokerUrl, address, in_thread, invalid_url, parse_url
+from api.events.senders.relay import route_to
 from api.outbound.tls import tls_context
 from cluster.limits import BROKER_WAIT_S
 
@@ -41,13 +42,17 @@ class _Connection:
         return self._client.is_connected
 
     async def open(self) -> None:
-        host, port = self._server
+        async with route_to(*self._server) as route:
+            await self._open(*route)
+
+    async def _open(self, host: str, port: int) -> None:
         to = self._destination
         try:
             await self._client.connect(
                 f"nats://{address(host, port)}",
                 name="trilith",
                 tls=tls_context(to.ca, to.certificate) if to.url.startswith("natss:") else None,
+                tls_hostname=self._server[0],
                 user=to.user or None,
                 password=to.secret if to.user else None,
                 token=None if to.user else to.secret or None,

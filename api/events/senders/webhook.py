@@ -42,6 +42,9 @@ RESPONSE_S = 15.0
 RESPONSE_BYTES_MAX = 64 * KIB
 """What is read of a response (chosen). A longer body only costs the connection."""
 
+RETRY_AFTER_S_MAX = 3600.0
+"""The longest pause that a webhook can ask for (chosen)."""
+
 _RATE_LIMITED, _GONE = Backoff(0.25, 30.0), Backoff(60.0, 600.0)
 """The pauses after the statuses 429 and 410, unless the response has Retry-After (chosen)."""
 
@@ -229,7 +232,7 @@ def _failure(place: str, response: _Response) -> Unavailable:
     if 300 <= status < 400:
         remedy = "give the target the new URL with `trilith target set`"
         return Unavailable("TargetFailed", f"{text}; redirects are not followed, so {remedy}")
-    if pause_s := retry_after_s(response.retry_after):
+    if pause_s := min(retry_after_s(response.retry_after) or 0, RETRY_AFTER_S_MAX):
         text += f", and asks for a pause of {human_seconds(pause_s)}"
         return Overloaded("TargetFailed", text, Backoff(pause_s, pause_s))
     if status == 429:

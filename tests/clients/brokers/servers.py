@@ -224,6 +224,7 @@ class RabbitMq(Server):
         """The output of rabbitmqctl."""
         line = [Path(shutil.which("rabbitmq-server")).resolve().with_name("rabbitmqctl"), "--silent", *words]
         variables = self.variables | {"RABBITMQ_CTL_ERL_ARGS": self.variables["RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS"]}
+        variables["PATH"] += f":{Path(shutil.which('erl')).resolve().parent}"  # for escript
         return subprocess.run(line, env=variables, check=True, capture_output=True, text=True).stdout
 
     def connect(self):

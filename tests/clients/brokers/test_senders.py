@@ -2,12 +2,15 @@
 
 import re
 import socket
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 import pytest
 import trio
 
 from api.events.senders import KINDS, Destination, Message, load
+from cluster import outside_proxy
 from cluster.errors import Unavailable
 from cluster.ports import free_ports
 from tests.clients.brokers.servers import Kafka, Nats, RabbitMq, certificate
@@ -44,6 +47,30 @@ def test_a_server_that_is_silent_is_passed_over(broker):
         for number in range(5 if isinstance(broker, Kafka) else 1):  # its library begins with a random server
             send(replace(broker.destination, url=url), body := b'"after silence %d"' % number)
     assert body in broker.received()
+
+
+async def test_nats_and_amqp_go_through_the_proxy(broker, nursery, monkeypatch):
+    asked = []
+
+    async def copy(source, sink):
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+            async with sink:
+                async for data in source:
+                    await sink.send_all(data)
+
+    async def tunnel(stream):
+        asked.append((await stream.receive_some()).split()[1].decode())
+        server = await trio.open_tcp_stream("127.0.0.1", broker.port)
+        await stream.send_all(b"HTTP/1.1 200 OK\r\n\r\n")
+        nursery.start_soon(copy, stream, server)
+        await copy(server, stream)
+
+    (listener,) = await nursery.start(partial(trio.serve_tcp, tunnel, 0, host="127.0.0.1"))
+    settings = outside_proxy.OutboundConfig(proxy=f"http://127.0.0.1:{listener.socket.getsockname()[1]}")
+    monkeypatch.setattr(outside_proxy, "_settings", settings)
+    await trio.to_thread.run_sync(send, broker.destination, b'"tunnel 1"', b'"tunnel 2"')
+    assert b'"tunnel 2"' in await trio.to_thread.run_sync(broker.received)
+    assert asked == ([] if isinstance(broker, Kafka) else [f"127.0.0.1:{broker.port}"])
 
 
 def test_a_wrong_password_is_named(broker):

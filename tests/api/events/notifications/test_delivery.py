@@ -4,8 +4,11 @@ import base64
 import hashlib
 import hmac
 import re
+from contextlib import suppress
+from functools import partial
 
 import pytest
+import trio
 from aws_lambda_powertools.utilities.data_classes import S3Event
 
 from api.cli.users.cluster_key import encrypt_again
@@ -14,6 +17,8 @@ from cluster.limits import Limits
 from cluster.sealing import ClusterKeys
 from tests.api.events.notifications.site import configuration, rule, running_site
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY
+from tests.polling import until
+from tests.steady import skip_idle_time
 
 ALL = "s3:ObjectCreated:* s3:ObjectRemoved:* s3:ObjectTagging:* s3:ObjectAcl:Put s3:LifecycleExpiration:*"
 VERSIONING = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
@@ -195,3 +200,28 @@ async def test_two_targets_with_one_receiver_share_no_id():
         await site.s3("PUT", "/default/key")
         await site.until(lambda: len(site.inbox.keys) == 2)
     assert len({posted.headers["webhook-id"] for posted in site.inbox.taken}) == 4
+
+
+@pytest.mark.exhaustive
+async def test_a_webhook_with_one_worker_and_a_second_for_each_event_catches_up():
+    ids, worker = [], trio.StrictFIFOLock()
+
+    async def serve(stream):
+        with suppress(trio.BrokenResourceError):
+            async for request in stream:
+                ids.extend(re.findall(rb"webhook-id: (event\S+)", request))
+                async with worker:
+                    await trio.sleep(1)
+                await stream.send_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+
+    async with running_site(steward=False) as site:
+        (listener,) = await site.nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
+        await site.trilith("notify", "default", f"http://127.0.0.1:{listener.socket.getsockname()[1]}/")
+        for number in range(100):
+            await site.cluster.put(f"/objects/{number}", b"x")
+        await site.cluster.start("steward-1")
+        skip_idle_time()
+        await until(lambda: len(ids) >= 100, timeout_s=600)
+        await site.delivery(lambda one: not one["lag"])
+    assert len(set(ids)) == 100
+    assert len(ids) < 150

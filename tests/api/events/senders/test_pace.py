@@ -1,5 +1,6 @@
 """Slow and rate-limited webhooks in virtual time, behind the real sender and the real order of attempts."""
 
+from itertools import count
 from types import SimpleNamespace
 
 import pytest
@@ -11,7 +12,7 @@ from cluster.errors import Unavailable
 
 
 @pytest.fixture
-def deliver(monkeypatch, autojump_clock):
+def deliver(monkeypatch):
     """Delivers events to `respond`, which gets a key and returns the head of a response. Returns the calls' times."""
 
     async def run(respond, events=100, until_s=3600):
@@ -49,23 +50,22 @@ def deliver(monkeypatch, autojump_clock):
 
 
 @pytest.mark.parametrize(("work_s", "fast"), [(1, 0), (1, 100), (3, 0), (8, 0), (14, 0)])
-async def test_a_webhook_with_one_worker_gets_100_events_in_under_150_calls(deliver, work_s, fast):
-    busy_until = 0
+async def test_a_webhook_with_one_worker_gets_100_events_in_under_150_calls(deliver, autojump_clock, work_s, fast):
+    busy_until, numbers = 0, count(1)
 
-    async def respond(key):  # it also works on a request whose client has given up
+    async def respond(_):  # it also works on a request whose client has given up
         nonlocal busy_until
-        busy_until = max(busy_until, trio.current_time()) + (work_s if key > fast else 0)
+        busy_until = max(busy_until, trio.current_time()) + (work_s if next(numbers) > fast else 0)
         await trio.sleep_until(busy_until)
         return "200 OK"
 
     done = await deliver(respond, fast + 100)
-    print("CALLS", work_s, fast, len(done.calls), done.calls[-1])
     assert done.delivered == fast + 100
     assert len(done.calls) < fast + 150
 
 
 @pytest.mark.parametrize("work_s", [0.05, 8])
-async def test_a_webhook_with_many_workers_gets_32_requests_at_once(deliver, work_s):
+async def test_a_webhook_with_many_workers_gets_32_requests_at_once(deliver, autojump_clock, work_s):
     async def respond(_):
         await trio.sleep(work_s)
         return "200 OK"
@@ -76,7 +76,7 @@ async def test_a_webhook_with_many_workers_gets_32_requests_at_once(deliver, wor
 
 @pytest.mark.parametrize("refusal", ["429 -", "429 -\r\nRetry-After: 1", "503 -\r\nRetry-After: 1"])
 @pytest.mark.parametrize(("allowed", "period_s"), [(1, 1), (5, 1), (1, 0.1), (20, 10)])
-async def test_a_rate_limit_is_found_and_used(deliver, refusal, allowed, period_s):
+async def test_a_rate_limit_is_found_and_used(deliver, autojump_clock, refusal, allowed, period_s):
     taken = []
 
     async def respond(_):
@@ -86,7 +86,6 @@ async def test_a_rate_limit_is_found_and_used(deliver, refusal, allowed, period_
         return "200 OK"
 
     done = await deliver(respond, until_s=3 * 100 * period_s / allowed)
-    print("CALLS", repr(refusal), allowed, period_s, len(done.calls), done.calls[-1])
     assert done.delivered == 100
     assert len(done.calls) < 150
 
@@ -95,7 +94,7 @@ async def test_a_rate_limit_is_found_and_used(deliver, refusal, allowed, period_
     ("refusal", "retries_at", "reason"),
     [("503 -\r\nretry-after: 90", [90, 180], "asks for a pause"), ("410 -", [60, 180], "`trilith target remove`")],
 )
-async def test_no_key_is_sent_during_a_pause(deliver, refusal, retries_at, reason):
+async def test_no_key_is_sent_during_a_pause(deliver, autojump_clock, refusal, retries_at, reason):
     async def respond(_):
         return refusal
 
@@ -104,7 +103,7 @@ async def test_no_key_is_sent_during_a_pause(deliver, refusal, retries_at, reaso
     assert [reason in error for error in done.errors] == [True]
 
 
-async def test_an_event_that_always_times_out_slows_no_others(deliver):
+async def test_an_event_that_always_times_out_slows_no_others(deliver, autojump_clock):
     async def respond(key):
         await trio.sleep(60 if key == 1 else 1)
         return "200 OK"
