@@ -55,8 +55,9 @@ class MemberFacts(msgspec.Struct):
     was found to be equal. The current scrub has read `walk_rows` rows, and the last scrub ended at `walked_ms` (wall
     clock). `error` says why the member cannot be reached, or how its database is corrupt. `host` is where this process
     reaches the member; it is empty for a Unix socket. A member that is `joining` was added, and is not counted yet.
-    `mirror` is null if the member is down, or of a release without mirrors.
     `refusal` is the code, and `shortage` the description, of its own lack of room.
+    `mirror` is null if the member is down, or of a release without mirrors. `is_foreign` means that another cluster
+    answers at its address.
     """
 
     name: str
@@ -81,6 +82,7 @@ class MemberFacts(msgspec.Struct):
     error: str
     host: str = ""
     joining: bool = False
+    is_foreign: bool = False
     mirror: MirrorStatus | None = None
     shortage: str = ""
 

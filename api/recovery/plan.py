@@ -14,7 +14,7 @@ from cluster.identity import speaks_tcp
 from cluster.local.create import Shape, default_apis
 from cluster.local.hints import program
 from cluster.local.hosts import is_this_host
-from cluster.local.restored import find_restored
+from cluster.local.restored import ASIDE, find_restored
 from cluster.local.setup import Setup
 from cluster.ports import is_loopback, parse_listen
 from metaraft.raft.membership import RESIZE_LEVEL
@@ -140,4 +140,5 @@ def member_dirs(found: Remains, given: Iterable[str]) -> tuple[str, ...]:
 def key_file(found: Remains, given: Path | None, name: Literal["cluster_key", "credentials"]) -> Path | None:
     """The given file, or else the one that the cluster's folder has."""
     own = found.folder / getattr(found.config.identity if found.config else Identity(), name)
-    return given or (own if own.exists() else None)
+    aside = found.folder.glob(f"{ASIDE}-*/{own.name}")  # by an interrupted `trilith join`
+    return given or (own if own.exists() else max(aside, key=os.path.getmtime, default=None))

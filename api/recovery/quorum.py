@@ -8,7 +8,7 @@ import socket
 import ssl
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from itertools import compress
+from functools import partial
 
 from cryptography import x509
 
@@ -26,12 +26,14 @@ _CONNECT_S = 5.0
 @dataclass(frozen=True)
 class Voters:
     """The names of the members that vote, with their `hosts`. `needed` of them are a majority. Those that are `intact`
-    are on this host, and `trilith up` can start them."""
+    are on this host, and `trilith up` can start them. Another cluster answers at the addresses of the `foreign`
+    ones."""
 
     hosts: dict[str, str]
     needed: int
     running: set[str]
     intact: set[str]
+    foreign: set[str]
 
 
 def find_voters(found: Remains, config: Config) -> Voters:
@@ -42,23 +44,25 @@ def find_voters(found: Remains, config: Config) -> Voters:
     nodes = [node for node in with_members(config, members).member if node.slot in members.voters]
     places = {node.name: dial_address(config, node, members) for node in nodes}
     with ThreadPoolExecutor() as threads:
-        runs = threads.map(lambda place: _runs(place, config.cluster_id), places.values())
+        own = dict(zip(places, threads.map(partial(_is_own, config.cluster_id), places.values()), strict=True))
     intact: set[str] = set()
     if (present := found.config) is not None and present.cluster_id == config.cluster_id:
         good = {one.path for one in sources if one.owner and not one.damage and members.votes(*one.owner[1:])}
         intact = {node.name for node in present.member if present.path(node.directory) in good}
     hosts = {name: host_of(place) for name, place in places.items()}
-    return Voters(hosts, members.majority, {*compress(places, runs)}, intact)
+    running, foreign = ({name for name in own if own[name] is answer} for answer in (True, False))
+    return Voters(hosts, members.majority, running, intact, foreign)
 
 
-def _runs(place: Address, cluster_id: str) -> bool:
+def _is_own(cluster_id: str, place: Address) -> bool | None:
+    """Whether the node at an address belongs to the cluster; None if no node answers."""
     if isinstance(place, UnixAddress):
-        return is_taken(place)
+        return is_taken(place) or None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # nothing is sent
     try:
         with socket.create_connection((place.host, place.port), _CONNECT_S) as plain, context.wrap_socket(plain) as tls:
             issuer = x509.load_der_x509_certificate(tls.getpeercert(binary_form=True) or b"").issuer.rfc4514_string()
     except (OSError, ValueError):
-        return False
+        return None
     return cluster_id in issuer or AUTHORITY_NAME not in issuer  # the operator may have brought a CA

@@ -13,8 +13,9 @@ from chunkd.store.layout import FolderFormat, read_format
 from cluster.config import FILE_NAME, Config, Identity, load
 from cluster.disk import lock_folder, sync_directory
 from cluster.errors import Refused
-from cluster.local.restored import RESTORED_FILE
+from cluster.local.restored import ASIDE, RESTORED_FILE
 from cluster.local.setup import Setup, pack_setup, unpack_setup
+from cluster.local.supervisor import END_SUFFIX, RUN_NAME, STOP_SUFFIX
 from metaraft.journal.segments import SUFFIX
 from metaraft.members.folders import lock_journal, set_aside
 from metaraft.mirror.reader import find_mirrors
@@ -22,9 +23,9 @@ from metaraft.protocol.addresses import MEMBERS_FILE
 from metaraft.recovery.sources import Source, examine
 from metaraft.rows.lmdb import DATA_FILE
 
-_ASIDE = "before-recovery"
 _USUAL = Identity()
 _OWN_FILES = (
+    *(f"{RUN_NAME}/*{STOP_SUFFIX}*", f"{RUN_NAME}/*{END_SUFFIX}"),  # the new nodes have the same names
     *(_USUAL.tls, _USUAL.cluster_key, _USUAL.credentials, f"{_USUAL.credentials}.accepted"),
     *(KEY_FILE, APPLIED_FILE, MEMBERS_FILE, RESTORED_FILE, "*.replacing", FILE_NAME),
 )
@@ -99,7 +100,7 @@ def _is_member(folder: Path) -> bool:
 
 def free_aside(folder: Path) -> Path:
     """A new name for the folder of the old files."""
-    return next(path for number in count(1) if not (path := folder / f"{_ASIDE}-{number}").exists())
+    return next(path for number in count(1) if not (path := folder / f"{ASIDE}-{number}").exists())
 
 
 def require_unused(members: Iterable[Path], disks: Iterable[Path]) -> None:

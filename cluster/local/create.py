@@ -45,7 +45,7 @@ from cluster.limits import UNIX_PATH_BYTES_MAX
 from cluster.local.hints import recover
 from cluster.local.hosts import is_this_host
 from cluster.local.public import CERTIFICATE, PublicAccess, has_authority, provide
-from cluster.local.restored import RESTORED_FILE, Restored, write_restored
+from cluster.local.restored import ASIDE, RESTORED_FILE, Restored, write_restored
 from cluster.local.role_logs import reason_in
 from cluster.local.settings import SHARED
 from cluster.local.setup import Secrets, Setup, is_inside
@@ -136,7 +136,7 @@ def create(directory: Path, shape: Shape, origin: Origin | None = None) -> Confi
     directory.mkdir(parents=True, exist_ok=True)
     draft = directory / _DRAFT_NAME
     _clear_interrupted(draft)
-    _refuse_remains(directory, shape)
+    _refuse_remains(directory, shape, is_empty=origin is None)
     config = _with_old_settings(_plan(directory, shape, origin), shape, origin)
     for api in config.api:
         check_exposure(api, api.object_listen)
@@ -167,12 +167,13 @@ def require_utf8_path(directory: Path) -> None:
         raise Refused("BadFolder", f"the path {os.fsencode(directory)!r} is not UTF-8; name another folder") from None
 
 
-def _refuse_remains(directory: Path, shape: Shape) -> None:
+def _refuse_remains(directory: Path, shape: Shape, *, is_empty: bool) -> None:
     """Never overwrite data whose configuration is missing. Raises Refused (FolderNotEmpty, PrepareFailed)."""
     used = [disk for disk in shape.disks if Path(disk, "format").exists()]
     command = recover(str(directory), used, shape.member_dir)
     members = (member_folder(shape.member_dir, f"meta-{n + 1}", n) for n in range(shape.members))
-    for name in (*_node_folders(shape), *members):
+    others = [*(file.parent for file in directory.glob("*/format")), *directory.glob(f"{ASIDE}-*")] if is_empty else []
+    for name in (*_node_folders(shape), *members, *others):
         if (directory / name).exists() and not (shape.member_dir and os.path.ismount(directory / name)):
             advice = f"restore that file, or move the folder away. If the file is lost, run {command}"
             raise Refused("FolderNotEmpty", f"{directory / name} exists but {FILE_NAME} does not; {advice}")

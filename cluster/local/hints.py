@@ -49,3 +49,11 @@ def recover(
     words = [word for disk in disks for word in ("--disk", disk)]
     words += [word for one in member_dirs for word in ("--member-dir", one)]
     return f"`{program()} recover {shlex.join((folder, *words, *options))}`"
+
+
+def other_cluster(host: str) -> str:
+    """Advice if a node of another cluster answers at the address of a member."""
+    return (
+        f"{host} runs another cluster. If that is a recovery of this one, keep clients away from this host, run "
+        "`trilith host add` there, and the printed line here. Otherwise see `trilith host replace --help`"
+    )

@@ -24,6 +24,9 @@ RECOVERING = "recovering"
 
 PLAN_FILE, MADE_FILE = "plan.json", "made.json"
 
+ASIDE = "before-recovery"
+"""Begins the names of the folders that keep the configuration and the keys of an old cluster."""
+
 JOINING_FILE = "joining.json"
 """The state of an unfinished `trilith join`."""
 

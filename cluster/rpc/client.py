@@ -49,7 +49,7 @@ class Channel:
     """Calls to one peer. `run` keeps a connection; calls fail at once while there is none.
 
     `on_change` is called with True when a connection is ready and with False when it is lost. `failure` is the reason
-    why the last attempt or connection ended.
+    why the last attempt or connection ended. `is_foreign` means that a node of another cluster answered it.
     """
 
     def __init__(
@@ -64,6 +64,7 @@ class Channel:
     ) -> None:
         self.peer = peer
         self.failure: str | None = None
+        self.is_foreign = False
         self.dial = dial
         self._service = service
         self._me = me
@@ -193,6 +194,7 @@ class Channel:
         try:
             connection = await connect(self.dial, self._service, "mux", self.peer, self._me, self._timings.connect_s)
         except TrilithError as error:
+            self.is_foreign = "authority" in (error.detail or {})
             return error.message
         session = _Session(connection, self.peer, self._limits, self._timings)
         self._session, self._is_local = session, connection.passes_files
@@ -200,7 +202,7 @@ class Channel:
             self._up.set()
             self._on_change(True)
             _log.info("peer_connected", peer=self.peer, address=str(self.dial))
-            self.failure = None
+            self.failure, self.is_foreign = None, False
             return await session.run()
         finally:
             self._session = None

@@ -34,6 +34,9 @@ _SOCKET_BUFFER_BYTES = 1024 * 1024
 _BACKLOG = 1024
 _UCRED = struct.Struct("3i")
 
+_UNKNOWN_AUTHORITY = (19, 20)
+"""OpenSSL's X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN and X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY."""
+
 
 def shortcut(address: Address, me: NodeIdentity) -> UnixAddress | None:
     """Where the node that is dialled at an address also listens, if it runs on this host."""
@@ -102,7 +105,9 @@ async def _encrypt(sock: socket.socket, context: ssl.SSLContext, peer: str | Non
         return await connection.handshake(peer_name)
     except trio.BrokenResourceError as error:
         connection.close()
-        raise Unavailable("NotConnected", f"no TLS connection with {peer or 'a client'}: {error}") from error
+        is_foreign = getattr(error.__cause__, "verify_code", 0) in _UNKNOWN_AUTHORITY
+        message = f"no TLS connection with {peer or 'a client'}: {error}"
+        raise Unavailable("NotConnected", message, detail={"authority": "unknown"} if is_foreign else None) from error
     except BaseException:
         connection.close()
         raise

@@ -159,7 +159,7 @@ class Site(Hosts):
                 continue
             if s3.list_objects_v2(Bucket=bucket, Prefix=key).get("Contents", [{}])[0].get("Key") != key:
                 assert until is not None, key
-                assert acknowledged > until, key
+                assert acknowledged > until - timedelta(seconds=0.1), key  # state time only approaches the wall clock
                 assert key.startswith("later-")
                 missing += 1
                 continue

@@ -71,6 +71,8 @@ def test_the_last_of_three_hosts_serves_and_the_others_return_only_by_join(site)
         site.lose(2)
     recover, invite, *joins, resume = commands("Two of three hosts are lost")
     block_until(lambda: "trilith recover" in site.type(3, "trilith status /srv/trilith", 0, 8))
+    site.type(3, "trilith down /srv/trilith")
+    assert named_recovery(site.type(3, "trilith up /srv/trilith --detach")).endswith(str(site.folders[3]))
     lost = unreadable(plan(site, *recover))
     assert {one for one in lost if one[1].startswith("first")} == {("coded", "first-1500000")}
     site.typed = 0
@@ -78,8 +80,8 @@ def test_the_last_of_three_hosts_serves_and_the_others_return_only_by_join(site)
     assert "trilith host add --count 2" in report
     site.compare(s3 := site.s3(3), report, but=lost)
 
-    assert "trilith recover" in site.type(1, "trilith up /srv/trilith --detach")
-    site.type(2, "trilith up /srv/trilith --detach")
+    for host in (1, 2):
+        assert f"{address_of(3)} runs another cluster" in site.type(host, "trilith up /srv/trilith --detach", 5, 8)
     block_until(lambda: site.status(1)["leader"])
     site.run(1, "rm", "plain/first-1500000")
     assert [one["host"] for one in site.status(3)["members"]] == [address_of(3)]

@@ -63,6 +63,21 @@ def test_the_cluster_of_each_release_opens_at_its_level_with_all_content(number:
             assert read_contents(str(folder), level) == recorded_contents(number)
 
 
+@pytest.mark.parametrize("number", range(1, len(RELEASES) + 1))
+def test_the_cluster_of_each_release_is_recovered_from_one_member(number: int, folder: Path) -> None:
+    cluster = without_steward(stored_cluster(f"cluster-{number}", folder))
+    try:
+        cluster.command("recover", str(folder), "--yes", "--force", "--port", "0", "--admin-port", "0")
+        assert (folder / RUN_NAME / "steward-1.pid").exists()
+        assert cluster.status()["level"] == (level := RELEASES[number - 1].level)
+        for (bucket, key), data in make.OBJECTS.items():
+            assert Http(cluster.access())("GET", f"/buckets/{bucket}/objects/{quote(key)}").body == data
+        if number > 1:
+            assert bodies(read_contents(str(folder), level)).items() >= bodies(recorded_contents(number)).items()
+    finally:
+        cluster.down()
+
+
 def recorded_contents(number: int) -> dict:
     return json.loads(Path(make.__file__).with_name(f"contents-{number}.json").read_text())
 

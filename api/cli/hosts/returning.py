@@ -55,7 +55,7 @@ def check_returning(token: Token, folder: Path, disks: list[str], *, discard_new
         key = () if (folder / "cluster.key").exists() else ("--cluster-key-file", "FILE")
         advice = (
             f"To keep those changes, run {recover(str(folder), disks, options=key)} here, and let the other hosts join "
-            "this one. To drop them, run this again with --discard-newer"
+            "this one; that drops all writes since the first recovery. To drop those changes, add --discard-newer"
         )
         refuse_newer(found, origin.cluster_id, restored.snapshot, advice)
     return found

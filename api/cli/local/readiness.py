@@ -11,6 +11,7 @@ from cluster.config import Config
 from cluster.exit_codes import CommandExit
 from cluster.local.address import address_advice, own_servers
 from cluster.local.endpoints import Missing
+from cluster.local.hints import other_cluster
 
 type Facts = dict[str, Any]
 """The response to `GET /status`."""
@@ -52,6 +53,8 @@ def missing(facts: Facts, own: Collection[str], failed: Mapping[str, str]) -> Mi
     for disk in facts["chunkds"]:
         if disk["name"] in own and disk["state"] in _UNUSABLE:
             nodes[disk["name"]] = f"{disk['name']} has the state {disk['state']}: {disk['reason']}"
+    if foreign := [member["host"] for member in facts["members"] if member.get("is_foreign")]:
+        return Missing(facts["leader"] is not None, nodes, other_cluster(foreign[0]), False)
     if facts["leader"] is None:
         down = ", ".join(member["name"] for member in facts["members"] if not member["up"])
         cluster = "no quorum: " + (f"no response from {down}" if down else "the members have elected no leader")

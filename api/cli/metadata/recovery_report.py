@@ -19,7 +19,7 @@ from api.recovery.quorum import Voters
 from api.recovery.remains import Remains
 from cluster.config import Identity
 from cluster.local.create import Shape
-from cluster.local.hints import program
+from cluster.local.hints import other_cluster, program
 from cluster.local.restored import OldDisk
 from cluster.local.setup import Secrets, Setup, named_files
 from cluster.text import plural
@@ -126,7 +126,13 @@ def _disks(findings: Findings) -> Iterator[tuple[str, str]]:
 def _lost_changes(findings: Findings) -> Iterator[str]:
     state = findings.state.snapshot
     own = [one for one in findings.found.sources if one.cluster_id == state.cluster_id]
-    kinds = {one.kind for one in own if one.end == Position(state.term, state.index)}
+    newest = [one for one in own if one.end == Position(state.term, state.index)]
+    kinds = {one.kind for one in newest}
+    latest = max(own, key=lambda one: one.end).members
+    slots = {one.owner.slot for one in own if one.owner and not one.damage and latest.votes(*one.owner[1:])}
+    if findings.voters and len(slots) >= findings.voters.needed and max(one.end.entry for one in own) == state.index:
+        yield "A majority of the members is here. Unless these are old copies, no acknowledged change is lost."
+        return
     yield (
         f"Changes after {iso_time(state.state_time_ms)} are lost, even if they were acknowledged. They may include a "
         "withdrawn key or a legal hold."
@@ -136,8 +142,12 @@ def _lost_changes(findings: Findings) -> Iterator[str]:
             yield f"{one.path} has changes that this state lacks, as after a return to an old image. --from chooses it."
     if "member" in kinds:
         yield "The other members may have acknowledged changes without this one."
+    elif any(one.mirror and not one.damage and one.mirror.stopped_cleanly() for one in newest):
+        yield "The mirror ends with a clean stop. If the whole cluster has not run since, there are no such changes."
     elif "mirror" in kinds:
         yield "A mirror lacks the last second before a crash, or more if its drive had failed."
+    if voters := findings.voters:
+        yield from (f"{other_cluster(host)}." for host in sorted({voters.hosts[name] for name in voters.foreign}))
     if others := listed(findings.other_hosts):
         yield (
             f"Hosts that are only cut off look the same as lost ones ({others}). If a majority of the members can "

@@ -10,7 +10,7 @@ from api.operator.schema import HostFacts, StatusFacts
 from api.operator.status.report import Memory, OwnAddress, Report, Survey
 from cluster.config import Address, Config, TcpAddress
 from cluster.local.address import PENDING, likely_address, lost_address
-from cluster.local.hints import replace_host, status
+from cluster.local.hints import other_cluster, replace_host, status
 from cluster.local.hosts import pending_change
 from cluster.volumes import Capacity
 
@@ -38,8 +38,11 @@ def read(survey: Survey, report: Report) -> None:
         report.add("degraded", text, "up", "--detach", "--address", own.likely)
     elif own.is_pending:
         report.add("degraded", PENDING)
+    foreign = {one.host for one in survey.facts.members if one.is_foreign}
     for host in survey.facts.hosts:
-        if host.state == "down" and host.name != own.lost:
+        if host.name in foreign:
+            report.add("degraded", other_cluster(host.name), host=host.name)
+        elif host.state == "down" and host.name != own.lost:
             times = [one.down_since_ms for one in survey.facts.chunkds if one.name in host.disks]
             since_ms = max(filter(None, times), default=None) if all(times) else None
             report.add("degraded", describe_down(host), "up", "--detach", host=host.name, since_ms=since_ms)

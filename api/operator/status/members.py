@@ -47,7 +47,8 @@ def read(survey: Survey, report: Report) -> None:
     if survey.space is None:
         report.add("unavailable", "no leader has a majority of the members")
         is_moving = survey.address.lost or survey.address.is_pending
-        if not is_moving and 2 * sum(one.up for one in facts.members) <= len(facts.members):
+        has_successor = any(one.is_foreign for one in facts.members)
+        if not (is_moving or has_successor) and 2 * sum(one.up for one in facts.members) <= len(facts.members):
             report.add("advice", "first start the other members; only if most are lost for good, recover", "recover")
     elif any(one.refusal for one in survey.members if one.name == facts.leader):
         report.add("unavailable", "too few members have room, so changes that need space are refused")
@@ -100,6 +101,7 @@ def member_facts(status: MemberStatus, leader: MemberStatus | None, meta: MetaCl
         "bytes_free": status.free_bytes,
         "error": error if leader is None else leader.differing.get(status.slot, error),
         "host": tcp_host(channel.dial),
+        "is_foreign": not up and channel.is_foreign,
         "joining": status.slot in meta.membership.assignments.keys() - meta.membership.counted,
     }
     return msgspec.convert(facts, MemberFacts)
