@@ -26,7 +26,7 @@ from api.replication.target import Remote
 from api.s3.formats.headers import REDIRECT
 from api.s3.formats.locks import HOLD
 from api.s3.protocol import xml
-from cluster.errors import Refused, TrilithError
+from cluster.errors import Refused, TrilithError, Unavailable
 from metaraft.protocol.encryption import EncryptionMode
 from metaraft.protocol.targets import Target
 
@@ -45,7 +45,9 @@ ODD_KEYS = {
 }
 """What stores on file systems change in a key: how to recognize it, and an example."""
 
-_ABORT_S = 5.0
+_SHIELD_S = 10.0
+"""How long a cancel waits for the beginning or the abort of an upload (chosen)."""
+
 _PLAIN = re.compile(r"(?:[\w=-][\w .=-]*/?)*")
 _MERGES = "it stores such a key under another name"
 _WRONG_MD5 = md5_header(bytes(16))
@@ -132,10 +134,12 @@ async def lack_of_key(remote: Remote, key: str, oddity: str) -> str:
 
 async def lack_of_encryption(remote: Remote, key: str, mode: EncryptionMode, kms_key: str) -> str:
     """A store that encrypts says so, in its response to the beginning of an upload or to a part."""
+    if remote.is_trilith and not kms_key:  # it always can, and a trial would create its key `default`
+        return ""
     headers = {SSE: ALGORITHMS[mode]} | ({KEY_ID: kms_key} if kms_key else {})
     try:
         async with trial_upload(remote, key, headers) as upload:
-            shown = (await put_byte(remote, upload)).get(SSE) or upload.headers.get(SSE)
+            shown = (await _put_byte(remote, upload)).get(SSE) or upload.headers.get(SSE)
     except TrilithError as error:  # SeaweedFS without a KMS responds with 500
         return f"it fails: {reason_of(error)}" if status_of(error) == "500" else _refusal(error)
     return "" if shown in (ALGORITHMS[mode], ALGORITHMS["kms"]) else f"it ignores SSE-{mode.upper()}"
@@ -145,7 +149,10 @@ async def lack_of_tags(remote: Remote, key: str) -> str:
     """Some stores refuse the header. Others ignore it, and refuse to show tags."""
     try:
         async with trial_upload(remote, key, {"x-amz-tagging": f"{NAME}=1"}) as upload:
-            await _maybe_document(remote, upload.path, "tagging", "403", "404")
+            with suppress(Refused):  # without a version, SeaweedFS searches for 12 s
+                await _maybe_document(remote, upload.path, {"tagging": "", "versionId": "null"}, "403", "404")
+                return ""
+            await _maybe_document(remote, upload.path, {"tagging": ""}, "403", "404")
     except Refused as error:
         return _refusal(error)
     return ""
@@ -155,12 +162,23 @@ async def lack_of_lock(remote: Remote, key: str) -> str:
     """The bucket's setting decides. A key that may not read it begins an upload with a legal hold."""
     disabled = "its bucket has no object lock"
     try:
-        if (found := await _maybe_document(remote, path_of(remote.target.bucket), "object-lock", "403")) is not None:
+        found = await _maybe_document(remote, path_of(remote.target.bucket), {"object-lock": ""}, "403")
+        if found is not None:
             return "" if found.value("ObjectLockEnabled") == "Enabled" else disabled
         async with trial_upload(remote, key, {HOLD: "ON"}):
             return ""
     except Refused as error:
         return disabled if status_of(error) == "404" else _refusal(error)
+
+
+async def lack_of_parts(remote: Remote, key: str) -> str:
+    """The upload is not completed."""
+    try:
+        async with trial_upload(remote, key, {}) as upload:
+            await _put_byte(remote, upload)
+    except Refused as error:
+        return _refusal(error)
+    return ""
 
 
 async def lack_of_redirect(remote: Remote, key: str) -> str:
@@ -177,7 +195,7 @@ async def refusal_of_put(remote: Remote, key: str, headers: dict[str, str]) -> R
     that such a request would create an object."""
     async with trial_upload(remote, key, {}) as upload:
         try:
-            await put_byte(remote, upload, _WRONG_MD5)
+            await _put_byte(remote, upload, _WRONG_MD5)
         except Refused as error:
             if error.code not in _BAD_DIGEST:
                 raise
@@ -190,6 +208,19 @@ async def refusal_of_put(remote: Remote, key: str, headers: dict[str, str]) -> R
     which = stored.get("x-amz-version-id")
     await _remove(remote, upload.path, {"versionId": which} if which else {})
     return None
+
+
+async def guards_new_keys(remote: Remote, key: str) -> bool:
+    """Whether the target enforces If-None-Match, which shows only on a `key` that exists. That key gets a request only
+    after the target has refused the same wrong MD5 for another key."""
+    condition, path = {"if-none-match": "*"}, path_of(remote.target.bucket, key)
+    try:
+        error = await refusal_of_put(remote, key_near(key), condition)
+        if error is not None and error.code in _BAD_DIGEST:
+            await remote.run(lambda client: _put(client, path, {}, condition | _WRONG_MD5))
+    except TrilithError as refusal:
+        return status_of(refusal) == "412"
+    return False
 
 
 async def lack_of_header(remote: Remote, key: str, name: str, value: str) -> str:
@@ -211,14 +242,17 @@ async def trial_upload(remote: Remote, key: str, headers: dict[str, str]) -> Asy
             raise Refused("BadAnswer", "the target has given an upload no id")
         return Upload(path, upload_id, found.value("Key") or key, response.headers)
 
-    upload = await remote.run(begin)
+    with trio.move_on_after(_SHIELD_S, shield=True) as scope:  # without its id, the upload could not be aborted
+        upload = await remote.run(begin)
+    if scope.cancelled_caught:
+        raise Unavailable("TargetFailed", f"the target has not begun an upload within {_SHIELD_S:.0f} s")
     try:
         yield upload
     finally:
         await _remove(remote, path, {"uploadId": upload.upload_id})
 
 
-async def put_byte(remote: Remote, upload: Upload, md5: dict[str, str] | None = None) -> Message:
+async def _put_byte(remote: Remote, upload: Upload, md5: dict[str, str] | None = None) -> Message:
     """Send `BYTE` as a part."""
     headers = md5 or md5_header(hashlib.md5(BYTE, usedforsecurity=False).digest())
     query = {"partNumber": "1", "uploadId": upload.upload_id}
@@ -243,15 +277,15 @@ def _put(client: S3Client, path: str, query: dict[str, str], headers: dict[str, 
 
 
 async def _remove(remote: Remote, path: str, query: dict[str, str]) -> None:
-    with trio.move_on_after(_ABORT_S, shield=True), suppress(TrilithError):
+    with trio.move_on_after(_SHIELD_S, shield=True), suppress(TrilithError):
         await remote.request("DELETE", path, query)
         return
     remote.has_litter = True
 
 
-async def _maybe_document(remote: Remote, path: str, name: str, *statuses: str) -> xml.Node | None:
+async def _maybe_document(remote: Remote, path: str, query: dict[str, str], *statuses: str) -> xml.Node | None:
     try:
-        return await remote.run(lambda client: client.document(path, {name: ""}))
+        return await remote.run(lambda client: client.document(path, query))
     except Refused as error:
         if status_of(error) not in statuses:
             raise

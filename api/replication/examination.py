@@ -23,33 +23,40 @@ from metaraft.protocol.targets import Target
 EXAMINATION_S = 60.0
 """The time for all trials. It is less than a command waits for a response (chosen)."""
 
+RULE_S = 10.0
+"""The same for a new rule, whose request waits meanwhile (chosen)."""
+
 _LOSS_OF = {"tags": "tags", "SSE-S3": "encryption", "SSE-KMS": "encryption", "lock": "lock"}
 
 
-async def examine(target: Target, destination: Destination, route: Route | None = None) -> Examined:
+async def examine(
+    target: Target, destination: Destination, route: Route | None = None, limit_s: float = EXAMINATION_S
+) -> Examined:
     """What the target can do, for the keys of a route. Raises Refused or Unavailable if it cannot be written to."""
     route = route or Route(target.name)
-    with trio.move_on_after(EXAMINATION_S), closing(Remote(target, destination)) as remote:
+    key, found, warnings = abilities.key_near(route.prefix), dict[str, Ability](), list[str]()
+    with closing(Remote(target, destination)) as remote, trio.move_on_after(limit_s):
         await remote.probe()
-        key = abilities.key_near(route.prefix)
+        warnings += filter(None, [await _versioning_warning(remote)])
         try:
-            async with abilities.trial_upload(remote, key, {}) as upload:
-                await abilities.put_byte(remote, upload)
+            async with abilities.trial_upload(remote, key, {}):
+                found["write"] = Ability("write", True)
         except Refused as error:
-            raise Refused("BadTarget", f"the target refuses to write {key!r} in parts: {reason_of(error)}") from error
-        found = [Ability("write", True), Ability("parts", True)]
-        found += [] if remote.has_litter else await _try_all(remote, key, route.kms_key)
-        litter = f"an upload of {key!r} could not be aborted; the key may lack the right s3:AbortMultipartUpload"
-        warnings = [litter if remote.has_litter else "", await _versioning_warning(remote)]
-        return Examined(found, "; ".join(filter(None, warnings)))
-    raise Unavailable("TargetFailed", f"the target has not finished the test within {EXAMINATION_S:.0f} s")
+            raise Refused("BadTarget", f"the target refuses an upload of {key!r}: {reason_of(error)}") from error
+        if not remote.has_litter:
+            await _try_all(remote, key, route.kms_key, found)
+    if not found:
+        raise Unavailable("TargetFailed", f"the target has not responded within {limit_s:.0f} s")
+    if remote.has_litter:
+        warnings.insert(0, f"an upload of {key!r} stays there; the key may lack the right s3:AbortMultipartUpload")
+    return Examined([*found.values()], "; ".join(warnings))
 
 
 async def check_route(sealer: Sealer, bucket: Bucket, target: Target, route: Route) -> list[str]:
     """Warnings about the target of a new rule. Raises Refused (TargetLacks) if it lacks what the bucket's settings give
     to objects, unless the operator allows that loss."""
     try:
-        found = await examine(target, destination_of(target, sealer), route)
+        found = await examine(target, destination_of(target, sealer), route, RULE_S)
     except TrilithError as error:
         return [f"the target {target.name} cannot be used: {error.message}"]
     mode = bucket.encryption and bucket.encryption.mode
@@ -63,8 +70,10 @@ async def check_route(sealer: Sealer, bucket: Bucket, target: Target, route: Rou
     return [*filter(None, (names and lacks, found.warning))]
 
 
-async def _try_all(remote: Remote, key: str, kms_key: str) -> list[Ability]:
+async def _try_all(remote: Remote, key: str, kms_key: str, found: dict[str, Ability]) -> None:
+    """Enter each result in `found` at once, so that a cancel leaves those that are known."""
     trials: dict[str, Callable[[Remote, str], Awaitable[str | None]]] = {
+        "parts": abilities.lack_of_parts,
         "tags": abilities.lack_of_tags,
         "SSE-S3": partial(abilities.lack_of_encryption, mode="s3", kms_key=""),
         "SSE-KMS": partial(abilities.lack_of_encryption, mode="kms", kms_key=kms_key),
@@ -72,7 +81,7 @@ async def _try_all(remote: Remote, key: str, kms_key: str) -> list[Ability]:
         "conditions": _lack_of_conditions,
         "odd keys": _lack_of_keys,
     }
-    found: dict[str, Ability] = {}
+    found |= {name: Ability(name, None, "it has not responded in time") for name in trials}
 
     async def run(name: str) -> None:
         try:
@@ -86,7 +95,6 @@ async def _try_all(remote: Remote, key: str, kms_key: str) -> list[Ability]:
     async with trio.open_nursery() as nursery:
         for name in trials:
             nursery.start_soon(run, name)
-    return [found[name] for name in trials]
 
 
 async def _lack_of_conditions(remote: Remote, key: str) -> str | None:

@@ -11,16 +11,17 @@ A version is sent by rules and a target that were read after the version entered
 import dataclasses
 import math
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 
 import trio
 from msgspec.structs import replace
 
+from api.replication.bursts import Bursts
 from api.replication.replica import Replica
 from api.replication.retries import Retries
 from api.replication.source import Cluster
-from api.replication.target import Remote
+from api.replication.target import PARALLEL, Remote
 from api.replication.transfer import Transfer
 from api.replication.verifier import Verifier
 from api.workers.worker import note_error
@@ -42,6 +43,9 @@ IDLE_PROBE_S = 60.0
 RETRY_S_MAX = 60.0
 """The longest backoff for keys that have failed (chosen)."""
 
+_FRESH_S = 5.0
+"""A version that has waited longer for a connection is read again, because it may have been deleted (chosen)."""
+
 _RECHECK_S = 2.0
 """How long a steward that stops waits to report a request that may be late."""
 
@@ -62,6 +66,7 @@ class LinkSender:
         self._level = 0
         self._checked_turn = 0  # the routes and the target were read after a version with this turn
         self._busy: set[str] = set()
+        self._finds, self._notes = Bursts(), Bursts()
         self._retries = Retries(Backoff(cluster.timings.reconnect_s, RETRY_S_MAX))
         self._checked_at, self._failed_checks = -math.inf, 0
         self._asked, self._has_failed_since = 0, False
@@ -183,13 +188,13 @@ class LinkSender:
         self, remote: Remote, waiting: Waiting, express: bool, *, task_status: trio.TaskStatus[None]
     ) -> None:
         key = waiting.key
-        async with remote.express_slots if express else remote.slots:
+        async with remote.express_slots if express else remote.window:
             task_status.started()
             if not self._is_due(waiting, with_others=True):  # the other pass has taken the key meanwhile
                 return
             self._busy.add(key)
             try:
-                while self._is_usable and await self._send(remote, waiting):
+                while self._is_usable and await self._send(remote, waiting, express):
                     page = (await self._cluster.meta.read(ListBacklog(self._link.link_id, key, 1, express))).waiting
                     if not page or page[0].key != key:
                         break
@@ -199,12 +204,14 @@ class LinkSender:
             finally:
                 self._busy.remove(key)
 
-    async def _send(self, remote: Remote, waiting: Waiting) -> bool:
-        """Send a version and record the result. Returns whether a later version of the key may follow."""
+    async def _send(self, remote: Remote, waiting: Waiting, express: bool) -> bool:
+        """Send a version and record the result. Returns whether the key may have more to send."""
         if waiting.turn > self._checked_turn:
             await self._read_settings(remote, waiting.turn)
         cluster, link, key = self._cluster, self._link, waiting.key
+        await self._maybe_join(self._finds, express)
         found = await cluster.find(link.bucket, key, Which(None if waiting.null else waiting.revision))
+        found_at = trio.current_time()
         if found is None or not _still_waits(waiting, found.version.delivery(link.link_id)):
             return False
         replica = Replica(cluster, remote, link.link_id, key, found)
@@ -213,13 +220,18 @@ class LinkSender:
         transfer = Transfer(remote, cluster.reads, cluster.new_call, note, replica=replica, route=route)
         try:
             try:
-                result = await transfer.run()
+                async with nullcontext() if express else remote.slots:
+                    is_stale = trio.current_time() > found_at + _FRESH_S and not await replica.is_unchanged()
+                    if is_stale or not self._is_usable:
+                        return True
+                    result = await transfer.run()
             except TrilithError as error:
                 if error.code == "StaleSteward":
                     raise
                 has_uploaded = transfer.has_written and not replica.is_marker
                 await self._note_failure(waiting, transfer.delivery, error, has_uploaded=has_uploaded)
                 return False
+            await self._maybe_join(self._notes, express)
             await (self._note_missing(waiting) if result is None else self._note(waiting, result))
         except BaseException:
             if transfer.has_written and not remote.is_trilith:
@@ -228,6 +240,11 @@ class LinkSender:
         if result is not None:
             self._retries.note_success(key)
         return not found.current
+
+    async def _maybe_join(self, bursts: Bursts, express: bool) -> None:
+        """Only while more keys are in progress than can be sent, so that the wait leaves no connection idle."""
+        if not express and len(self._busy) > PARALLEL:
+            await bursts.join()
 
     async def _note(self, waiting: Waiting, delivery: Delivery, error: str = "", *, is_missing: bool = False) -> None:
         version = (waiting.key, waiting.revision, waiting.turn)

@@ -30,6 +30,9 @@ from metaraft.protocol.targets import Target
 PARALLEL = 16
 """Keys that are sent to one target at once (chosen: 300 small objects a second across 50 ms)."""
 
+WINDOW = 128
+"""Keys in progress for one target. Most wait for a connection, or for a burst of calls to the metadata (chosen)."""
+
 PARTS_PARALLEL = 8
 """Parts that are sent to one target at once, besides one for each key (chosen)."""
 
@@ -123,6 +126,7 @@ class Remote:
 
     def __init__(self, target: Target, destination: Destination) -> None:
         self.target = target
+        self.window = trio.Semaphore(WINDOW)
         self.slots = trio.Semaphore(PARALLEL)
         self.express_slots = trio.Semaphore(PARALLEL)  # for new writes during a first copy
         self.is_trilith = False
@@ -131,6 +135,8 @@ class Remote:
         self.confirmed: set[Hashable] = set()
         self.trials: defaultdict[Hashable, Trial] = defaultdict(Trial)
         self.has_litter = False
+        self.new_keys = 0  # how many keys in a row the target did not have
+        self.guards_new_keys: bool | None = None  # whether it enforces If-None-Match; None until that is tried
         self._is_reached = False
         self._resume_at = -math.inf
         self._destination = destination

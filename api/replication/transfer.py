@@ -21,7 +21,7 @@ from api.client.s3_writes import (
 )
 from api.http.version_ids import NULL
 from api.operations.object_reads import Reads
-from api.replication.abilities import check_key, keeps, lack_of_lock, lack_of_tags, loss_refused
+from api.replication.abilities import check_key, guards_new_keys, keeps, lack_of_lock, lack_of_tags, loss_refused
 from api.replication.comparison import changed_headers, covers, differences, tags_of
 from api.replication.description import ORIGIN, plain_description
 from api.replication.replica import Replica, id_in, version_query
@@ -29,12 +29,17 @@ from api.replication.target import Remote
 from api.replication.writer import Writer
 from api.s3.formats.replication import REPLICA, origin_text
 from cluster.errors import Refused, Unavailable, suppress_refused
-from cluster.limits import MIB
+from cluster.limits import KIB, MIB
 from metaraft.protocol.locks import Lock
+from metaraft.protocol.model import Inline, Parts
 from metaraft.protocol.replication import Delivery, Route
 
 _ASK_FIRST_BYTES = MIB
 """A larger version is not sent to another Trilith before a HEAD has shown that it is missing there."""
+
+_NEW_KEYS_MIN = 32
+_GUESS_BYTES_MAX = 128 * KIB
+"""After that many new keys in a row, another store gets versions up to this size without a HEAD (chosen)."""
 
 _CONFIRMED_MAX = 1000
 """Kinds of descriptions that are remembered for a target (chosen)."""
@@ -77,8 +82,11 @@ class Transfer:
         await check_key(self._remote, self._key)
         if self.delivery.version_id or self.delivery.purpose == "change":
             return await self._follow_change()
+        if (created := await self._maybe_create()) is not None:
+            return created
         asks = not self._is_trilith or self._version.size > _ASK_FIRST_BYTES or self._replica.was_restored
         current = await self._replica.head() if asks else None
+        self._remote.new_keys = self._remote.new_keys + 1 if current is None else 0
         if asks and (settled := await self._settled(current)) is not None:
             return settled
         try:
@@ -89,7 +97,11 @@ class Transfer:
             if status_of(error) == "412":
                 raise Unavailable("TargetChanged", "the object at the target has changed meanwhile") from error
             raise
-        return await self._written(written)
+        delivery = await self._written(written)
+        if self._remote.guards_new_keys is None and self._is_likely_new:
+            self._remote.guards_new_keys = False  # no other transfer tries it meanwhile
+            self._remote.guards_new_keys = await guards_new_keys(self._remote, self._key)
+        return delivery
 
     # ---- what the target has
 
@@ -131,6 +143,26 @@ class Transfer:
         return Delivery(self.delivery.link, "superseded")
 
     # ---- writing
+
+    @property
+    def _is_likely_new(self) -> bool:
+        """Whether a HEAD before the write is likely to cost more than it saves."""
+        is_small = isinstance(self._version.body, Inline | Parts) and self._version.size <= _GUESS_BYTES_MAX
+        is_plain = is_small and plain_description(self._key, self._version) is not None
+        return is_plain and not self._is_trilith and self._remote.new_keys >= _NEW_KEYS_MIN
+
+    async def _maybe_create(self) -> Delivery | None:
+        """Write without a HEAD, on the condition that the target lacks the key. None if nothing was written."""
+        if not (self._remote.guards_new_keys and self._is_likely_new):
+            return None
+        try:
+            written = await self._writer.write(self._replica.origin, None)
+        except Refused as error:
+            if status_of(error) != "412":
+                raise
+            self._remote.new_keys = 0
+            return None
+        return await self._written(written)
 
     async def _note_upload(self, upload_id: str) -> None:
         self.delivery = replace(self.delivery, state="pending", upload_id=upload_id)

@@ -51,7 +51,6 @@ _SIMPLE = "simple:"
 """Precedes the recorded id of an upload that has `equal_pieces` and no checksum."""
 
 _CLASS = "x-amz-storage-class"
-_PUT_CONDITION = "a condition on PUT"
 
 
 @dataclass(slots=True)
@@ -159,8 +158,8 @@ class Writer:
     async def _put_whole(self, pieces: list[Piece], headers: dict[str, str], guard: dict[str, str]) -> str:
         lacks, algorithm = self.remote.lacks, algorithm_of(self.found.version, pieces)
         while True:
-            sent = {_PUT_CONDITION, algorithm} - lacks
-            guarded, self.has_written = headers | guard if _PUT_CONDITION in sent else headers, True
+            sent, self.has_written = {*guard, algorithm} - lacks, True
+            guarded = headers | {name: value for name, value in guard.items() if name in sent}
             try:
                 response = await self._put(pieces[0], algorithm if algorithm in sent else None, {}, guarded)
             except Refused as error:
@@ -173,7 +172,7 @@ class Writer:
 
     async def _find_lacks(self, algorithm: ChecksumAlgorithm | None) -> None:
         """Try the optional headers with one byte, so that a refusal for another reason costs no further upload."""
-        trials = [(_PUT_CONDITION, ("if-none-match", "*")), (_PUT_CONDITION, ("if-match", '"0"'))]
+        trials = [(name, (name, value)) for name, value in (("if-none-match", "*"), ("if-match", '"0"'))]
         if algorithm is not None:
             digester = Digester([algorithm])
             digester.update(abilities.BYTE)
@@ -278,5 +277,6 @@ class Writer:
         async with trio.open_nursery() as nursery:
             await send()
         if errors:
+            self.has_written |= isinstance(errors[0], Refused)  # so that the link spaces out its attempts
             raise errors[0]
         return etags

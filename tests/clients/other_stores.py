@@ -12,6 +12,7 @@ from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from cluster.errors import TrilithError
 from cluster.ports import free_ports
+from tests.api.client.certificates import plain_certificates
 from tests.polling import block_until
 
 ACCESS, SECRET = "GK" + "a1" * 12, "b2" * 32  # Garage accepts only keys of this form
@@ -20,11 +21,12 @@ READER = "GK" + "c3" * 12
 
 
 @contextlib.contextmanager
-def _running(folder, port, *line, region="us-east-1", prepare=lambda: None, **variables):
+def _running(folder, port, *line, region="us-east-1", prepare=lambda: None, ca=None, **variables):
     """Run a server until the block ends, and yield its access once it stores objects."""
     if not shutil.which(line[0]):
         pytest.skip(f"needs {line[0]} on PATH")
-    access, log = Access(f"http://127.0.0.1:{port}", ACCESS, SECRET), folder / "log"
+    url = f"https://localhost:{port}" if ca else f"http://127.0.0.1:{port}"
+    access, log = Access(url, ACCESS, SECRET, ca), folder / "log"
     environment = {"PATH": os.environ["PATH"], "HOME": str(folder), **variables}
 
     def stores():
@@ -45,7 +47,14 @@ def _running(folder, port, *line, region="us-east-1", prepare=lambda: None, **va
             server.kill()
 
 
-def minio(folder):
+def minio(folder, *, secure=False, **settings):
+    """If it is `secure`, its access names the authority of its certificate."""
+    if secure:
+        (certificates := folder / ".minio" / "certs").mkdir(parents=True)
+        settings["ca"] = str(plain_certificates(folder)[1])
+        certificate, mark, key = (folder / "both.pem").read_text().partition("-----BEGIN PRIVATE")
+        (certificates / "public.crt").write_text(certificate)
+        (certificates / "private.key").write_text(mark + key)
     (port,) = free_ports(1)
     variables = {
         "MINIO_ROOT_USER": ACCESS,
@@ -53,7 +62,7 @@ def minio(folder):
         "MINIO_UPDATE": "off",
         "MINIO_BROWSER": "off",
     }
-    return _running(folder, port, "minio", "server", "--address", f"127.0.0.1:{port}", "disk", **variables)
+    return _running(folder, port, "minio", "server", "--address", f"127.0.0.1:{port}", "disk", **variables, **settings)
 
 
 def seaweedfs(folder):

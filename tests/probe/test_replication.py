@@ -4,20 +4,26 @@ import hashlib
 import json
 import math
 import os
+import shutil
 import signal
 import socket
 import socketserver
+import subprocess
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 
 import pytest
 
 from api.client.s3 import S3Client
+from api.client.s3_writes import put_document
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import MIB
+from tests.api.replication.sites import ENABLED, document, rule
 from tests.clients import other_stores
 from tests.clients.provisioning.provisioned import client
 from tests.patience import patient
@@ -172,6 +178,8 @@ def test_other_stores_end_on_the_current_objects(folder, start):
         with S3Client(access, region=region) as other:
             other.call("PUT", "/data").body()
             add_target(first, "other", access.endpoint.rpartition(":")[2], access, "--region", region)
+            if start is other_stores.garage:
+                run(first, "target", "set", "other", "--allow-loss", "tags")
             run(first, "replicate", "data", "other")
             write(s3, Random(2), 20)
             Http(first.access())("PUT", "/buckets/data/objects/plain", b"without a checksum")
@@ -179,3 +187,54 @@ def test_other_stores_end_on_the_current_objects(folder, start):
             listed = other.document("/data", {"list-type": "2"}).all("Contents")
             copies = {node.value("Key"): node.value("ETag") for node in listed}
         assert copies == {one["Key"]: one["ETag"] for one in s3.list_objects_v2(Bucket="data")["Contents"]}
+
+
+@pytest.mark.parametrize("size", [1024, 16384])
+def test_small_objects_over_https_beside_rclone(folder, monkeypatch, size):
+    """Prints the rates, so run it with -s. Both copy the same bucket to MinIO, and trust the system's authorities and
+    MinIO's. TRILITH_SMALL_OBJECTS sets the number of objects."""
+    if not shutil.which("rclone"):
+        pytest.skip("needs rclone on PATH")
+    count, home, seconds = int(os.environ.get("TRILITH_SMALL_OBJECTS", "300")), folder.parent / "minio", {}
+    with ExitStack() as stack:
+        minio = stack.enter_context(other_stores.minio(home, secure=True))
+        bundles = (Path("/etc/ssl/certs/ca-certificates.crt"), Path(minio.ca_file))
+        (home / "bundle.pem").write_bytes(b"".join(one.read_bytes() for one in bundles if one.exists()))
+        monkeypatch.setenv("SSL_CERT_FILE", str(home / "bundle.pem"))
+        first = stack.enter_context(LocalCluster(patient(folder)))
+        s3, other = versioned_bucket(first.access()), stack.enter_context(S3Client(minio))
+
+        def fill(start):
+            with S3Client(first.access()) as writer:
+                for number in range(start, count, 8):
+                    writer.send("PUT", f"/data/{number}", Random(number).randbytes(size), {}).body()
+
+        with ThreadPoolExecutor(8) as pool:
+            list(pool.map(fill, range(8)))
+        for bucket in ("rclone", "replication"):
+            other.call("PUT", f"/{bucket}").body()
+            other.send("PUT", f"/{bucket}", ENABLED, {"versioning": ""}).body()
+        environment = {name: os.environ[name] for name in ("PATH", "SSL_CERT_FILE")} | {"HOME": str(home)}
+        for name, access in (("HERE", first.access()), ("THERE", minio)):
+            remote = {"TYPE": "s3", "PROVIDER": "Minio", "ENDPOINT": access.endpoint}
+            remote |= {"ACCESS_KEY_ID": access.access_key, "SECRET_ACCESS_KEY": access.secret_key}
+            environment |= {f"RCLONE_CONFIG_{name}_{option}": value for option, value in remote.items()}
+        login = ("--login", minio.access_key, "--password-file", "-")
+        run(first, "target", "add", "far", f"s3+{minio.endpoint}/replication", *login, input=minio.secret_key)
+
+        began = time.monotonic()
+        subprocess.run(["rclone", "-q", "copy", "here:data", "there:rclone"], env=environment, check=True)
+        seconds["rclone"], began = time.monotonic() - began, time.monotonic()
+        with S3Client(first.access()) as here, here.rest() as rest:
+            put_document(here, "/data", {"replication": ""}, document(rule()))
+            block_until(
+                lambda: json.loads(rest.call("GET", "/buckets/data/replication").body())["links"][0]["sent"] == count
+            )
+        seconds["replication"] = time.monotonic() - began
+
+        expected = {one["Key"]: one["ETag"] for one in s3.list_objects_v2(Bucket="data")["Contents"]}
+        other.close()
+        for bucket, taken_s in seconds.items():
+            listed = other.document(f"/{bucket}", {"list-type": "2"}).all("Contents")
+            assert {node.value("Key"): node.value("ETag") for node in listed} == expected
+            print(f"{bucket}: {count / taken_s:,.0f} objects of {size} bytes a second")  # noqa: T201
