@@ -30,6 +30,7 @@ from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.iam import commands as access
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import DEFAULT_SPACE, Bucket
+from metaraft.protocol.replication import VERIFYING_LEVEL
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.membership import Membership, decode_change
@@ -112,6 +113,8 @@ def _raise_level(counters: Counters, space: int, command: commands.steward.Raise
     if command.level > level:
         counters.state.level = command.level
         counters.revise_access()
+        if command.level == VERIFYING_LEVEL:
+            replication_verification.verify_earlier_replicas(counters, space)
     return Done(counters.revision(space))
 
 

@@ -39,6 +39,14 @@ def verify_links(counters: Counters, bucket: Bucket, command: VerifyLinks) -> Re
     return Done(revision)
 
 
+def verify_earlier_replicas(counters: Counters, space: int) -> None:
+    """Releases of level 3 counted a replica as complete even if its target had dropped the encryption or the tags."""
+    for link in list(stored.all_links(counters.rows, space)):
+        if link.sent and not link.removed:
+            new = Verification(counters.revise(space), counters.state.date_ms, cause="this cluster was upgraded")
+            stored.replace_verification(counters.rows, space, link, new)
+
+
 def note_link_checked(counters: Counters, space: int, command: NoteLinkChecked) -> Result:
     """Record a check, unless the link is gone. After a loss, a verification in progress begins again."""
     revision, link = counters.revise(space), stored.find_link(counters.rows, space, command.link)
