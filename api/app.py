@@ -6,6 +6,7 @@ request bodies without a limit and its response timeout cuts long downloads.
 
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import trio
@@ -70,7 +71,7 @@ from api.origin.chunks import Chunks
 from api.origin.gate import EdgeGate
 from api.origin.registry import Registry
 from api.origin.tickets import Tickets
-from api.replication.examination import examine
+from api.replication.examination import check_route, examine
 from api.router import Router
 from api.s3.auth.authentication import SignatureAuthentication
 from api.s3.composition import S3, compose_s3
@@ -176,6 +177,7 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
         limits=limits,
         clock=trio.current_time,
         commit_s=commit_s,
+        check_route=partial(check_route, sealer),
         day_s=config.timings.lifecycle_day_s,
         new_bucket_key=config.s3.new_bucket_encryption,
     )

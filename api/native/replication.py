@@ -1,6 +1,7 @@
 """Handlers for the replication of a bucket, and their documents. The rules have the JSON of the AWS CLI."""
 
 from dataclasses import dataclass
+from urllib.parse import quote
 
 import msgspec
 
@@ -16,6 +17,11 @@ from cluster.errors import UNDECODABLE, Refused
 from cluster.limits import KIB
 from metaraft.protocol.commands.replication import VerifyLinks
 from metaraft.protocol.replication import DifferenceKind
+
+WARNING = "x-trilith-warning"
+"""A header of the response to new rules. It says, percent-encoded, what a target lacks."""
+
+_WARNING_CHARACTERS_MAX = 600
 
 
 class BucketReplication(msgspec.Struct):
@@ -121,7 +127,7 @@ class ReplicationHandlers:
 
     @described("put_replication", body=Configuration, headers=("If-Match",))
     async def put(self, request: NativeRequest) -> Response:
-        """Replace the rules: 204."""
+        """Replace the rules: 204, with a header `x-trilith-warning` for each warning about the target of a new rule."""
         body = await read_whole(request.http, DOCUMENT_BYTES_MAX, limit="replication_body_bytes_max")
         try:
             document = msgspec.json.decode(body, type=dict[str, object])
@@ -137,9 +143,11 @@ class ReplicationHandlers:
     async def _replace(self, request: NativeRequest, new: Configuration | None) -> Response:
         condition = request.headers.get("if-match")
         try:
-            await self.replications.put(request.bucket, new, request.call, condition and condition.strip('"'))
+            warnings = await self.replications.put(
+                request.bucket, new, request.call, condition and condition.strip('"')
+            )
         except Refused as error:
             if error.code != "RulesChanged":
                 raise
             raise Refused("PreconditionFailed", error.message) from None
-        return Response(204)
+        return Response(204, [(WARNING, quote(one[:_WARNING_CHARACTERS_MAX], safe=" `';:")) for one in warnings])

@@ -15,7 +15,7 @@ from api.operations.lifecycles import Lifecycles
 from api.operations.listings import Listing
 from api.operations.objects import Objects
 from api.operations.quotas import Quotas
-from api.operations.replications import Replications
+from api.operations.replications import CheckRoute, Replications
 from api.operations.rewrites import Rewrites
 from api.operations.upload_parts import UploadParts
 from api.operations.upload_reads import UploadReads
@@ -59,6 +59,7 @@ class Operations:
         limits: Limits,
         clock: Callable[[], float],
         commit_s: float,
+        check_route: CheckRoute,
         day_s: float = Timings().lifecycle_day_s,
         new_bucket_key: str = "",
         coded: str = "",
@@ -82,7 +83,7 @@ class Operations:
             Listing(meta, clock, reader.readability),
             Quotas(meta, buckets),
             Lifecycles(meta, buckets, day_s),
-            Replications(meta, buckets),
+            Replications(meta, buckets, check_route),
             Feeds(meta, limits, clock, commit_s),
             Rewrites(meta, buckets, keys, authorizer, clock),
             Snapshots(meta, clock),

@@ -7,8 +7,10 @@ The steward may use every named key, so only rules that an operator has set send
 as long as no other user changes what goes to their target.
 """
 
+from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
+import trio
 from blake3 import blake3
 from msgspec.structs import replace
 
@@ -21,13 +23,20 @@ from cluster.errors import Refused
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.replication import AskLinks, SetReplication, VerifyLinks
+from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.replication import GetReplication, LinksFound, ListBacklog, ListDifferences
 from metaraft.protocol.queries.targets import ListTargets
-from metaraft.protocol.replication import VERIFYING_LEVEL, Difference, Rules, Waiting
-from metaraft.protocol.targets import ALL_ACCOUNTS
+from metaraft.protocol.replication import VERIFYING_LEVEL, Difference, Route, Rules, Waiting
+from metaraft.protocol.targets import ALL_ACCOUNTS, Target
 
 FAILURES_MAX = 10
 """Failed keys that are shown for each target. They are taken from the first page of its backlog."""
+
+_TRIALS_S = 20.0
+"""The time for trying out all targets of new rules (chosen)."""
+
+type CheckRoute = Callable[[Bucket, Target, Route], Awaitable[list[str]]]
+"""Tries out the target of a new rule. Returns warnings, or raises Refused (TargetLacks)."""
 
 
 class Replication(NamedTuple):
@@ -44,7 +53,8 @@ class Replication(NamedTuple):
 class Replications:
     """Operations on replication rules."""
 
-    def __init__(self, meta: Metadata, buckets: Buckets) -> None:
+    def __init__(self, meta: Metadata, buckets: Buckets, check_route: CheckRoute) -> None:
+        self._check_route = check_route
         self._meta = meta
         self._buckets = buckets
 
@@ -87,30 +97,44 @@ class Replications:
             raise Refused("InvalidArgument", "overwrite is an option of repair")
         await commit(self._meta, command, call, call.commit_key("VerifyLinks", command.bucket, "", command))
 
-    async def put(self, bucket: str, new: Configuration | None, call: Call, replaces: str | None = None) -> None:
+    async def put(self, bucket: str, new: Configuration | None, call: Call, replaces: str | None = None) -> list[str]:
         """Replace the rules, or remove them (None). Unless `replaces` is None, the present rules must have that tag,
-        which is empty if there are none.
+        which is empty if there are none. Returns warnings about the targets of new rules.
 
         Raises Refused (NoSuchBucket, AccessDenied, InvalidRequest, NoSuchTarget, NoVersioning, LevelTooLow,
-        RulesChanged).
+        RulesChanged, TargetLacks).
         """
         await self._buckets.find(bucket, call)
         found = await MetaCalls(self._meta, until=call.deadline).read_or(GetReplication(bucket), LinksFound(()))
         present, is_operator, rules = found.rules, call.is_operator, None if new is None else encode(new)
         if not is_operator and _tag(rules) == _tag(present):  # an operator's routes stay as they are
-            return
+            return []
         if not is_operator and new is not None:
             rules = _of_user(new, found)
         if replaces not in (None, _tag(present)) and rules != present:
             raise Refused("RulesChanged", "the replication rules of the bucket have been changed meanwhile")
         if rules == present:  # also succeeds at a level that has no rules
-            return
+            return []
         if rules is not None:
             _check_search(rules, found)
             await self._check_targets(bucket, set(rules.targets).difference(present.targets if present else ()), call)
         document = None if replaces is None else b"" if present is None else present.document
+        warnings = [] if rules is None else await self._try_targets(bucket, rules, present, call)
         key = call.commit_key("SetReplication", bucket, "", (rules, replaces))
         await commit(self._meta, SetReplication(bucket, rules, document), call, key)
+        return warnings
+
+    async def _try_targets(self, bucket: str, rules: Rules, present: Rules | None, call: Call) -> list[str]:
+        """The steward checks each version again, so a target that is down or slow does not prevent a rule."""
+        known = {(one.target, one.prefix, one.kms_key) for one in (present.routes if present else ())}
+        new = {one.target: one for one in rules.routes if (one.target, one.prefix, one.kms_key) not in known}
+        source, began, warnings = (await self._buckets.find(bucket, call)).bucket, trio.current_time(), list[str]()
+        targets = [one for one in (await read(self._meta, ListTargets(), call)).targets if one.name in new]
+        with trio.move_on_after(_TRIALS_S):
+            for target in targets:
+                warnings += await self._check_route(source, target, new[target.name])
+        call.note_answered(began)
+        return warnings
 
     async def _find(self, bucket: str, call: Call) -> LinksFound:
         if not (await self._buckets.find(bucket, call)).bucket.replication:  # older members lack the next query

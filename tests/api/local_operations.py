@@ -129,6 +129,10 @@ class Caller:
         return await self.complete(upload, *parts, bucket=bucket)
 
 
+async def _no_warnings(*_):
+    return []
+
+
 class LocalOperations(Caller):
     """The operations of one API process over `meta` and the daemons of `disks`, with a bucket `bucket`."""
 
@@ -143,6 +147,7 @@ class LocalOperations(Caller):
                 scheme=Replicated(3),
                 limits=disks.config.limits,
                 clock=trio.current_time,
+                check_route=_no_warnings,
                 commit_s=10,
             )
         )

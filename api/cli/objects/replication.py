@@ -3,6 +3,7 @@
 import shlex
 import time
 from collections.abc import Callable
+from urllib.parse import unquote
 
 import click
 from msgspec.structs import replace
@@ -16,6 +17,7 @@ from api.client.http import Client, decode, status_of
 from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.native.replication import (
+    WARNING,
     BucketReplication,
     Failure,
     Failures,
@@ -278,7 +280,10 @@ def _write(client: Client, bucket: str, present: BucketReplication, new: Configu
     """A concurrent change is refused instead of being lost."""
     path, headers = f"{bucket_path(bucket)}/replication", {"If-Match": f'"{present.tag}"'}
     if new.rules:
-        client.send_json("PUT", path, new, headers=headers).body()
+        response = client.send_json("PUT", path, new, headers=headers)
+        response.body()
+        for warning in response.headers.get_all(WARNING, ()):
+            say(f"warning: {shown(unquote(warning))}")
     else:
         client.call("DELETE", path, headers=headers).body()
 

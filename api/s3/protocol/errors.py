@@ -127,6 +127,7 @@ S3_CODES: dict[str, str] = {
     "NoObjectLock": "InvalidRequest",
     "NoSpace": "InsufficientStorage",
     "NoVersioning": "InvalidRequest",
+    "TargetLacks": "InvalidRequest",
     "NoSuchNamedKey": "KMS.NotFoundException",
     "ObjectLocked": "AccessDenied",
     "Overloaded": "SlowDown",

@@ -6,6 +6,7 @@ from urllib.parse import urlencode
 import pytest
 from jsonschema import Draft202012Validator
 
+from cluster.ports import free_ports
 from tests.api.whole_cluster import running_cluster
 
 POLICY = {
@@ -68,7 +69,12 @@ async def described(cluster, app, **names):
 async def test_the_rest_api_does_what_its_document_says() -> None:
     async with running_cluster() as cluster:
         call = await described(cluster, cluster.apps.object, bucket="box", key="a/b", part=1)
-        target = {"name": "far", "url": "s3+http://127.0.0.1:1/far", "user": "KEY", "secret": "secret"}
+        target = {
+            "name": "far",
+            "url": f"s3+http://127.0.0.1:{free_ports(1)[0]}/far",
+            "user": "KEY",
+            "secret": "secret",
+        }
         await cluster.call("POST", "/targets", json.dumps(target).encode(), app=cluster.apps.operator)
         await call.read_everything()  # errors
         await call("create_bucket", {"copies": 2})

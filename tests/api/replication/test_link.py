@@ -86,8 +86,8 @@ async def test_changes_of_a_replica_reach_its_original_and_do_not_return():
     async with two_sites() as (near, far):
         await far.add_target(near, "near")
         for each, name in ((near, "far"), (far, "near")):
-            await each.ok("PUT", "/data?object-lock", LOCK)
             await each.replicate(rule(name, existing="Disabled"))
+            await each.ok("PUT", "/data?object-lock", LOCK)
         await near.put("k", b"1")
         await near.caught_up()
         for here, there, status in ((near, far, "ON"), (far, near, "OFF"), (far, near, "ON"), (near, far, "OFF")):
@@ -110,8 +110,8 @@ async def test_a_site_of_level_3_gets_changes_of_replicas_but_none_of_its_origin
     async with site(level=3) as old, site() as new:
         for here, there in ((old, new), (new, old)):
             await here.add_target(there)
-            await here.ok("PUT", "/data?object-lock", LOCK)
             await here.replicate(rule(existing="Disabled"))
+            await here.ok("PUT", "/data?object-lock", LOCK)
         for here, key in ((old, "old"), (new, "new")):
             await here.put(key)
             await here.caught_up()

@@ -11,6 +11,8 @@ import { to } from "../parts/route.js";
 
 const REFRESH_MS = 5000;
 
+const LOSSES = ["encryption", "tags", "lock", "headers"];
+
 const EVENTS = [
   ["s3:ObjectCreated:*", "Created", true],
   ["s3:ObjectRemoved:*", "Deleted", true],
@@ -48,18 +50,27 @@ function NewTarget({ onAdded, onClose }) {
 function Target({ target, onChange }) {
   const [asked, setAsked] = useState(null);
   const [isTesting, setTesting] = useState(false);
+  const [abilities, setAbilities] = useState([]);
   async function test() {
     setTesting(true);
-    await call("POST", path("targets", target.name, "test")).then(({ ok, error, warning }) => (ok ? notify(`${target.name} passed the test${warning ? `, but ${warning}` : ""}.`) : failed(new Error(error))), failed);
+    await call("POST", path("targets", target.name, "test")).then(({ ok, error, warning, abilities: found = [] }) => {
+      setAbilities(found);
+      return ok ? notify(`${target.name} passed the test${warning ? `, but ${warning}` : ""}.`) : failed(new Error(error));
+    }, failed);
     setTesting(false);
   }
   const remove = () => call("DELETE", path("targets", target.name) + query({ force: true })).then(onChange);
+  const allow = (form) => call("PUT", path("targets", target.name), { losses: form.getAll("losses") }).then(onChange);
   const skip = () => call("POST", path("targets", target.name, "skip"), { bucket: asked.bucket }).then(onChange);
   return html`
     <section class="card">
       <h2>${target.name} <${Badge}>${target.kind}<//></h2>
       <${Copied} label="URL" text=${target.url} />
       <${Copied} label="ARN" text=${target.arn} />
+      ${target.losses && html`<p>Replicas may lack: ${target.losses.join(", ")}.</p>`}
+      ${abilities.map(({ name, works, note }) => html`
+        <p key=${name}>${name} <${Badge} kind=${{ true: "good", false: "bad" }[works]}>${{ true: "yes", false: "no" }[works] ?? "unknown"}<//> <small class="soft">${note}</small></p>
+      `)}
       ${target.buckets.length > 0 && html`
         <table class="stacked">
           <thead><tr><th scope="col">Bucket</th><th scope="col">State</th><th scope="col" class="number">Delivered</th><th scope="col" class="number">Missed</th><th scope="col">Last error</th></tr></thead>
@@ -77,8 +88,13 @@ function Target({ target, onChange }) {
       `}
       <div class="actions">
         <button class="secondary" aria-busy=${isTesting ? "true" : "false"} disabled=${isTesting} onClick=${test}>Test</button>
+        ${target.kind === "s3" && html`<button class="secondary" onClick=${() => setAsked("losses")}>Allow losses</button>`}
         <button class="secondary" onClick=${() => setAsked("remove")}><${Icon} name="trash" /> Remove</button>
       </div>
+      ${asked === "losses" && html`<${FormDialog} title="Allow losses" action="Save" onSubmit=${allow} onClose=${() => setAsked(null)}>
+        <fieldset><legend>If this store cannot keep them, replicas may lack their</legend><div class="choices">
+          ${LOSSES.map((loss) => html`<label><input type="checkbox" name="losses" value=${loss} defaultChecked=${target.losses?.includes(loss)} /> ${loss}</label>`)}
+        </div></fieldset><//>`}
       ${asked === "remove" && html`<${Confirm} title="Remove the target" action="Remove" onSubmit=${remove} onClose=${() => setAsked(null)}>
         The target <strong>${target.name}</strong> will be gone, with its notification rules and their undelivered events.<//>`}
       ${asked?.bucket && html`<${Confirm} title="Skip an event" action="Skip" onSubmit=${skip} onClose=${() => setAsked(null)}>
