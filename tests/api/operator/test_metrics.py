@@ -3,6 +3,7 @@
 import base64
 import re
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -28,6 +29,7 @@ from metaraft.protocol.commands.backups import (
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.replication import SetReplication
 from metaraft.protocol.commands.targets import SetTarget
+from metaraft.protocol.messages import MemberStatus, MirrorStatus
 from metaraft.protocol.model import Coded
 from metaraft.protocol.replication import Rules
 from metaraft.protocol.targets import Target
@@ -35,6 +37,7 @@ from tests.api.native.bodies import LARGE, SMALL
 from tests.api.operator.scraping import samples, scrape, value
 from tests.api.users import ANN, add_ann_and_bob, operator
 from tests.api.whole_cluster import WholeCluster, refused, running_cluster
+from tests.metaraft import memory_member
 from tests.polling import until
 
 
@@ -108,7 +111,8 @@ async def test_the_cluster_its_objects_and_this_host_are_described() -> None:
         assert value(found, "trilith_cluster_state", state="degraded") == 1
 
 
-async def test_the_reference_has_every_metric_and_no_other() -> None:
+async def test_the_reference_has_every_metric_and_no_other(monkeypatch) -> None:
+    monkeypatch.setattr(memory_member, "MemberStatus", partial(MemberStatus, mirror=MirrorStatus("current")))
     page = (Path(__file__).parents[3] / "docs" / "status.md").read_text("utf-8")
     table = page.partition("## Metrics\n")[2].partition("\n## ")[0]
     rows = re.findall(r"^\| (`.+?`) \| (.*?) \|", table, re.MULTILINE)
