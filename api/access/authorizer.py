@@ -340,7 +340,7 @@ class Authorizer:
         self, caller: Caller, check: Check, call: Call, known: _Known, facts: Facts, *, needs_tags: bool
     ) -> Decision:
         """Decides about an object in an alias. Nobody can revoke its ACL, so only grants to the bucket's owner count.
-        If the bucket still has that version, a Deny also applies by its present tags."""
+        A Deny also applies by the last tags of that version."""
         name = ObjectName(check.alias, check.key, check.version)
         version = call.authority.found(name) or await self._read_version(name, call)
         if version is None:
@@ -352,13 +352,21 @@ class Authorizer:
             tagged = {**facts, **tag_keys("s3:existingobjecttag", tags)}
             return decide(caller, check.action, check.arn, tagged, known.rules, stored)
 
-        which = Which(None if version.null else version.revision)
-        now = await self._read_version(ObjectName(check.bucket, check.key, which), call) if needs_tags else None
-        if now is not None and now.revision == version.revision:
-            today = by_tags(now.tags)
+        if needs_tags:
+            today = by_tags(await self._last_tags(check, version, call))
             if not today.allowed and today.by == "statement":
                 return today
         return by_tags(version.tags)
+
+    async def _last_tags(self, check: Check, version: Version, call: Call) -> Mapping[str, str]:
+        """The tags that a version in an alias has in its bucket, or had when it was renamed, replaced or deleted."""
+        which = Which(None if version.null else version.revision)
+        now = await self._read_version(ObjectName(check.bucket, check.key, which), call)
+        if now is not None and now.revision == version.revision:
+            return now.tags
+        query = GetObject(check.alias, check.key, with_holders=False, which=check.version)
+        last = (await self._meta.read(query, deadline=call.deadline, trace_id=call.trace_id)).last_tags
+        return version.tags if last is None else last
 
     def _facts(self, check: Check, bucket: Bucket | None) -> dict[str, str | tuple[str, ...]]:
         """The condition keys that come from the request, its object version and its bucket.

@@ -26,6 +26,7 @@ from metaraft.rows.lookups import (
     decode_chunk,
     decode_part_chunks,
     decode_part_head,
+    decode_version,
     no_upload,
     note_holders,
 )
@@ -73,6 +74,7 @@ class StoredObjectFound(msgspec.Struct, frozen=True, tag="object_found", omit_de
     key: str = ""
     restored_until_ms: int = 0
     alias: str = ""
+    last_tags: dict[str, str] | None = None
 
 
 def get_object(rows: Reader, space: int, query: GetObject, _rows_max: int) -> StoredObjectFound | Failed:
@@ -102,7 +104,8 @@ def _get_in_alias(rows: Reader, space: int, query: GetObject) -> StoredObjectFou
     if found is None:
         return _missing(query)
     value = encode_row(view.version(found)) if view.has_former else found[1]
-    return _answer(rows, query, view.bucket, encode_row(view.bucket), value, found == newest, query.bucket)
+    answer = _answer(rows, query, view.bucket, encode_row(view.bucket), value, found == newest, query.bucket)
+    return msgspec.structs.replace(answer, last_tags=decode_version(found[1]).tags) if view.has_former else answer
 
 
 def _missing(query: GetObject) -> Failed:

@@ -18,7 +18,8 @@ class ObjectFound(msgspec.Struct, frozen=True, tag="object_found"):
     the key has no newer version. Coded chunks have no `holders`; `stripes` has the first ones that a read needs, and
     `GetStripes` returns the others. `key` is set for a version in chunks, which a long read may have to find again.
     `restored_until_ms` is the end of its restore from an archive, or 0 if no restore lasts; so also in listings.
-    `alias` is set if the query named one."""
+    `alias` is set if the query named one. Then `last_tags` has the tags that the version has now, or had at its end,
+    if these may be others."""
 
     bucket: Bucket
     version: Version
@@ -29,6 +30,7 @@ class ObjectFound(msgspec.Struct, frozen=True, tag="object_found"):
     key: str = ""
     restored_until_ms: int = 0
     alias: str = ""
+    last_tags: dict[str, str] | None = None
 
 
 class PartsFound(msgspec.Struct, frozen=True, tag="parts_found"):
