@@ -2,9 +2,10 @@
 
 import itertools
 import sys
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Any
 
 import click
@@ -17,6 +18,7 @@ from api.cli.shell.names import complete_bucket, complete_file
 from api.client.http import Client, Response
 from api.client.paths import bucket_path
 from api.client.progress import shown
+from api.http.timestamps import parse_iso_ms
 from api.native.lifecycle import BucketLifecycle, Planned, PlanPage
 from api.operations.lifecycle.configuration import (
     DOCUMENT_BYTES_MAX,
@@ -106,10 +108,12 @@ def set_rules(bucket: str, yes: bool, directory: str | None, endpoint: str | Non
     new = _given(**given)
     if new is None:
         raise click.UsageError("give a FILE, or an action such as --expire-days 30")
-    if given["expire_date"] is not None and given["expire_date"].date() <= datetime.now(UTC).date():
-        say(f"warning: --expire-date has passed, so all objects of {shown(bucket)} that match are deleted at once")
-        if not yes and sys.stdin.isatty():
-            confirm()
+    passed = [*filter(_expires_at_once, (new,) if isinstance(new, Rule) else new.rules)]
+    for each in passed:
+        date = "--expire-date" if each is new else f"the date of the rule {shown(each.id or _name(each.scope))}"
+        say(f"warning: {date} has passed, so all objects of {shown(bucket)} that match are deleted at once")
+    if passed and not yes and sys.stdin.isatty():
+        confirm()
     with client_of(directory, endpoint) as client:
         revision = None
         if isinstance(new, Rule):
@@ -124,6 +128,11 @@ def set_rules(bucket: str, yes: bool, directory: str | None, endpoint: str | Non
         print_json({"bucket": bucket, "rules": len(new.rules)})
     else:
         click.echo("\n".join([f"{shown(bucket)} has {_count(len(new.rules), 'rule')}:", *map(_describe, new.rules)]))
+
+
+def _expires_at_once(rule: Rule) -> bool:
+    date_ms = parse_iso_ms((rule.expiration or Expiration()).date or "")
+    return rule.status == "Enabled" and date_ms is not None and date_ms <= time.time() * 1000
 
 
 @lifecycle.command("list")

@@ -147,3 +147,15 @@ async def test_a_cluster_at_level_2_has_no_rules_and_says_why():
 def test_a_limit_that_a_template_left_without_a_value_is_not_dropped(part):
     with pytest.raises(Refused, match="give it a value, or leave it out"):
         parse_file(json.dumps(RULE | part).encode())
+
+
+async def test_a_date_that_has_passed_gets_a_warning_in_a_file_too(tmp_path):
+    cases = {"past": (2020, "Enabled"), "off": (2020, "Disabled"), "future": (2999, "Enabled")}
+    rules = [
+        {"ID": name, "Status": status, "Filter": {}, "Expiration": {"Date": f"{year}-01-01T00:00:00Z"}}
+        for name, (year, status) in cases.items()
+    ]
+    (tmp_path / "rules").write_text(json.dumps({"Rules": rules}))
+    async with commands() as (trilith, _):
+        [warning] = (await trilith("lifecycle", "set", "default", str(tmp_path / "rules"))).stderr.splitlines()
+    assert warning.startswith("warning: the date of the rule past has passed")
