@@ -46,7 +46,9 @@ def is_as_asked(headers: Mapping[str, str], stored: Mapping[str, str] | None) ->
     if _SSE not in headers:
         return f"{_SSE}-customer-key" not in headers or stored == {"mode": "SSE-C"}
     key = headers.get(f"{_SSE}-aws-kms-key-id")
-    return stored == ({"mode": "SSE-S3"} if key is None else {"mode": "SSE-KMS", "key": key.rpartition("/")[2]})
+    if key is None:
+        return stored is not None and stored["mode"] != "SSE-C"
+    return stored == {"mode": "SSE-KMS", "key": key.rpartition("/")[2]}
 
 
 def require_encryption(client: Client, bucket: str) -> None:

@@ -182,9 +182,10 @@ def _umask() -> int:
     return mask
 
 
-def copy(client: Client, source: Name, target: Name) -> dict[str, Any]:
+def copy(client: Client, source: Name, target: Name, headers: dict[str, str] | None = None) -> dict[str, Any]:
     """Copy an object inside the store, without transferring its bytes."""
-    return decode(client.call("PUT", object_path(target), headers=copy_headers(source)), dict[str, Any])
+    sent = copy_headers(source) | (headers or {})
+    return decode(client.call("PUT", object_path(target), headers=sent), dict[str, Any])
 
 
 def remove(client: Client, name: Name, *, bypass: bool = False) -> None:

@@ -1,5 +1,7 @@
 """Handlers for jobs."""
 
+import msgspec
+
 from api.http.messages import Response
 from api.native.bodies import json_response
 from api.native.cursors import Cursors
@@ -20,7 +22,9 @@ from api.operations.bucket_snapshots import Snapshots
 from api.operations.jobs.actors import Acting
 from api.operations.jobs.jobs import Jobs
 from cluster.errors import Refused
-from metaraft.protocol.jobs import Counts, Scope
+from metaraft.protocol.jobs import Counts, Reserved, Scope
+
+_decode_reserved = msgspec.json.Decoder(Reserved).decode
 
 
 class JobHandlers:
@@ -51,12 +55,13 @@ class JobHandlers:
 
     @described("plan_job", body=JobOrder, returns=PlanPage)
     async def plan(self, request: NativeRequest) -> Response:
-        """One page of what a job would do. This changes nothing, and does not foresee the refusals of quotas."""
+        """One page of what a job would do. This changes nothing."""
         scope, cursor = await self._scope(request), request.query.get("cursor")
         listing = ("plan", scope.kind, scope.bucket, scope.prefix)
-        after = "" if cursor is None else self._cursors.open(listing, cursor)
-        batch = await self._jobs.plan(scope, after, _acting(request))
+        after, _, reserved = ("" if cursor is None else self._cursors.open(listing, cursor)).partition("\0")
+        batch = await self._jobs.plan(scope, after, _decode_reserved(reserved or "{}"), _acting(request))
         counts = Counts(kept=len(batch.kept), unchanged=batch.unchanged, skipped=len(batch.skipped), plain=batch.plain)
+        counts.weaker = batch.weaker
         steps = [PlannedStep(skip.key, "skip", 0, skip.code, skip.message) for skip in batch.skipped]
         steps += [PlannedStep(pair.key, "keep", pair.size) for pair in batch.kept]
         for pair in batch.allowed:
@@ -65,7 +70,8 @@ class JobHandlers:
                 steps.append(PlannedStep(pair.key, "delete", pair.size))
             else:
                 steps.append(PlannedStep(pair.key, "create" if pair.target is None else "replace", pair.size))
-        next_cursor = None if batch.until is None else self._cursors.seal(listing, batch.until)
+        forecast = f"\0{msgspec.json.encode(batch.reserved).decode()}" if batch.reserved else ""
+        next_cursor = None if batch.until is None else self._cursors.seal(listing, batch.until + forecast)
         return json_response(200, PlanPage(counts, sorted(steps, key=lambda step: step.key), next_cursor))
 
     async def _scope(self, request: NativeRequest) -> Scope:

@@ -6,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-from metaraft.protocol.named_keys import WrappedKey
+from metaraft.protocol.named_keys import DEFAULT_KEY, WrappedKey
 
 type EncryptionMode = Literal["s3", "kms", "customer"]
 
@@ -33,6 +33,11 @@ class Encryption(msgspec.Struct, frozen=True, array_like=True):
     list_key: WrappedKey | None = None
 
     @property
+    def strength(self) -> int:
+        """1 if whoever may read the object may use its key, and 2 if that takes more. A plain object has 0."""
+        return 1 if self.key.name == DEFAULT_KEY else 2
+
+    @property
     def by_named_key(self) -> WrappedKey | None:
         """The one key in it that a named key has wrapped, if there is any."""
         wrapped = self.list_key or self.key
@@ -50,3 +55,14 @@ class BucketEncryption(msgspec.Struct, frozen=True, array_like=True, gc=False):
     key: str = ""
     bucket_key: bool = False
     blocks_customer_keys: bool | None = None
+
+    @property
+    def key_name(self) -> str:
+        """The name in `key`, which may be an alias or an ARN."""
+        name = self.key.replace(":", "/").rpartition("/")[2]
+        return name if name and not self.key.endswith("aws/s3") else DEFAULT_KEY
+
+    @property
+    def strength(self) -> int:
+        """The `Encryption.strength` of the new objects."""
+        return 0 if self.mode is None else 1 if self.key_name == DEFAULT_KEY else 2

@@ -1,16 +1,19 @@
 """What a job does and how far it is. docs/jobs.md has the rules that users see."""
 
-from typing import Literal
+from typing import ClassVar, Literal
 
 import msgspec
 from blake3 import blake3
 
 from cluster.limits import KEY_BYTES_MAX
 from metaraft.protocol.bucket_snapshots import Point
-from metaraft.protocol.model import Bucket, Version
+from metaraft.protocol.model import Bucket, Usage, Version
+from metaraft.protocol.quotas import QuotaKind
 
 type JobKind = Literal["restore", "clone", "rename"]
 type JobState = Literal["running", "done", "cancelled", "failed"]
+type Reserved = dict[QuotaKind, Usage]
+"""What the keys up to some key will add to the quotas of a job's target."""
 
 RUNNING_MAX = 64
 """Jobs that run at once in a cluster (chosen). They take turns, so more would not finish sooner."""
@@ -53,6 +56,16 @@ class Scope(msgspec.Struct, frozen=True, array_like=True):
         is_plain = source is not None and source.encryption is None
         return self.kind == "restore" and is_plain and encrypts and not target.encrypts_existing
 
+    def leaves_weaker(self, source: Version | None, old: Version | None, target: Bucket) -> bool:
+        """Whether a restore or a clone stores an object with weaker encryption than its bucket's, or than that of the
+        object which it replaces, apart from the case of `leaves_plain`."""
+        if source is None or self.kind == "rename" or self.leaves_plain(source, target):
+            return False
+        will_encrypt = target.encrypts_existing and self.kind == "restore"
+        own = source.encryption or (target.encryption if will_encrypt else None)
+        others = (target.encryption, None if old is None else old.encryption)
+        return any(other.strength > (own.strength if own else 0) for other in others if other is not None)
+
     @property
     def takes_snapshot(self) -> bool:
         """Whether the job begins with a snapshot: one that undoes it, or one of the present that it clones."""
@@ -67,7 +80,8 @@ class Scope(msgspec.Struct, frozen=True, array_like=True):
 
 class Counts(msgspec.Struct):
     """Keys by what happened to them, and the size of the created and replaced ones. `kept` counts the new keys that a
-    restore was asked to keep. `plain` counts the restored objects that stay plain in a bucket that encrypts."""
+    restore was asked to keep. `plain` counts the restored objects that stay plain in a bucket that encrypts, and
+    `weaker` those of `Scope.leaves_weaker`."""
 
     created: int = 0
     replaced: int = 0
@@ -77,6 +91,9 @@ class Counts(msgspec.Struct):
     skipped: int = 0
     bytes: int = 0
     plain: int = 0
+    weaker: int = 0
+
+    added: ClassVar = {"weaker": 4}
 
     @property
     def keys(self) -> int:
@@ -154,6 +171,9 @@ class BucketJob(msgspec.Struct, array_like=True):
     skipped: tuple[Skip, ...] = ()
     reasons: dict[str, int] = {}
     error: str = ""
+    reserved: Reserved = {}
+
+    added: ClassVar = {"reserved": 4}
 
 
 class JobDone(msgspec.Struct, frozen=True, tag="job_done"):

@@ -4,6 +4,9 @@ A quota limits a bucket, or all buckets of one account together. It counts the b
 uploads in progress, and the number of versions. An ended version counts while it is preserved. Delete markers
 count as nothing. A command that would exceed a quota is refused with QuotaExceeded. A command that adds nothing always
 passes, even if the usage is above a lowered quota.
+
+From level 4 on, a version that a restore adds under a quota is a **twin** of its source, and of that source's twins.
+Twins share their content, and count once for as long as any of them exists.
 """
 
 from typing import Literal
@@ -15,6 +18,9 @@ from metaraft.protocol.model import Usage
 type QuotaKind = Literal["bucket", "user"]
 
 UNLIMITED = 0
+
+TWINS_MAX = 7
+"""Twins of one version (chosen). A rewrite can give each its own chunks, so further ones count in full."""
 
 OWNERS_QUOTA = "the quota of the bucket's owner"
 """How the message of QuotaExceeded begins if it has the figures of an account."""

@@ -56,6 +56,14 @@ def goal_of(bucket: Bucket, stored: Version | Upload) -> Goal:
     return Goal(scheme, bucket.encrypts_existing and has_content and stored.encryption is None)
 
 
+def stays_plain(key_name: str) -> str:
+    """Why a locked version is not encrypted under a key in Vault."""
+    return (
+        f"it stays plain while it is locked, because the key {key_name!r} can be destroyed in Vault; "
+        "to encrypt it now, give the bucket a key of the cluster"
+    )
+
+
 def file_bytes(scheme: Scheme, content_bytes: int) -> int:
     """About how much space content takes on all disks together."""
     return content_bytes * scheme.disks // (scheme.k if isinstance(scheme, Coded) else 1)

@@ -1,14 +1,23 @@
 """Lists jobs, and the keys that a job has to change. Pure reads."""
 
+from msgspec.structs import replace
+
+from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.bucket_snapshots import Point, alias_of
+from metaraft.protocol.commands.transactions import PIECES_MAX
 from metaraft.protocol.jobs import invalid_scope
+from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.jobs import JobsFound, ListJobs, ListPairs, PairsFound
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.bucket_snapshots import view_at
 from metaraft.rows.bucket_snapshots.view import View
+from metaraft.rows.job_forecast import Forecast
 from metaraft.rows.jobs import find_job, jobs_of, page_of
-from metaraft.rows.lookups import find_bucket
+from metaraft.rows.lookups import find_bucket, state_of
+from metaraft.rows.quotas import quotas_of
 from metaraft.rows.schema import Kind, Reader, invalid_key
+
+_OWNER_CHARACTERS_MAX = 255  # more than an account has, and less than the key of a row
 
 
 def list_jobs(rows: Reader, space: int, query: ListJobs, _rows_max: int) -> JobsFound | Failed:
@@ -39,7 +48,35 @@ def list_pairs(rows: Reader, _space: int, query: ListPairs, _rows_max: int) -> P
     name = scope.bucket
     if (point := scope.point) is not None:
         name = alias_of(source.bucket, Point(source.revision) if point.label else point)
-    return PairsFound(name, *page_of(scope, source, target, after), target.bucket)
+    found = PairsFound(name, *page_of(scope, source, target, after), target.bucket, origin=source.bucket)
+    if scope.kind == "rename" and scope.bucket != scope.to_bucket:
+        found = _bounded(found)
+    return _with_forecast(rows, query, source.bucket, found)
+
+
+def _bounded(found: PairsFound) -> PairsFound:
+    """End a page after `PIECES_MAX` chunks, because a move to another bucket checks the zones of each."""
+    size = 0
+    for count, pair in enumerate(found.pairs[:-1], 1):
+        if (size := size + pair.size) > PIECES_MAX * CHUNK_BYTES:
+            return found.first(count)
+    return found
+
+
+def _with_forecast(rows: Reader, query: ListPairs, source: Bucket, found: PairsFound) -> PairsFound:
+    scope, target = query.scope, found.target
+    if query.reserved is None:
+        return found
+    if scope.kind == "clone":  # if its bucket exists, then the clone has begun or will be refused
+        is_new = isinstance(find_bucket(rows, scope.to_bucket), Failed)
+        target = replace(source, name="", owner=query.owner[:_OWNER_CHARACTERS_MAX], limited=is_new)
+    if not quotas_of(rows, target):
+        return found
+    forecast, pairs = Forecast(rows, state_of(rows).level, scope, source, target, query.reserved), []
+    for pair in found.pairs:
+        reason = forecast.take(pair.source, pair.target)
+        pairs.append(replace(pair, no_room=reason or "", reserved=forecast.reserved))
+    return replace(found, pairs=tuple(pairs), is_limited=True)
 
 
 def _view(rows: Reader, name: str, point: Point | None) -> View | Failed:

@@ -9,9 +9,8 @@ from metaraft.protocol.results import Failed, refused
 from metaraft.query.key_ranges import scan_after
 from metaraft.query.list_objects import decode_head
 from metaraft.query.objects import named_version, newest_version
-from metaraft.rows.bucket_snapshots.versions import is_covered
 from metaraft.rows.lookups import decode_part_head
-from metaraft.rows.quotas import decode_quota, over_quota, quotas_of, upload_bytes
+from metaraft.rows.quotas import decode_quota, frees_room, over_quota, quotas_of, upload_bytes
 from metaraft.rows.schema import UPLOAD_ID_BYTES, Kind, Reader, invalid_key, part_key, space_key
 
 
@@ -53,7 +52,7 @@ def _replaced_version(rows: Reader, bucket: Bucket, query: CheckRoom) -> int | N
     if query.may_repeat and _object_size(newest[1]) == query.size:
         return query.size
     null = None if bucket.versioning == "enabled" else named_version(rows, bucket, key, Which(None), newest)
-    return None if null is None or is_covered(bucket, decode_head(null[1]).revision) else _object_size(null[1])
+    return _object_size(null[1]) if null and frees_room(rows, bucket, decode_head(null[1]).revision) else None
 
 
 def _object_size(row: bytes) -> int | None:

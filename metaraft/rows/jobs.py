@@ -91,7 +91,7 @@ def _compared(scope: Scope, source: View, target: View, after: str) -> Iterator[
     """Each key that was ever in the source, its pair if it has to change, and whether its objects are equal."""
     is_restore = scope.kind == "restore"
     other = target if is_restore else View(source.rows, source.bucket, 0)
-    for one in differences(other, source, scope.prefix.encode(), after.encode()):
+    for one in differences(other, source, scope.prefix.encode(), after.encode(), for_restore=is_restore):
         key = one.key.decode()
         if not one.changed:
             yield key, None, is_restore and object_in(source, key) is not None

@@ -5,9 +5,9 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from metaraft.protocol.model import Bucket, Usage
-from metaraft.protocol.quotas import OWNERS_QUOTA, Quota
+from metaraft.protocol.quotas import OWNERS_QUOTA, TWINS_MAX, Quota
 from metaraft.protocol.results import Failed, refused
-from metaraft.rows.bucket_snapshots.versions import preserved_usage, preserved_usage_key
+from metaraft.rows.bucket_snapshots.versions import is_covered, preserved_usage, preserved_usage_key
 from metaraft.rows.lookups import decode_bucket, decode_part_head
 from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
@@ -23,6 +23,7 @@ from metaraft.rows.schema import (
 
 decode_quota = msgspec.msgpack.Decoder(Quota).decode
 _decode_usage = msgspec.msgpack.Decoder(Usage).decode
+_decode_twins = msgspec.msgpack.Decoder(tuple[int, ...]).decode
 
 
 def bucket_quota_key(bucket: Bucket) -> bytes:
@@ -47,6 +48,27 @@ def quotas_of(rows: Reader, bucket: Bucket) -> list[tuple[bytes, Quota]]:
     return [(key, decode_quota(row)) for key in quota_keys(bucket) if (row := rows.get(key)) is not None]
 
 
+def twin_key(bucket: Bucket, revision: int | None = None) -> bytes:
+    """Key of the TWIN row of a version, or of the row with the usage that the bucket's twins do not count."""
+    return bucket_key(bucket.space, bucket.bucket_id, Kind.TWIN) + (b"" if revision is None else revision.to_bytes(8))
+
+
+def twins_of(rows: Reader, bucket: Bucket, revision: int) -> tuple[int, ...]:
+    """The revisions of the other versions that count together with this one."""
+    row = rows.get(twin_key(bucket, revision))
+    return () if row is None else _decode_twins(row)
+
+
+def restores_as_twin(rows: Reader, level: int, bucket: Bucket, revision: int) -> bool:
+    """Whether the restore of a version needs no room."""
+    return level >= 4 and bucket.limited and len(twins_of(rows, bucket, revision)) < TWINS_MAX
+
+
+def frees_room(rows: Reader, bucket: Bucket, revision: int) -> bool:
+    """Whether the quotas count less once the version with this revision has ended."""
+    return not is_covered(bucket, revision) and not twins_of(rows, bucket, revision)
+
+
 def over_quota(rows: Reader, bucket: Bucket, size: int, objects: int) -> Failed | None:
     """The refusal QuotaExceeded if a net change of so many bytes and objects does not fit, or None."""
     for _, quota in quotas_of(rows, bucket):
@@ -68,13 +90,24 @@ def upload_bytes(rows: Reader, bucket: Bucket, quota: Quota) -> int:
     of_bucket = bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE)
     row = rows.get(of_bucket if quota.kind == "bucket" else owner_key(bucket.space, bucket.owner))
     buckets = [bucket] if quota.kind == "bucket" else _with_preserved(rows, bucket.space, bucket.owner)
-    kept = sum(preserved_usage(rows, preserved_usage_key(one)).bytes for one in buckets)
+    kept = sum(_beside_versions(rows, one).bytes for one in buckets)
     return quota.used.bytes - kept - (0 if row is None else _decode_usage(row).bytes)
 
 
+def _beside_versions(rows: Reader, bucket: Bucket) -> Usage:
+    """What a bucket counts for its preserved versions, less what its twins do not count."""
+    kept, shared = preserved_usage(rows, preserved_usage_key(bucket)), preserved_usage(rows, twin_key(bucket))
+    return Usage(kept.bytes - shared.bytes, kept.objects - shared.objects)
+
+
 def _with_preserved(rows: Reader, space: int, owner: str) -> list[Bucket]:
-    start = space_key(space, Kind.TIMELINE)
-    found = (rows.get(prefix(Kind.BUCKET) + key[1:]) for key, _ in rows.scan(start, successor(start)))
+    keys, length = set[bytes](), len(bucket_key(space, 0))
+    for kind in (Kind.TIMELINE, Kind.TWIN):
+        start = space_key(space, kind)
+        while (row := rows.first(start, successor(space_key(space, kind)))) is not None:
+            keys.add(prefix(Kind.BUCKET) + row[0][1:length])
+            start = successor(row[0][:length])
+    found = map(rows.get, keys)
     return [bucket for bucket in map(decode_bucket, filter(None, found)) if bucket.owner == owner]
 
 
@@ -88,7 +121,7 @@ def buckets_under(rows: Reader, space: int, quota_key: bytes) -> list[Bucket]:
 def counted(rows: Reader, bucket: Bucket) -> Iterator[Usage]:
     """What a bucket counts against a quota, with one item for its versions and one for each further row."""
     row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE))
-    yield total((Usage() if row is None else _decode_usage(row), preserved_usage(rows, preserved_usage_key(bucket))))
+    yield total((Usage() if row is None else _decode_usage(row), _beside_versions(rows, bucket)))
     start = bucket_key(bucket.space, bucket.bucket_id, Kind.UPLOAD)
     for upload_key, _ in rows.scan(start, successor(start)):
         yield Usage()

@@ -32,6 +32,8 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | REPAIR | space | `RepairProgress`, as last reported by a steward |
 | BUCKET_USAGE, OWNER_USAGE | space, and bucket id or owner | `Usage` |
 | QUOTA | space, `b` and bucket name, or `u` and account | `Quota` |
+| TWIN | space, bucket id, revision | the revisions of a version's twins; without a revision, the uncharged `Usage` |
+| SIGN_OUT | hash of a key or of a role's user | `SignOuts` |
 | VERSION | space, bucket id, key, `0x00`, ~revision | `Version`; the newest of a key comes first |
 | NULL | space, bucket id, key, `0x00` | revision of the key's null version, if that is not the newest version |
 | PAST to ENDED_JOB | space, bucket's or job's id, ... | see `metaraft.rows.bucket_snapshots` and `metaraft.rows.jobs` |
@@ -167,6 +169,8 @@ class Kind(enum.IntEnum):
     ENDED_JOB = 0x73
     BACKUP = 0x74
     PAUSE = 0x75
+    TWIN = 0x7C
+    SIGN_OUT = 0x7D
 
 
 class State(msgspec.Struct, array_like=True):

@@ -172,7 +172,7 @@ class Counters:
         self.charge(bucket, size, objects)
 
     def add_preserved(self, key: bytes, size: int, objects: int) -> None:
-        """Add bytes and objects, which may be negative, to the KEPT row with this key."""
+        """Add bytes and objects, which may be negative, to the KEPT or TWIN row with this key."""
         counted = self._kept.setdefault(key, [0, 0])
         counted[0] += size
         counted[1] += objects

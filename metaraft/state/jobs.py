@@ -43,7 +43,9 @@ from metaraft.rows.bucket_snapshots.snapshots import labeled, snapshot_at
 from metaraft.rows.bucket_snapshots.timeline import date_of, revision_at, timeline_of
 from metaraft.rows.bucket_snapshots.view import View
 from metaraft.rows.encoding import encode_row
+from metaraft.rows.job_forecast import Forecast
 from metaraft.rows.jobs import find_job, job_key, jobs_of, object_in, page_of
+from metaraft.rows.quotas import restores_as_twin
 from metaraft.rows.schema import Kind, space_key, successor
 from metaraft.state.bucket_snapshots.history import put_timeline
 from metaraft.state.bucket_snapshots.snapshots import add_snapshot, remove_snapshot
@@ -54,6 +56,7 @@ from metaraft.state.key_uses import unusable_key
 from metaraft.state.objects import delete_object, parts_of
 from metaraft.state.references import check_shared
 from metaraft.state.transactions import add_shared, rename_object, revocable
+from metaraft.state.twins import add_twin
 from metaraft.state.versions import against_default, invalid_owner, newest_version, no_room, place_of, prefix_busy
 
 
@@ -153,6 +156,7 @@ def advance_job(counters: Counters, space: int, command: AdvanceJob) -> Result:
     counts, skipped = Counts(unchanged=command.unchanged, kept=command.kept), [*command.skipped]
     if job.is_checking:
         job.checked += len(command.steps)
+        skipped += _without_room(counters, job, command.steps)
     else:
         steps = Steps.of(counters, space, job.scope, command.owner)
         if isinstance(steps, Failed):
@@ -169,6 +173,19 @@ def advance_job(counters: Counters, space: int, command: AdvanceJob) -> Result:
     job.is_checking &= command.until is not None
     counters.rows.put(job_key(space, job.job_id), encode_row(job))
     return _done(job)
+
+
+def _without_room(counters: Counters, job: BucketJob, steps: tuple[Step, ...]) -> list[Skip]:
+    """The steps of a rename that a quota will refuse. The others are added to `job.reserved`."""
+    rows, scope = counters.rows, job.scope
+    source, target = _bucket(counters, scope.bucket), _bucket(counters, scope.to_bucket)
+    if counters.state.level < 4 or not target.limited:
+        return []
+    forecast = Forecast(rows, counters.state.level, scope, source, target, job.reserved)
+    views = View(rows, source, None), View(rows, target, None)
+    reasons = {one.key: forecast.take(*map(object_in, views, (one.key, scope.target_key(one.key)))) for one in steps}
+    job.reserved = forecast.reserved
+    return [Skip(key, "QuotaExceeded", reason) for key, reason in reasons.items() if reason]
 
 
 def _is_in_range(scope: Scope, command: AdvanceJob) -> bool:
@@ -290,6 +307,7 @@ class Steps:
         if failed is None:
             counts.count(source, old)
             counts.plain += self.scope.leaves_plain(source, self.target)
+            counts.weaker += self.counters.state.level >= 4 and self.scope.leaves_weaker(source, old, self.target)
         return failed
 
     def _unfit(self, source: Version) -> Failed | None:
@@ -304,11 +322,16 @@ class Steps:
         if isinstance(place, Failed):
             return place
         newest = newest_version(counters, place)
-        failed = no_room(counters, place, newest, source.size) or unusable_key(counters, source.encryption)
+        is_restore = self.scope.kind == "restore"
+        is_twin = is_restore and restores_as_twin(counters.rows, counters.state.level, self.target, source.revision)
+        judged = place._replace(bucket=replace(self.target, limited=False)) if is_twin else place
+        failed = no_room(counters, judged, newest, source.size) or unusable_key(counters, source.encryption)
         if failed is None:
             if self.scope.bucket != self.scope.to_bucket:
                 source = replace(source, owner=self.owner, acl=None)
-            add_shared(counters, self.source, source, place, newest)
+            done = add_shared(counters, self.source, source, place, newest)
+            if is_twin:
+                add_twin(counters, self.target, source, done.revision)
         return failed
 
     def _delete(self, bucket: Bucket, key: str) -> Failed | None:

@@ -11,7 +11,9 @@
 from metaraft.protocol.locks import UNTIL_MS_MAX, BucketLock, Lock, Retention
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.results import Failed, refused
-from metaraft.rows.schema import State
+from metaraft.protocol.rewrites import stays_plain
+from metaraft.rows.named_keys import find_named_key
+from metaraft.rows.schema import Reader, State
 
 
 def protection(state: State, lock: Lock | None, *, bypass: bool) -> Failed | None:
@@ -22,6 +24,12 @@ def protection(state: State, lock: Lock | None, *, bypass: bool) -> Failed | Non
     if _binds(state, lock.retention, bypass=bypass):
         reasons.append(str(lock.retention))
     return refused("ObjectLocked", f"the version is under {' and '.join(reasons)}") if reasons else None
+
+
+def endangered(rows: Reader, state: State, lock: Lock | None, key_name: str) -> Failed | None:
+    """The refusal ObjectLocked if a version with this lock must not be put under that named key, or None."""
+    key = None if protection(state, lock, bypass=False) is None else find_named_key(rows, key_name)
+    return None if key is None or key.vault is None else refused("ObjectLocked", stays_plain(key_name))
 
 
 def weakening(state: State, old: Retention | None, new: Retention | None, *, bypass: bool) -> Failed | None:

@@ -37,6 +37,7 @@ from metaraft.rows.schema import Assembly, Kind, PartRows, Trash, assembly_key, 
 from metaraft.state.backups import note_rewritten
 from metaraft.state.counters import Counters
 from metaraft.state.key_uses import recount, unusable_key
+from metaraft.state.locks import endangered
 from metaraft.state.objects import invalid_part, parts_of
 from metaraft.state.parts import PART_REFERENCES_MAX
 from metaraft.state.references import ChunkChange, check_copy, check_new, check_shared, write_references
@@ -181,6 +182,10 @@ def rewrite(counters: Counters, bucket: Bucket, command: Rewrite) -> Result:
     if (failed := _unfit(subject, command) or unusable_key(counters, command.encryption)) is not None:
         return failed
     (row_key, old), queued, space = subject.found, subject.queued, bucket.space
+    if command.encryption is not None and counters.state.level >= 4:
+        failed = endangered(counters.rows, counters.state, old.lock, command.encryption.key.name)
+    if failed is not None:
+        return failed
     revision, body = counters.revise(space), command.inline or old.body
     if queued.draft is not None:
         body = Assembled(queued.draft.upload_id, subject.sizes)

@@ -26,8 +26,8 @@ from metaraft.protocol.conditions import unmet
 from metaraft.protocol.model import Assembled, Bucket, Parts, Version
 from metaraft.protocol.results import Failed, ObjectDone, Result, Transacted, refused
 from metaraft.protocol.rewrites import goal_of
-from metaraft.rows.bucket_snapshots.versions import is_covered
 from metaraft.rows.lookups import is_converting
+from metaraft.rows.quotas import frees_room
 from metaraft.rows.schema import Rows
 from metaraft.state.counters import Counters
 from metaraft.state.feed.changes import feed_full, record_transaction
@@ -150,7 +150,7 @@ def rename_object(counters: Counters, bucket: Bucket, command: RenameObject) -> 
     if failed is not None or command.source_key == command.key:
         return failed or object_done(source, bucket.versioning, existed=True)
     # A rename needs room under a quota only if the source's version stays, in the bucket or in a snapshot.
-    source_stays = not (makes_null(bucket) and source.null) or is_covered(bucket, source.revision)
+    source_stays = not (makes_null(bucket) and source.null and frees_room(counters.rows, bucket, source.revision))
     failed = no_room(counters, place, newest, source.size) if source_stays else feed_full(counters, bucket)
     if failed := failed or unusable_key(counters, source.encryption):
         return failed

@@ -31,7 +31,7 @@ from metaraft.protocol.rewrites import goal_of
 from metaraft.rows.bucket_snapshots.versions import Heads, is_covered, preserved_key
 from metaraft.rows.bucket_snapshots.view import view_of_alias
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.quotas import over_quota
+from metaraft.rows.quotas import frees_room, over_quota
 from metaraft.rows.schema import (
     REVISION_MAX,
     PartRows,
@@ -54,6 +54,7 @@ from metaraft.state.replication_backlog import note_added, note_removed
 from metaraft.state.replication_resending import note_uncovered
 from metaraft.state.rewrite_queue import unqueue
 from metaraft.state.trash import Released, add_trash, release_body
+from metaraft.state.twins import release_twin
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 _decode_revision = msgspec.msgpack.Decoder(int).decode
@@ -250,7 +251,7 @@ def no_room(counters: Counters, place: Place, newest: Found | None, size: int) -
     if not place.bucket.limited:
         return None
     null = _null_version(counters, place, newest) if makes_null(place.bucket) else None
-    replaced = None if null is None or is_covered(place.bucket, null.version.revision) else present(null)
+    replaced = present(null) if null and frees_room(counters.rows, place.bucket, null.version.revision) else None
     change = (size, 1) if replaced is None else (size - replaced.size, 0)
     return over_quota(counters.rows, place.bucket, *change)
 
@@ -364,6 +365,7 @@ def release_version(counters: Counters, bucket: Bucket, found: Found) -> Release
     """Release what a version holds, whose VERSION row or PAST row has been deleted for good. Its references are removed
     later, from the trash."""
     recount(counters, found.version, None)
+    release_twin(counters, bucket, found.version)
     count_member(counters, found.version, -1)
     parts, rows = release_body(counters, bucket.space, found.version.body)
     return Released(parts, rows + unqueue(counters, bucket, found.row_key))

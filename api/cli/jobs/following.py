@@ -12,7 +12,7 @@ from api.cli.output import meter, print_json, say
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.native.jobs_schema import JobEntry, JobOrder, PlannedStep, PlanPage
+from api.native.jobs_schema import JobEntry, JobOrder, PlannedStep, PlanPage, RenameOrder
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, plural
@@ -57,10 +57,16 @@ def print_plan(client: Client, bucket: str, order: JobOrder, *, as_json: bool) -
     else:
         click.echo(f"nothing was changed; the plan is: {describe_counts(counts)}")
         warn_of_plain(bucket, counts)
+        if counts.skipped and isinstance(order, RenameOrder):
+            say(f"warning: the rename would move nothing, because {plural(counts.skipped, 'key')} cannot be moved")
 
 
 def warn_of_plain(bucket: str, counts: Counts) -> None:
-    """Say on standard error if a restore leaves objects plain in a bucket that encrypts."""
+    """Say on standard error if a job leaves objects plain in a bucket that encrypts, or otherwise less protected."""
+    if counts.weaker:
+        keep = plural(counts.weaker, "object keeps", "objects keep")
+        remedy = "`trilith cp --key NAME` of an object onto itself gives it another key"
+        say(f"warning: {keep} a weaker encryption than that of the bucket or of the replaced object; {remedy}")
     if counts.plain:
         remedy = f"`trilith bucket set {shown(bucket)} --encrypt --existing`, with its --key if any, encrypts them"
         say(f"warning: {plural(counts.plain, 'object comes', 'objects come')} back unencrypted; {remedy}")
@@ -75,7 +81,7 @@ def describe_counts(counts: Counts) -> str:
     """The counts that are not 0, such as `3 created, 1 replaced (12 B), 90 unchanged`."""
     numbers = msgspec.structs.asdict(counts)
     size = numbers.pop("bytes")
-    del numbers["plain"]
+    del numbers["plain"], numbers["weaker"]
     last = "replaced" if counts.replaced else "created"
     parts = [
         f"{count:,} {word}" + (f" ({human_bytes(size)})" if word == last else "")

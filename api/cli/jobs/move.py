@@ -5,6 +5,7 @@ from typing import Any
 import click
 
 from api.cli.jobs.following import finish, no_wait_option, print_plan, start
+from api.cli.objects.kept_encryption import KeptEncryption
 from api.cli.options import client_of, plan_option, reaches_cluster
 from api.cli.output import print_json
 from api.cli.shell.names import complete_name
@@ -72,6 +73,9 @@ def _move_object(client: Client, old: names.Name, new: names.Name, *, overwrite:
         operations = [first | {"op": "rename", "source": {"key": old.key}}]
     else:
         source = {"bucket": old.bucket, "key": old.key}
+        kept = KeptEncryption(client, new.bucket)
+        facts = kept.facts(old)
+        first |= {"encryption": kept.of(old, facts), "storage_class": facts.get("storage_class")}
         operations = [first | {"op": "copy", "source": source}, {"op": "delete", **source}]
     try:
         client.send_json("POST", "/_trilith/transactions", {"operations": operations}).body()

@@ -21,10 +21,11 @@ def takes_default_encryption[**P, R](function: Callable[P, R]) -> Callable[P, R]
 
 
 def set_encryption(client: Client, bucket: str, *, encrypt: bool, key: str | None) -> dict[str, Any]:
-    """Replace the mode and the key, and return the bucket's default encryption."""
+    """Set the default encryption of a bucket, and return it. Without a `key`, a bucket that encrypts keeps its own."""
     path = f"{bucket_path(bucket)}/encryption"
-    mode = None if not encrypt else "SSE-KMS" if key else "SSE-S3"
-    body = decode(client.call("GET", path), dict[str, Any]) | {"mode": mode, "key": key}
+    body = decode(client.call("GET", path), dict[str, Any])
+    if key or not encrypt or body["mode"] is None:
+        body |= {"mode": None if not encrypt else "SSE-KMS" if key else "SSE-S3", "key": key}
     found = decode(client.send_json("PUT", path, body), dict[str, Any])
     if encrypt:
         say(f"warning: {KEEP_CLUSTER_KEY}")

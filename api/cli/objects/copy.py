@@ -12,6 +12,7 @@ from typing import Any, Literal
 import click
 
 from api.cli.objects.encryption_options import encryption_options
+from api.cli.objects.kept_encryption import KeptEncryption
 from api.cli.objects.objects import (
     access_of,
     class_option,
@@ -42,6 +43,7 @@ _NO_BUCKET = ("NoSuchBucket", "InvalidBucketName", "InvalidKey")
 @click.option("-r", "--recursive", is_flag=True, help="Everything below SOURCE, to names below TARGET.")
 @version_option("This version of SOURCE, not the current one.")
 @class_option
+@click.option("--no-encrypt", is_flag=True, help="A copy gets the default of its bucket, even if that is weaker.")
 @encryption_options(writes=True, copies=True)
 @reaches_cluster
 def cp(
@@ -50,6 +52,7 @@ def cp(
     recursive: bool,
     version: str | None,
     storage_class: str,
+    no_encrypt: bool,
     encryption: dict[str, str],
     directory: str | None,
     endpoint: str | None,
@@ -91,7 +94,7 @@ def cp(
         download(access, source, target, version, recursive=recursive, as_json=as_json)
     else:
         with _naming_missing_bucket(plain, source, target):
-            _copy(access, source, target, version, recursive=recursive, as_json=as_json)
+            _copy(access, source, target, version, keeps=not no_encrypt, recursive=recursive, as_json=as_json)
 
 
 def _direction(client: Client, source: str, target: str, *, recursive: bool) -> Direction:
@@ -170,7 +173,9 @@ def _say_ambiguous(text: str) -> None:
     say(f"warning: {name} is here and in the store; using s3://{name}. Write ./{name} for the file or folder")
 
 
-def _copy(access: Access, source: str, target: str, version: str | None, *, recursive: bool, as_json: bool) -> None:
+def _copy(
+    access: Access, source: str, target: str, version: str | None, *, keeps: bool, recursive: bool, as_json: bool
+) -> None:
     copied: list[dict[str, Any]] = []
     pairs: list[tuple[names.Name, names.Name]] = []
 
@@ -186,8 +191,9 @@ def _copy(access: Access, source: str, target: str, version: str | None, *, recu
         else:
             pairs.append((names.with_key(source, version), names.target_for(names.parse(target), source)))
         require_encryption(client, names.parse(target).bucket)
+        kept = KeptEncryption(client, names.parse(target).bucket)
         for origin, goal in pairs:
-            copied.append(objects.copy(client, origin, goal))
+            copied.append(objects.copy(client, origin, goal, kept.headers(origin if keeps else None)))
     if as_json:
         print_json({"copied": copied})
 

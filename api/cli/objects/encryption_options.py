@@ -19,7 +19,7 @@ def encryption_options(*, writes: bool = False, copies: bool = False) -> Callabl
     if writes:
         options += [
             click.option("--key", metavar="NAME", help="Encrypt with this key of `trilith kms` (SSE-KMS)."),
-            click.option("--encrypt", is_flag=True, help="Encrypt, whatever the bucket's default is (SSE-S3)."),
+            click.option("--encrypt", is_flag=True, help="Encrypt: with the bucket's key, or else by SSE-S3."),
         ]
     if copies:
         options.insert(0, click.option("--source-customer-key", type=_FILE, help="File with your key of SOURCE."))

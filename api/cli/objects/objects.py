@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from api.cli.objects.encryption_options import encryption_options
+from api.cli.objects.kept_encryption import KeptEncryption
 from api.cli.options import Size, bypass_option, client_of, reaches_cluster, refuse_version_of_many, version_option
 from api.cli.output import Skipped, meter, print_json, say
 from api.cli.shell.names import complete_file, complete_name
@@ -93,13 +94,15 @@ def upload(
         Client(access) as client,
         meter(quiet=as_json) as progress,
     ):
+        kept = KeptEncryption(client, names.parse(target).bucket)
 
-        def put_file(file: Path, name: names.Name) -> dict[str, Any]:
-            return multipart.put_file(access, client, file, name, progress, headers, options, notes.append)
+        def put_file(file: Path, name: names.Name, *, replaces: bool = False) -> dict[str, Any]:
+            sent = headers | kept.headers(name if replaces else None)
+            return multipart.put_file(access, client, file, name, progress, sent, options, notes.append)
 
         require_encryption(client, names.parse(target).bucket)
         if source == "-":
-            stored.append(objects.put_stream(client, names.with_key(target), progress, headers))
+            stored.append(objects.put_stream(client, names.with_key(target), progress, headers | kept.headers()))
         elif recursive:
             files, _ = files_below(Path(source), names.parse(target), skipped)
             find_stored = comparison.finder(client, names.parse(target))
@@ -109,7 +112,7 @@ def upload(
                 if entry and entry.content_type == kind and comparison.has_bytes_of(client, name.bucket, entry, file):
                     equal.append(str(name))
                 else:
-                    stored.append(put_file(file, name))
+                    stored.append(put_file(file, name, replaces=entry is not None))
         else:
             name = names.target_for(names.parse(target), source)
             stored.append(put_file(Path(source), name))

@@ -26,6 +26,7 @@ from typing import Literal
 import click
 
 from api.cli.objects.equal_files import EqualFiles, equal_files
+from api.cli.objects.kept_encryption import KeptEncryption
 from api.cli.objects.objects import fetch_each, files_below, keys_of_files, require_objects_below
 from api.cli.options import reaches_cluster
 from api.cli.output import Skipped, meter, print_json, say
@@ -155,6 +156,7 @@ def upload(
             f"{folder} has no files, perhaps because its disk is not mounted; nothing was "
             f"deleted. `trilith rm -r {target}` deletes all",
         )
+    kept = KeptEncryption(client, target.bucket)
     with equal_files(access.endpoint, folder, target, read_only=options.dry_run) as equal:
         for file, name in files:
             entry = there.pop(name.key, None)
@@ -164,7 +166,9 @@ def upload(
                         result.unchanged += 1
                         continue
                     if not options.dry_run:
-                        _store(access, client, file, name, progress, equal)
+                        _store(
+                            access, client, file, name, progress, equal, kept.headers(None if entry is None else name)
+                        )
                     result.done.append(("store", str(name), file.stat().st_size))
                 except OSError as error:
                     raise Refused("CannotRead", str(error)) from error
@@ -178,11 +182,13 @@ def upload(
         result.done.append(("delete", f"{name.bucket}/{name.key}", there[name.key].size))
 
 
-def _store(access: Access, client: Client, file: Path, name: Name, progress: Meter, equal: EqualFiles) -> None:
+def _store(
+    access: Access, client: Client, file: Path, name: Name, progress: Meter, equal: EqualFiles, headers: dict[str, str]
+) -> None:
     """Store a file, and again if it changed during a long upload. Raises Refused (FileChanged)."""
     for _ in range(_STORES_MAX):
         before, started = file.stat(), time.monotonic()
-        stored = multipart.put_file(access, client, file, name, progress, {}, multipart.UploadOptions(), say)
+        stored = multipart.put_file(access, client, file, name, progress, headers, multipart.UploadOptions(), say)
         after = file.stat()
         is_same = (before.st_ctime_ns, before.st_ino) == (after.st_ctime_ns, after.st_ino)
         if is_same:

@@ -8,8 +8,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import compress
 
-from msgspec.structs import replace
-
 from api.access.authorizer import Authorizer
 from api.access.encryption import upload_facts
 from api.access.policies.acl import acl_facts, canned_acl
@@ -24,11 +22,13 @@ from api.operations.names import decode_key
 from cluster.errors import Refused, Unavailable, suppress_refused
 from metaraft.protocol.bucket_snapshots import Point
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.model import Acl
-from metaraft.protocol.jobs import Scope, Skip, Step
+from metaraft.protocol.jobs import Reserved, Scope, Skip, Step
 from metaraft.protocol.model import Version
 from metaraft.protocol.queries.jobs import ListPairs, Pair, PairsFound
+from metaraft.protocol.rewrites import goal_of
 
 _OF_ONE_KEY = frozenset(
     {
@@ -41,6 +41,9 @@ _OF_ONE_KEY = frozenset(
         "NoSuchNamedKey",
         "NoSuchKey",
         "ContentLost",
+        "NeedsCopy",
+        "NotDurable",
+        "QuotaExceeded",
     }
 )
 """Refusals after which a job goes on with the next key."""
@@ -51,11 +54,14 @@ _LOST = "the disks that respond do not have the content, so nothing was changed;
 @dataclass(slots=True)
 class Batch:
     """The keys of a range that ends with `until`, or with the last key: the `allowed` changes, the new keys that are
-    `kept`, the `skipped` keys, and the number of `unchanged` ones. `plain` is as in `Counts`."""
+    `kept`, the `skipped` keys, and the number of `unchanged` ones. `plain` and `weaker` are as in `Counts`.
+    `reserved` continues a forecast."""
 
     until: str | None
     unchanged: int
     plain: int = 0
+    weaker: int = 0
+    reserved: Reserved = field(default_factory=dict)
     allowed: list[Pair] = field(default_factory=list)
     kept: list[Pair] = field(default_factory=list)
     skipped: list[Skip] = field(default_factory=list)
@@ -92,16 +98,26 @@ class Batches:
         raise denied(acting.call.principal, f"change every key below {folder!r}, which a rename of this size locks")
 
     async def decide(
-        self, scope: Scope, base: Point | None, after: str, acting: Acting, *, has_target: bool = True
+        self,
+        scope: Scope,
+        base: Point | None,
+        after: str,
+        acting: Acting,
+        *,
+        has_target: bool = True,
+        reserved: Reserved | None = None,
     ) -> Batch:
         """The batch behind the key `after`. A commit by the same call has no effect if access rules have changed, and
-        its steps have none if their versions have. Without `has_target`, only the source is authorized."""
+        its steps have none if their versions have. Without `has_target`, only the source is authorized. With
+        `reserved`, the keys that a quota will refuse are skipped."""
         call = acting.call
-        query = ListPairs(scope, base, after)
+        query = ListPairs(scope, base, after, reserved, call.principal.name)
         found = await read(self._meta, query, call)
         await self.require_listing(found.source, scope.prefix, acting)
         found, unreadable = await self._examined(scope, found, acting)
-        batch = Batch(found.until, found.unchanged)
+        batch = Batch(
+            found.until, found.unchanged, reserved=found.pairs[-1].reserved if found.pairs else reserved or {}
+        )
         for pair in found.pairs:
             if pair.source is None and scope.keeps_new:
                 batch.kept.append(pair)
@@ -111,8 +127,7 @@ class Batches:
                     await self._require_source(scope, ObjectName(found.source, pair.key), pair.source, acting)
                 if has_target:
                     await self._require_target(scope, pair, acting)
-                if pair.key in unreadable:
-                    raise Refused("ContentLost", _LOST)
+                self._require_possible(scope, found, pair, is_lost=pair.key in unreadable)
             except Refused as error:
                 if error.code not in _OF_ONE_KEY:
                     raise
@@ -120,8 +135,24 @@ class Batches:
             else:
                 batch.allowed.append(pair)
                 batch.plain += scope.leaves_plain(pair.source, found.target)
+                batch.weaker += scope.leaves_weaker(pair.source, pair.target, found.target)
         call.authority.forget_objects()
         return batch
+
+    def _require_possible(self, scope: Scope, found: PairsFound, pair: Pair, *, is_lost: bool) -> None:
+        """Raises Refused for a step that would do harm, or that its commit would refuse."""
+        if is_lost:
+            raise Refused("ContentLost", _LOST)
+        if pair.no_room:
+            raise Refused("QuotaExceeded", pair.no_room)
+        source, target = pair.source, found.target
+        if source is None or scope.kind != "rename" or scope.bucket == scope.to_bucket:
+            return
+        if not _is_encrypted_for(source, target.encryption or BucketEncryption()):
+            raise Refused("NeedsCopy", f"the bucket {target.name!r} requires another encryption; copy the object")
+        is_single = found.origin is not None and goal_of(found.origin, source).scheme.disks == 1
+        if is_single and target.scheme.disks > 1 and self._readability.needs_disks(source.size, source.etag):
+            raise Refused("NotDurable", f"it has one copy, and the bucket {target.name!r} keeps more; copy the object")
 
     async def _examined(self, scope: Scope, found: PairsFound, acting: Acting) -> tuple[PairsFound, set[str]]:
         """As much of a page as could be examined in time, and its keys whose sources cannot be read. A clone, and a
@@ -139,10 +170,7 @@ class Batches:
         if any(verdicts) and not (was_settled and readability.nodes.is_settled()):
             raise Unavailable("NoCopyReached", "the disks that have some of the objects do not respond yet")
         unreadable = {pair.key for pair in compress(found.pairs, verdicts)}
-        if len(verdicts) < len(found.pairs):
-            pairs = found.pairs[: len(verdicts)]
-            found = replace(found, pairs=pairs, unchanged=pairs[-1].unchanged, until=pairs[-1].key)
-        return found, unreadable
+        return found.first(len(verdicts)) if len(verdicts) < len(found.pairs) else found, unreadable
 
     async def _require_source(self, scope: Scope, name: ObjectName, version: Version, acting: Acting) -> None:
         call, context = acting
@@ -174,6 +202,15 @@ class Batches:
         await self._keys.require_target(version.encryption, (bucket, key), call)
         if is_exclusive and pair.target is not None:
             raise Refused("KeyExists", f"{key[:200]!r} exists, and the rename was not asked to overwrite")
+
+
+def _is_encrypted_for(version: Version, default: BucketEncryption) -> bool:
+    """Whether an object has the protection that a bucket gives its new objects."""
+    if version.encryption is None:
+        return default.mode is None
+    if version.encryption.mode == "customer":
+        return not default.blocks_customer_keys
+    return default.strength < 2 or version.encryption.key.name == default.key_name
 
 
 async def _note(name: ObjectName, version: Version | None, acting: Acting) -> None:

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import trio
+
 from api.access.call import Call
 from api.access.keyring import Keyring
 from api.access.policies.actions import READ_SNAPSHOTS
@@ -12,6 +14,7 @@ from api.kms.object_keys import ObjectKeys
 from api.operations.commits import commit, read
 from api.operations.jobs.actors import Acting, identity_of, starter_of
 from api.operations.jobs.batches import Batch, Batches
+from api.operations.listings import listing_until
 from api.operations.names import check_bucket
 from api.operations.permissions.bucket_access import BucketAccess
 from cluster.errors import Refused, Unavailable
@@ -19,7 +22,7 @@ from metaraft.protocol.bucket_snapshots import parse_alias
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.jobs import RenamePrefix, SetJobState, StartJob
-from metaraft.protocol.jobs import BucketJob, Scope, invalid_scope
+from metaraft.protocol.jobs import BucketJob, Reserved, Scope, invalid_scope
 from metaraft.protocol.queries.jobs import ListJobs, ListPairs
 
 _ATOMIC_ATTEMPTS = 3
@@ -49,13 +52,17 @@ class Jobs:
         if reads_snapshots:
             await self._authorizer.require(READ_SNAPSHOTS, bucket, "", *acting)
 
-    async def plan(self, scope: Scope, after: str, acting: Acting) -> Batch:
+    async def plan(self, scope: Scope, after: str, reserved: Reserved, acting: Acting) -> Batch:
         """What a job that started now would do with the keys behind `after`. Raises Refused (InvalidArgument;
         NoSuchKey for a prefix without keys)."""
         await self._require_scope(scope, acting)
         if not after:
             await self._require_keys(scope, acting.call)
-        return await self._batches.decide(scope, None, after, acting, has_target=scope.kind != "clone")
+        has_target = scope.kind != "clone"
+        batch = await self._batches.decide(scope, None, after, acting, has_target=has_target, reserved=reserved)
+        if not after and (scope.kind != "rename" or batch.until is not None):
+            await self._require_start(scope, acting)
+        return batch
 
     async def start(self, scope: Scope, acting: Acting) -> BucketJob:
         """Start a job, or do a small rename at once. Raises as `StartJob`, and for a rename as its first key that
@@ -78,6 +85,8 @@ class Jobs:
         await self._require_start(scope, acting)
         if scope.kind != "rename":
             await self._require_keys(scope, call)
+        if scope.kind != "restore":
+            await self._require_room(scope, call)
         new_bucket = await self._new_bucket(scope, call) if scope.kind == "clone" else None
         return (await commit(self._meta, StartJob(scope, starter, new_bucket), call, key)).job
 
@@ -117,6 +126,19 @@ class Jobs:
             await self._authorizer.require("trilith:CreateSnapshots", scope.bucket, "", *acting)
         if scope.kind == "rename":
             await self._batches.require_folders(scope, acting)
+
+    async def _require_room(self, scope: Scope, call: Call) -> None:
+        """Raises Refused (QuotaExceeded) if a quota would stop the job at a key that can be examined in time."""
+        query, until = ListPairs(scope, None, "", {}, call.principal.name), listing_until(trio.current_time(), call)
+        while (found := await read(self._meta, query, call)).is_limited:
+            for pair in found.pairs:
+                if pair.no_room:
+                    message = f"nothing was changed, because {pair.key[:200]!r} does not fit: {pair.no_room}"
+                    raise Refused("QuotaExceeded", message)
+            if found.until is None or trio.current_time() >= until:
+                return
+            reserved = found.pairs[-1].reserved if found.pairs else query.reserved
+            query = ListPairs(scope, None, found.until, reserved, query.owner)
 
     async def _new_bucket(self, scope: Scope, call: Call) -> CreateBucket:
         """A clone stores and encrypts as its source does, so that no content moves. It gets none of the source's access

@@ -10,6 +10,7 @@
 
 import hashlib
 import os
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -22,14 +23,15 @@ from api.encryption.cipher import PartAttempt
 from api.kms.object_keys import NewKey
 from api.steward.rewrites.content import Content
 from api.steward.rewrites.room import Room
-from cluster.errors import Corrupt, Unavailable
+from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.rewrites import ATTEMPT_BYTES, Rewrite, StagePart, staged_references_max
 from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Inline, Part, Parts, Version
+from metaraft.protocol.queries.named_keys import GetNamedKey
 from metaraft.protocol.queries.objects import GetParts
 from metaraft.protocol.queries.rewrites import GetQueued, ListedQueued
-from metaraft.protocol.rewrites import Draft, part_sizes
+from metaraft.protocol.rewrites import Draft, part_sizes, stays_plain
 
 type _Visit = Callable[[int, Part], Awaitable[None]]
 
@@ -65,6 +67,7 @@ class _Attempt:
     async def run(self) -> None:
         version, draft, sizes = self._version, self._listed.queued.draft, part_sizes(self._version.body)
         if self._goal.encrypt:
+            await self._refuse_outside_key()
             drafted = None if draft is None else draft.encryption
             self._key, is_kept = await self._content.key(self._bucket, self._listed.key, drafted)
             draft = draft if is_kept else None
@@ -84,6 +87,16 @@ class _Attempt:
             await self._each_part(version.body.upload_id, left, self._stage_part)
         await self._rewriter.room.check(self._goal.scheme_of(version.size), 0)  # disks may have failed meanwhile
         await self._swap(sizes, None)
+
+    async def _refuse_outside_key(self) -> None:
+        """Raises Refused (ObjectLocked) before any byte moves. From level 4 on, the swap decides by state time too."""
+        lock, default = self._version.lock, self._bucket.encryption
+        if lock is None or default is None or default.strength < 2:
+            return
+        if lock.hold or (lock.retention is not None and lock.retention.until_ms > time.time() * 1000):
+            key = (await self._rewriter.meta.read(GetNamedKey(default.key_name))).key
+            if key is not None and key.vault is not None:
+                raise Refused("ObjectLocked", stays_plain(key.name))
 
     async def _each_part(self, upload_id: bytes, numbers: Sequence[int], visit: _Visit) -> None:
         """Visit parts that have rows of their own, in order."""

@@ -21,9 +21,13 @@ class Compared(NamedTuple):
         return self.old is not None or self.new is not None
 
 
-def differences(old: View, new: View, prefix: bytes, after: bytes) -> Iterator[Compared]:
+def differences(old: View, new: View, prefix: bytes, after: bytes, *, for_restore: bool = False) -> Iterator[Compared]:
     """One item for each key with a prefix after the key `after`, also if it is unchanged or in neither view. So the
-    caller can bound the work, and continue after any item. Both arguments must be short enough for keys."""
+    caller can bound the work, and continue after any item. Both arguments must be short enough for keys.
+
+    A plain object differs from an encrypted one, unless the steward is going to encrypt it. With `for_restore` it does
+    not if it is the one in `new`, so that no restore replaces an object only to decrypt it.
+    """
     start = old.base + prefix
     position, stop = max(start, old.base + after + b"\x01") if after else start, successor(start)
     while steps := [step for view in (old, new) if (step := view.step(position, stop)) is not None]:
@@ -35,6 +39,9 @@ def differences(old: View, new: View, prefix: bytes, after: bytes) -> Iterator[C
             continue
         before, now = _object(old, rows[0]), _object(new, rows[1])
         is_equal = before is not None and now is not None and is_same_object(before, now)
+        if is_equal and before is not None and now is not None and not old.bucket.encrypts_existing:
+            was_plain, is_plain = before.encryption is None, now.encryption is None
+            is_equal = was_plain == is_plain or (is_plain and for_restore)
         yield Compared(key) if is_equal else Compared(key, before, now)
 
 
@@ -63,8 +70,7 @@ def is_same_object(one: Version, other: Version) -> bool:
 def _has_other_key(one: Encryption | None, other: Encryption | None) -> bool:
     """Whether two versions need different keys. A copy onto itself can change the key and keep the ETag.
 
-    The steward may have encrypted only one of two equal versions so far, so a plain version equals one under a named
-    key.
+    `differences` decides about a plain version and one under a named key.
     """
     if one is None or other is None:
         either = one or other

@@ -31,8 +31,12 @@ from metaraft.protocol.queries.bucket_snapshots import GetSnapshots
 from metaraft.protocol.queries.feeds import OLDEST, ReadChanges
 from metaraft.protocol.queries.jobs import ListJobs, ListPairs
 from metaraft.protocol.queries.objects import GetObject, ListObjects
+from metaraft.protocol.queries.quotas import GetQuotas
+from metaraft.protocol.quotas import TWINS_MAX
 from metaraft.rows import jobs as job_rows
-from tests.metaraft.metadata import COPIES, acks, put, put_chunks, with_bucket
+from metaraft.rows.quotas import wrong_quotas
+from metaraft.rows.schema import Kind, prefix, successor
+from tests.metaraft.metadata import COPIES, Metadata, acks, put, put_chunks, with_bucket
 from tests.metaraft.state.staged_uploads import staged
 
 DISKS = acks(1, 2, 3)
@@ -158,7 +162,8 @@ def test_a_restore_leaves_equal_keys_other_prefixes_and_later_writes(meta):
     assert [skip.key for skip in job.skipped] == ["a/deleted", "a/tagged", "a/written"]
 
 
-def test_steps_obey_locks_and_quotas_and_reach_the_feed(meta):
+def test_steps_obey_locks_and_quotas_and_reach_the_feed():
+    meta = with_bucket(Metadata(3), disks=3)
     meta.do(SetVersioning("b", "enabled"))
     meta.do(SetBucketLock("b", BucketLock()))
     for key, data in (("large", bytes(100)), ("small", b"1")):
@@ -354,3 +359,34 @@ def test_a_restore_undoes_a_change_of_the_acl_alone(meta):
     assert run(meta, restoring()).counts.replaced == 1
     assert meta.ask(GetObject("b", "a")).version.acl is None
     assert run(meta, restoring()).counts == Counts(unchanged=1)
+
+
+def used(meta):
+    found = meta.ask(GetQuotas("b"))
+    assert ([*wrong_quotas(meta.rows, 1)], found.upload_bytes) == ([], (0,))
+    return found.quotas[0].used.bytes
+
+
+@pytest.mark.parametrize("deletes_first", [False, True])
+def test_a_restored_object_and_its_source_count_once_until_both_are_gone(meta, deletes_first):
+    for command in (SetQuota("bucket", "b", 100, 1), put("k", bytes(60)), AddSnapshot("b", "good")):
+        meta.do(command)
+    meta.do(DeleteObject("b", "k"))
+    job = run(meta, restoring())
+    assert (job.counts.created, used(meta)) == (1, 60)
+    assert meta.code(put("k", bytes(60))) == "QuotaExceeded"  # the snapshot still has the former content
+    steps = [[DeleteObject("b", "k")], [RemoveSnapshot("b", "good"), *[TendSnapshots("b")] * 3]]
+    for commands, left in zip(steps if deletes_first else steps[::-1], (60, 0), strict=True):
+        for command in commands:
+            meta.do(command)
+        assert used(meta) == left
+    assert meta.rows.first(prefix(Kind.TWIN), successor(prefix(Kind.TWIN))) is None
+
+
+def test_repeated_restores_do_not_escape_a_quota_for_ever(meta):
+    for command in (SetVersioning("b", "enabled"), SetQuota("bucket", "b", 100, None), put("k", bytes(60))):
+        meta.do(command)
+    meta.do(AddSnapshot("b", "good"))
+    for number in range(TWINS_MAX + 1):
+        meta.do(DeleteObject("b", "k"))
+        assert (run(meta, restoring()).counts.created, used(meta)) == (number < TWINS_MAX, 60)

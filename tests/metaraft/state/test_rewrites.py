@@ -10,13 +10,14 @@ from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBu
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.feeds import SwitchFeed
 from metaraft.protocol.commands.locks import SetBucketLock, SetLegalHold
+from metaraft.protocol.commands.named_keys import AddNamedKey
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetTags
 from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.rewrites import EncryptExisting, NoteRewriteError
 from metaraft.protocol.commands.steward import AcquireLease
-from metaraft.protocol.locks import BucketLock
+from metaraft.protocol.locks import UNTIL_MS_MAX, BucketLock, Lock, Retention
 from metaraft.protocol.model import Inline, Part, Parts, Replicated
-from metaraft.protocol.named_keys import WrappedKey
+from metaraft.protocol.named_keys import KeyVersion, VaultKey, WrappedKey
 from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.objects import GetObject, GetParts
@@ -26,6 +27,7 @@ from metaraft.rows.encoding import encode_row
 from metaraft.rows.rewrites import progress_key
 from metaraft.rows.schema import Kind
 from tests.metaraft.metadata import COPIES, disk_id, put, with_bucket
+from tests.metaraft.state.key_commands import OTHER_ID, with_key, wrapped
 from tests.metaraft.state.rewrite_commands import (
     CODED,
     ENCRYPTION,
@@ -276,3 +278,16 @@ def test_a_swap_outdates_a_backup_that_has_only_the_metadata_of_the_version(meta
     change(metadata, SetScheme("b", CODED))
     done(metadata, stage(metadata, [ref("x")]), swap(metadata))
     assert bool(metadata.ask(ListBackups()).records[0].good.outdated_ms) == (is_saved and not full)
+
+
+@pytest.mark.parametrize("lock", [Lock(Retention("COMPLIANCE", UNTIL_MS_MAX)), Lock(hold=True)])
+def test_a_locked_version_is_not_put_under_a_key_in_vault(lock):
+    metadata = with_key(BucketLock())
+    metadata.do(AddNamedKey("far", OTHER_ID, KeyVersion(1), VaultKey("https://vault", "transit", "far", "", b"x")))
+    metadata.do(replace(put("k", b"data"), lock=lock))
+    metadata.do(put("free", b"data"))
+    encrypt(metadata)
+    far, near = (replace(ENCRYPTION, key=key) for key in (wrapped(1, "far", OTHER_ID), wrapped()))
+    body = Inline(b"atad", b"seal")
+    assert metadata.code(swap(metadata, far, body)) == "ObjectLocked"
+    done(metadata, swap(metadata, near, body), swap(metadata, far, body, key="free"))

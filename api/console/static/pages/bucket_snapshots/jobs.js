@@ -31,8 +31,9 @@ async function loadPlan(bucket, job, signal) {
   return plan;
 }
 
-const Plain = ({ counts }) => counts.plain > 0 && html`
-  <p>${plural(counts.plain, "object comes", "objects come")} back unencrypted. To encrypt them, encrypt the existing objects of the bucket.</p>
+const Plain = ({ counts }) => html`
+  ${counts.plain > 0 && html`<p>${plural(counts.plain, "object comes", "objects come")} back unencrypted. To encrypt them, encrypt the existing objects of the bucket.</p>`}
+  ${counts.weaker > 0 && html`<p>${plural(counts.weaker, "object keeps", "objects keep")} a weaker encryption than that of the bucket or of the replaced object.</p>`}
 `;
 
 function Plan({ counts, steps }) {

@@ -1,0 +1,73 @@
+"""No command weakens the encryption of an object, or overlooks a difference in it, unless it is asked to."""
+
+import json
+from contextlib import asynccontextmanager
+
+import pytest
+
+from api.client.encryption import named_key_headers
+from tests.api.cli.jobs.running import with_steward
+
+PAYROLL, S3 = {"mode": "SSE-KMS", "key": "payroll"}, {"mode": "SSE-S3"}
+
+pytestmark = pytest.mark.slow
+
+
+@asynccontextmanager
+async def keyed(monkeypatch):
+    """The bucket `default` has the key `payroll`, and `photos` is plain."""
+    async with with_steward(monkeypatch) as (trilith, site):
+        added = await site.cluster.call("POST", "/kms/keys", b'{"name": "payroll"}', app=site.cluster.apps.operator)
+        assert added.status < 300, added.body
+        await trilith("bucket", "set", "default", "--encrypt", "--key", "payroll")
+
+        async def encryption(name):
+            return json.loads((await trilith("stat", name, "--json")).stdout).get("encryption")
+
+        yield trilith, site, encryption
+
+
+async def test_encrypt_without_a_key_keeps_the_key_of_the_bucket(monkeypatch):
+    async with keyed(monkeypatch) as (trilith, _, encryption):
+        assert "SSE-KMS, key payroll" in (await trilith("bucket", "set", "default", "--encrypt", "--existing")).stdout
+        await trilith("put", __file__, "default/a", "--encrypt")
+        assert await encryption("default/a") == PAYROLL
+
+
+@pytest.mark.parametrize("command", ["cp", "mv"])
+async def test_a_copy_or_a_move_gets_the_stronger_encryption(command, monkeypatch):
+    async with keyed(monkeypatch) as (trilith, site, encryption):
+        await site.cluster.put("/objects/a", b"1")
+        assert "stay encrypted under the key payroll" in (await trilith(command, "default/a", "photos/a")).stderr
+        assert await encryption("photos/a") == PAYROLL
+        await trilith("cp", "photos/a", "photos/plain", "--no-encrypt")
+        assert await encryption("photos/plain") is None
+        await trilith("cp", "photos/plain", "photos/b", "--encrypt")
+        await trilith(command, "photos/b", "photos/folder/c")
+        assert await encryption("photos/folder/c") == S3
+        assert "NeedsCopy" in (await trilith("mv", "-r", "photos/folder", "default/folder", code=1)).stderr
+        await trilith(command, "photos/folder/c", "default/c")
+        assert await encryption("default/c") == PAYROLL
+
+
+async def test_a_changed_file_keeps_the_key_of_its_object(monkeypatch, tmp_path):
+    async with keyed(monkeypatch) as (trilith, _, encryption):
+        for command in (("put", "-r", "--key", "payroll"), ("sync",), ("put", "-r")):
+            (tmp_path / "a").write_text(str(command))
+            assert "stored" in (await trilith(*command, str(tmp_path), "s3://photos")).stdout
+            assert await encryption("photos/a") == PAYROLL
+
+
+async def test_a_restore_undoes_a_decryption_and_warns_of_a_weaker_key(monkeypatch):
+    async with keyed(monkeypatch) as (trilith, site, encryption):
+        for key in ("decrypted", "stronger"):
+            await site.cluster.put(f"/buckets/photos/objects/{key}", b"good", **named_key_headers(None))
+        await site.put("encrypted")
+        await site.snapshot()
+        for key, option in (("decrypted", "--no-encrypt"), ("stronger", "--key=payroll"), ("encrypted", "--encrypt")):
+            await trilith("cp", f"photos/{key}", f"photos/{key}", option)
+        for option in ("--plan", "--yes"):
+            done = await trilith("bucket", "restore", "photos", "--to", "good", option)
+            assert "2 replaced (8 B), 1 unchanged" in done.stdout
+            assert "1 object keeps a weaker encryption" in done.stderr
+        assert await encryption("photos/decrypted") == await encryption("photos/encrypted") == S3
