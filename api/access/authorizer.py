@@ -180,6 +180,15 @@ class Authorizer:
         """Whether access rules are in force; they are not at feature level 1."""
         return self._meta.access_revision != 0
 
+    @property
+    def revision(self) -> int:
+        """The newest access revision that this process knows."""
+        return self._meta.access_revision
+
+    def has_same_rules(self, bucket: str, since: int) -> bool:
+        """Whether it is certain that the rules of a bucket have not changed from an access revision to `revision`."""
+        return self._meta.access_changes.leave_valid((bucket_subject(bucket),), since)
+
     async def check(self, bucket: str, call: Call, accept: Callable[[Rules], object]) -> Rules:
         """The rules of a bucket, unless `accept` refuses them by an error. It is called again if they change before the
         call's next read or commit. Raises Refused (NoSuchBucket), Unavailable."""

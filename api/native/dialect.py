@@ -303,7 +303,7 @@ def compose_native(
     lifecycle = LifecycleHandlers(operations.lifecycles, access.authorizer, cursors)
     replication = ReplicationHandlers(operations.replications)
     locks = LockHandlers(operations, access.authorizer)
-    feeds = FeedHandlers(operations.feeds, access.authorizer, config.cluster_id)
+    feeds = FeedHandlers(operations.feeds, access.authorizer, cursors, config.cluster_id)
     encryption = EncryptionHandlers(operations.buckets, operations.rewrites)
     websites = WebsiteHandlers(operations.buckets, config)
     snapshots = SnapshotHandlers(operations)

@@ -53,6 +53,9 @@ async def test_prefixes_and_denials_of_today_apply_to_the_past():
         for key, status in (("a", 200), ("c", 403)):
             copied = await reader("PUT", "/default/open/copy", b"", {"x-amz-copy-source": f"{alias}/open/{key}"})
             assert copied.status == status
+        renaming = {"x-amz-rename-source": "/default/open/tagged-now"}
+        assert (await root("PUT", "/default/renamed?renameObject", b"", renaming)).status == 200
+        assert (await reader("GET", f"/{alias}/open/tagged-now")).status == 403
 
 
 async def test_a_public_bucket_a_website_and_an_old_acl_do_not_open_the_past():

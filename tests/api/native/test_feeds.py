@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 import trio
 
 from api.http.messages import NO_BODY, Request
@@ -171,3 +172,29 @@ async def test_listening_as_in_minio_switches_the_feed_on_and_filters_the_record
                 [record] = json.loads(await anext(lines))["Records"]
             assert (record["eventName"], record["s3"]["object"]["key"]) == ("s3:ObjectCreated:Put", "open/a b.jpg")
             assert record["requestParameters"]["sourceIPAddress"] == address
+
+
+@pytest.mark.parametrize("mode", ["public-read", "authenticated-read"])
+async def test_the_public_never_reads_the_changes_of_a_private_time(mode):
+    async with running_cluster(chunkds=1) as cluster:
+        await make_box(cluster)
+        key = None if mode == "public-read" else {"authorization": "Bearer {}:{}".format(*await add_reader(cluster))}
+
+        async def keep_a_secret():
+            await cluster.put("/buckets/box/access", b'{"access": "private"}')
+            await cluster.put("/buckets/box/objects/secret")
+            await cluster.call("DELETE", "/buckets/box/objects/secret")
+            await cluster.put("/buckets/box/access", json.dumps({"access": mode}).encode())
+
+        await keep_a_secret()
+        secret, _ = (await page(cluster, "since=start"))["changes"]
+        first = await page(cluster, "since=start&wait=0", key=key)
+        assert first["changes"] == []
+        for since in (secret["cursor"], secret["time"], f"{secret['cursor']}.{first['cursor'].rpartition('.')[2]}"):
+            refused(await cluster.call("GET", f"{CHANGES}?since={since}", key=key), 410, "CursorExpired")
+        await cluster.put("/buckets/box/objects/open")
+        await cluster.put("/buckets/default/access", b'{"access": "public-read"}')
+        [change] = (await page(cluster, f"since={first['cursor']}", key=key))["changes"]
+        assert change["key"] == "open"
+        await keep_a_secret()
+        refused(await cluster.call("GET", f"{CHANGES}?since={change['cursor']}", key=key), 410, "CursorExpired")
