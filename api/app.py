@@ -286,7 +286,9 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     )
     zips = Zips(router.native.handle, config.limits, _deadline_s(config))
     gate = Gate(router.native.handle, behind_gate.respond, router.s3.handle, router.iam.handle, zips)
-    sessions = Sessions(keyring, administrators, parts.sealer, config.cluster_id, config.timings.console_session_s)
+    sessions = Sessions(
+        meta, keyring, administrators, parts.sealer, config.cluster_id, config.timings.console_session_s
+    )
     roles = Roles(meta, router.iam.handle, parts.sealer, keyring.root)
     issuers = IssuerSignIn(config.issuers(), roles, sessions, parts.sealer)
     blueprints.append(console_blueprint(sessions, issuers, gate, links))

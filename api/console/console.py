@@ -88,7 +88,7 @@ def _api_blueprint(sessions: Sessions, issuers: IssuerSignIn, gate: Gate, links:
 
     @blueprint.delete("/session<subpath:_ignored>")
     async def sign_out(_ignored: str) -> ResponseReturnValue:
-        return to_quart(sessions.sign_out(request.message))
+        return to_quart(await sessions.sign_out(request.message))
 
     @blueprint.route("/session<subpath:_ignored>", methods=ANY_METHOD)
     async def wrong_method(_ignored: str) -> ResponseReturnValue:

@@ -2,12 +2,17 @@
 
 A session has no rights of its own. Each request gets the key of the session and is then decided like any other, so a
 session ends when its key is removed, deactivated or gets another secret, when its role is deleted, and after a limited
-time. No process stores anything, so each request of a browser may go to another host.
+time. No process stores anything, so each request of a browser may go to another host. From level 4 on, the metadata has
+the sessions that were signed out, and each request reads that.
 """
 
+import secrets
 import time
+from dataclasses import replace
 
 import msgspec
+import trio
+from blake3 import blake3
 
 from api.access.administrators import Administrators
 from api.access.bearer import Authenticator
@@ -18,9 +23,14 @@ from api.access.sessions import Session, open_session, seal_session
 from api.console.signing import SessionKey
 from api.http.messages import Request, Response
 from api.native.bodies import json_response, read_json
-from cluster.errors import Refused
+from api.native.errors import error_response
+from cluster.errors import OutcomeUnknown, Refused, Unavailable, suppress_refused
 from cluster.limits import KIB
 from cluster.sealing import Sealer
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.commands.sign_outs import ID_BYTES, SignOut
+from metaraft.protocol.queries.sign_outs import GetSignOuts, SignOuts
 
 _BOUND_TO = "console cookie"
 """Stands for the access key in the token. No access key has a space, so no token of temporary credentials, which can be
@@ -30,6 +40,14 @@ _BODY_BYTES_MAX = 4 * KIB
 
 _COOKIE_BYTES_MAX = 4000
 """Browsers keep 4,096 bytes of name and value (RFC 6265, 6.1)."""
+
+_OF_OUTAGES = frozenset(
+    b"/console/api/" + path for path in (b"session", b"operator/status", b"operator/events", b"operator/traffic")
+)
+"""What an operator reads to understand an outage. Only this is served while the sign-outs cannot be read."""
+
+_OUTAGE_S = 1.0
+"""How long such a request waits for the metadata (chosen)."""
 
 
 class SignIn(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -60,8 +78,15 @@ class Sessions:
     """Creates and opens sessions. `lasts_s` is how long a session lasts at most."""
 
     def __init__(
-        self, keyring: Keyring, administrators: Administrators, sealer: Sealer, cluster_id: str, lasts_s: float
+        self,
+        meta: AccessMetadata,
+        keyring: Keyring,
+        administrators: Administrators,
+        sealer: Sealer,
+        cluster_id: str,
+        lasts_s: float,
     ) -> None:
+        self._meta = meta
         self._keyring = keyring
         self._administrators = administrators
         self._authenticator = Authenticator(keyring)
@@ -82,7 +107,8 @@ class Sessions:
         )
         parent, mark = self._keyring.mark(principal)
         now = int(time.time())
-        return await self.begin(request, Session("", now, now + self.lasts_s, parent, mark))
+        nonce = secrets.token_hex(8)  # tells two sessions of one second apart
+        return await self.begin(request, Session(nonce, now, now + self.lasts_s, parent, mark))
 
     async def begin(self, request: Request, session: Session) -> Response:
         """Set the cookie of a session. Raises Refused (Unauthorized, SignInFailed), Unavailable."""
@@ -95,20 +121,44 @@ class Sessions:
         cookie = self._header(request, token, session.expires_s - session.issued_s)
         return json_response(200, facts, ("set-cookie", cookie))
 
-    def sign_out(self, request: Request) -> Response:
-        """Remove the cookie."""
-        return Response(204, (("set-cookie", self._header(request, "", 0)),))
+    async def sign_out(self, request: Request) -> Response:
+        """End the session on all hosts. The cookie is removed even if that fails."""
+        response = Response(204)
+        try:
+            with suppress_refused("Unauthorized", "LevelTooLow"):
+                ending = _ending(await self._valid(request))
+                await self._meta.require_level(ending.level_min, "signing out")
+                await self._meta.commit(ending, deadline=request.deadline)
+        except (Unavailable, OutcomeUnknown) as error:
+            message = f"this browser is signed out, but a copy of its cookie may stay valid: {error.message}"
+            response = error_response(Unavailable(error.code, message), request.request_id)
+        return replace(response, headers=(*response.headers, ("set-cookie", self._header(request, "", 0))))
 
     async def get(self, request: Request) -> Response:
         """Who is signed in. Raises Refused (Unauthorized)."""
-        return json_response(200, await self._facts(request, self._open(request)))
+        return json_response(200, await self._facts(request, await self._valid(request)))
 
     async def key(self, request: Request) -> SessionKey:
         """The key of the session, also noted for the logs. Raises Refused (Unauthorized), Unavailable, Corrupt."""
-        key, principal = await self._find(request, self._open(request))
+        key, principal = await self._find(request, await self._valid(request))
         principal.note(request.notes)
         request.notes.access_key = key.access_key
         return key
+
+    async def _valid(self, request: Request) -> Session:
+        """The session of a request, unless it was signed out."""
+        session = self._open(request)
+        ending, is_diagnosis = _ending(session), request.method == "GET" and request.path in _OF_OUTAGES
+        until = trio.current_time() + _OUTAGE_S if is_diagnosis else request.deadline
+        try:
+            found = await MetaCalls(self._meta, until=until).read_or(GetSignOuts(ending.owner), SignOuts())
+        except Unavailable:
+            if is_diagnosis:
+                return session
+            raise
+        if found.has(ending.session, ending.expires_s):
+            raise Refused("Unauthorized", "the session was signed out; sign in again")
+        return session
 
     def _open(self, request: Request) -> Session:
         token = self._token(request.headers.get("cookie", ""))
@@ -166,6 +216,13 @@ class Sessions:
     def _header(self, request: Request, token: str, age_s: int) -> str:
         secure = "; Secure" if request.scheme == "https" else ""
         return f"{self._cookie}={token}; Path=/console/; Max-Age={age_s}; HttpOnly; SameSite=Strict{secure}"
+
+
+def _ending(session: Session) -> SignOut:
+    """The command that ends a session. Its hashes use only fields that every release has."""
+    owner = (session.parent, session.role_id, session.name)
+    hashes = (blake3(msgspec.json.encode(one)).digest(ID_BYTES) for one in (owner, (session.secret, session.issued_s)))
+    return SignOut(next(hashes), next(hashes), session.expires_s)
 
 
 def _places(principal: Principal) -> tuple[str, ...] | None:

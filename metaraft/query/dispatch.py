@@ -21,6 +21,7 @@ from metaraft.protocol.queries.node_keys import GetNodeKeys
 from metaraft.protocol.queries.quotas import CheckRoom, GetQuotas, ListQuotas
 from metaraft.protocol.queries.replication import GetReplication, ListBacklog, ListDifferences, ListLinks
 from metaraft.protocol.queries.rewrites import GetQueued, ListQueued, ListRewrites, SurveyBucket
+from metaraft.protocol.queries.sign_outs import GetSignOuts
 from metaraft.protocol.queries.targets import GetTarget, ListTargets
 from metaraft.protocol.results import Failed, refused
 from metaraft.query import (
@@ -85,6 +86,7 @@ from metaraft.rows.schema import (
     space_key,
     successor,
 )
+from metaraft.rows.sign_outs import sign_outs_of
 
 _SETTING_NAME_CHARACTERS_MAX = 255  # far more than a name may have, and far less than the key of a row
 _SPACES = range(1 << 32)
@@ -328,6 +330,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     GetQuotas: _or_alias(quotas.get_quotas),
     CheckRoom: _in_bucket(quotas.check_room),
     ListQuotas: quotas.list_quotas,
+    GetSignOuts: lambda rows, _space, query, _rows_max: sign_outs_of(rows, query.owner),
     ListRewrites: rewrites.list_rewrites,
     ListQueued: _in_bucket(rewrites.list_queued),
     GetQueued: _in_bucket(rewrites.get_queued),

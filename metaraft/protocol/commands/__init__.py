@@ -29,6 +29,7 @@ from metaraft.protocol.commands.objects import ObjectCommand
 from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.replication import ReplicationCommand
 from metaraft.protocol.commands.rewrites import RewriteCommand
+from metaraft.protocol.commands.sign_outs import SignOut
 from metaraft.protocol.commands.steward import StewardCommand
 from metaraft.protocol.commands.targets import TargetCommand
 from metaraft.protocol.commands.transactions import TransactionCommand
@@ -56,6 +57,7 @@ type AnyCommand = (
     | NamedKeyCommand
     | RewriteCommand
     | SetQuota
+    | SignOut
     | TargetCommand
     | NodeKeyCommand
 )

@@ -21,6 +21,7 @@ from metaraft.protocol.queries.objects import ObjectQuery, ObjectResult
 from metaraft.protocol.queries.quotas import QuotaQuery, QuotasFound
 from metaraft.protocol.queries.replication import ReplicationQuery, ReplicationResult
 from metaraft.protocol.queries.rewrites import RewriteQuery, RewriteResult
+from metaraft.protocol.queries.sign_outs import GetSignOuts, SignOuts
 from metaraft.protocol.queries.stripes import StripeQuery, StripeResult
 from metaraft.protocol.queries.targets import TargetQuery, TargetsFound
 from metaraft.protocol.queries.uploads import UploadQuery, UploadResult
@@ -45,6 +46,7 @@ type AnyQuery = (
     | SnapshotQuery
     | JobQuery
     | QuotaQuery
+    | GetSignOuts
     | RewriteQuery
     | LifecycleQuery
     | ReplicationQuery
@@ -69,6 +71,7 @@ type QueryResult = (
     | SnapshotResult
     | JobResult
     | QuotasFound
+    | SignOuts
     | RewriteResult
     | Failed
 )

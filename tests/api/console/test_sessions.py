@@ -8,6 +8,7 @@ from cluster.sealing import Sealer
 from tests.api.console.signed_in import Browser
 from tests.api.users import ANN_SECRET, add, add_ann_and_bob, operator
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, refused, running_cluster
+from tests.steady import skip_idle_time
 
 
 async def test_a_key_gives_a_cookie_that_scripts_and_other_sites_cannot_use() -> None:
@@ -95,3 +96,28 @@ async def test_the_session_names_the_places_that_the_rights_are_for() -> None:
         await add(cluster, "ann", access_key="ANNKEY", secret_key=ANN_SECRET)
         assert (await Browser(cluster).sign_in("APPKEY", secret)).json["places"] == ["default/a/", "default/b/"]
         assert (await Browser(cluster).sign_in("ANNKEY", ANN_SECRET)).json["places"] is None
+
+
+@pytest.mark.parametrize(("level", "status"), [(3, 200), (4, 401)])
+async def test_signing_out_ends_each_copy_of_the_cookie_and_no_other_session(level, status):
+    async with running_cluster(level=level) as cluster:
+        browser, other = Browser(cluster), Browser(cluster)
+        await browser.sign_in()
+        await other.sign_in()
+        for _ in range(2):
+            assert (await browser.call("DELETE", "/session")).status == 204
+        for path in ("/session", "/rest/buckets", "/endpoint"):
+            assert (await browser.call("GET", path)).status == status
+            assert (await other.call("GET", path)).status == 200
+
+
+async def test_without_metadata_a_session_only_shows_the_outage():
+    async with running_cluster(metadata_deadline_s=1.0) as cluster:
+        browser = Browser(cluster)
+        await browser.sign_in()
+        await cluster.stop("meta-1")
+        skip_idle_time()
+        assert (await browser.call("GET", "/operator/status")).json["state"] == "unavailable"
+        assert (await browser.call("GET", "/endpoint")).status == 503
+        out = await browser.call("DELETE", "/session")
+        assert (out.status, "Max-Age=0" in out.headers["set-cookie"]) == (503, True)

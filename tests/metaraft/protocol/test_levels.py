@@ -279,6 +279,7 @@ FIELDS_OF_4 = {
     "Position": ["side", "after", "revision"],
     "Difference": ["kind", "key", "version_id", "detail"],
     "ReplicaRepair": ["key", "revision", "replica_id"],
+    "SignOut": ["owner", "session", "expires_s"],
     "Target": ["virtual_host", "losses"],
     "StartBackup": ["destination", "host", "full", "scheduled"],
     "ReportBackup": ["destination", "revision", "progress", "ended", "code", "message"],
