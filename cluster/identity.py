@@ -479,7 +479,7 @@ def sign_certificate(
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()), critical=False)
     )
     for extension in extensions:
-        builder = builder.add_extension(extension, critical=False)
+        builder = builder.add_extension(extension, critical=isinstance(extension, x509.NameConstraints))
     return builder.sign(issuer_key, hashes.SHA256())
 
 

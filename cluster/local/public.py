@@ -3,6 +3,10 @@
 That authority is not the CA of the nodes, and nodes do not trust it. So a certificate for clients never passes as a
 node's, and the authority can be replaced without touching the connections between the hosts.
 
+The authority has name constraints (RFC 5280 4.2.1.10), so its key cannot pose as other sites. They leave room for later
+hosts. A client refuses a whole certificate for one name outside them, so such a name is left out. The authority of an
+earlier release has no constraints.
+
 All functions take the folder `tls` of a host, and block.
 """
 
@@ -12,6 +16,7 @@ import base64
 import hashlib
 import ipaddress
 import re
+import shlex
 import ssl
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -44,6 +49,12 @@ AUTHORITY_PATH = "/.well-known/trilith/ca.pem"
 
 _DNS_NAME = re.compile(r"(\*\.)?[A-Za-z0-9_]([A-Za-z0-9_.-]{0,249}[A-Za-z0-9])?")
 
+_PRIVATE_NETWORKS = (
+    *("10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "169.254.0.0/16", "172.16.0.0/12", "192.168.0.0/16"),
+    *("192.0.2.0/24", "198.18.0.0/15", "198.51.100.0/24", "203.0.113.0/24", "::1/128", "fc00::/7", "fe80::/10"),
+)
+"""No site on the Internet has one of these addresses (RFC 6890)."""
+
 
 @dataclass(frozen=True)
 class PublicAccess:
@@ -58,12 +69,14 @@ class PublicAccess:
 
 def provide(folder: Path, access: PublicAccess, hosts: Iterable[str]) -> None:
     """Install the operator's certificate, or issue one that is also valid for the addresses of these `hosts`. Raises as
-    `install` and `issue`."""
+    `install` and `require_permitted`."""
     folder.mkdir(mode=0o700, exist_ok=True)
     if access.certificate is not None:
         install(folder, access.certificate, access.key or access.certificate)
     else:
-        issue(folder, [urlsplit(access.url).hostname or "", *access.names, *hosts])
+        hosts, names = [*hosts], [urlsplit(access.url).hostname or "", *access.names]
+        require_permitted(folder, names)
+        issue(folder, [*names, *hosts], hosts)
 
 
 def install(folder: Path, certificate: Path, key: Path) -> None:
@@ -86,20 +99,45 @@ def has_authority(folder: Path) -> bool:
     return _read(folder, CERTIFICATE).issuer == _read(folder, AUTHORITY).subject
 
 
-def issue(folder: Path, names: Iterable[str]) -> None:
-    """Make the certificate valid for these names and addresses too. The first call creates the authority and the key.
-    Raises Refused (BadName)."""
-    wanted = [*map(_general_name, names)]
+def issue(folder: Path, names: Iterable[str], hosts: Iterable[str] = ()) -> list[str]:
+    """Make the certificate valid for these names and addresses too, and return those that the authority may not
+    certify. The first call creates the authority and the key, as `renew` does. Raises Refused (BadName)."""
+    names = [*names]
     if not has_authority(folder):
-        _issue_anew(folder, wanted)
-    elif not {*(present := _names(folder))}.issuperset(wanted):
+        renew(folder, names, hosts)
+    left_out = _not_permitted(folder, names)
+    wanted = [_general_name(name) for name in names if name not in left_out]
+    if not {*(present := _names(folder))}.issuperset(wanted):
         _certify(folder, [*present, *wanted])
+    return left_out
 
 
-def renew(folder: Path, names: Iterable[str]) -> None:
-    """Replace the authority, the key and the certificate, which is then valid for just these names and addresses.
-    Raises Refused (BadName)."""
-    _issue_anew(folder, [*map(_general_name, names)])
+def renew(folder: Path, names: Iterable[str], hosts: Iterable[str] = ()) -> None:
+    """Replace the authority, the key and the certificate, which is then valid for just these names and addresses. The
+    authority may also certify the neighbours of the `hosts`. Raises Refused (BadName)."""
+    wanted = [*map(_general_name, names)]
+    _issue_anew(folder, wanted, _constraints(wanted, [_general_name(host) for host in hosts if host]))
+
+
+def require_permitted(folder: Path, names: Iterable[str]) -> None:
+    """Raises Refused (BadName) if the cluster has an authority that may not certify one of these names."""
+    if has_authority(folder) and (left_out := _not_permitted(folder, names)):
+        raise Refused("BadName", left_out_advice(left_out))
+
+
+def left_out_advice(names: list[str]) -> str:
+    """What to do about names that the authority may not certify."""
+    command = shlex.join(["trilith", "certificate", "renew", "--new-authority", *names])
+    return (
+        f"the authority for clients may not certify {', '.join(names)}; if clients connect there, run `{command}`, "
+        "and give them the new authority"
+    )
+
+
+def limits_of(folder: Path) -> list[str] | None:
+    """The domains and public networks that the authority may certify. None if it may certify any."""
+    subtrees = _subtrees(folder)
+    return None if subtrees is None else [text for one in subtrees if (text := str(one.value)) not in _PRIVATE_NETWORKS]
 
 
 def names_of(folder: Path) -> list[str]:
@@ -124,14 +162,48 @@ def key_pin(folder: Path) -> str:
     return f"sha256//{base64.b64encode(hashlib.sha256(encoded).digest()).decode()}"
 
 
-def _issue_anew(folder: Path, names: list[x509.GeneralName]) -> None:
+def _constraints(names: list[x509.GeneralName], hosts: list[x509.GeneralName]) -> x509.NameConstraints:
+    """A type of name without any subtree would be unlimited, so `localhost` is always among them."""
+    subtrees: list[x509.GeneralName] = [x509.IPAddress(ipaddress.ip_network(one)) for one in _PRIVATE_NETWORKS]
+    for name in (*hosts, *names, x509.DNSName("localhost")):
+        if any(_is_within(name, subtree) for subtree in subtrees):
+            continue
+        if isinstance(name, x509.DNSName):
+            has_siblings = name.value.startswith("*.") or (name in hosts and name.value.count(".") > 1)
+            subtrees.append(x509.DNSName(name.value.partition(".")[2] if has_siblings else name.value))
+        else:
+            bits = 24 if name.value.version == 4 else 64
+            subtrees.append(x509.IPAddress(ipaddress.ip_network(f"{name.value}/{bits}", strict=False)))
+    return x509.NameConstraints(subtrees, None)
+
+
+def _is_within(name: x509.GeneralName, subtree: x509.GeneralName) -> bool:
+    if type(name) is not type(subtree):
+        return False
+    if isinstance(name, x509.DNSName):
+        return f".{name.value}".endswith(f".{subtree.value}")
+    return name.value in subtree.value
+
+
+def _subtrees(folder: Path) -> list[x509.GeneralName] | None:
+    values = (extension.value for extension in _read(folder, AUTHORITY).extensions)
+    return next((one.permitted_subtrees for one in values if isinstance(one, x509.NameConstraints)), None)
+
+
+def _not_permitted(folder: Path, names: Iterable[str]) -> list[str]:
+    if (subtrees := _subtrees(folder)) is None:
+        return []
+    return [name for name in names if not any(_is_within(_general_name(name), subtree) for subtree in subtrees)]
+
+
+def _issue_anew(folder: Path, names: list[x509.GeneralName], constraints: x509.NameConstraints) -> None:
     (folder / CERTIFICATE).unlink(missing_ok=True)  # written last, so that an interrupted call starts over
     write_public(folder, KEY, make_key()[0])
     write_public(folder, AUTHORITY_KEY, make_key()[0])
     key = _read_key(folder, AUTHORITY_KEY)
     digest = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest
     subject = _subject(f"Trilith authority for clients {digest.hex()[:12]}")
-    authority = sign_certificate(subject, subject, key.public_key(), key, _only_for_servers(), is_ca=True)
+    authority = sign_certificate(subject, subject, key.public_key(), key, _only_for_servers(), constraints, is_ca=True)
     write_public(folder, AUTHORITY, authority.public_bytes(serialization.Encoding.PEM))
     _certify(folder, names)
 

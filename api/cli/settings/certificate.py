@@ -64,9 +64,10 @@ def renew(names: tuple[str, ...], new_authority: bool, directory: str | None) ->
         other = ", or --new-authority" if is_own else ""
         raise click.UsageError(f"give a NAME for the certificate, such as s3.example.com{other}")
     if new_authority:
-        public.renew(folder, [*(public.names_of(folder) if is_own else ()), *names])
+        public.renew(folder, [*(public.names_of(folder) if is_own else ()), *names], [own_host(config)])
     else:
-        public.issue(folder, names)
+        public.require_permitted(folder, names)
+        public.issue(folder, names, [own_host(config)])
     _spread(config, sharing)
     if new_authority:
         say("Clients and edges that trust only the former authority fail at their next connection.")
@@ -106,6 +107,10 @@ def _show(config: Config) -> None:
     alternatives = [one.value for one in found.extensions if isinstance(one.value, x509.SubjectAlternativeName)]
     click.echo(f"names    {', '.join(str(name.value) for names in alternatives for name in names)}")
     click.echo(f"issuer   {found.issuer.rfc4514_string()}")
+    if public.has_authority(file.parent):
+        limits = public.limits_of(file.parent)
+        unlimited = "none; `trilith certificate renew --new-authority` limits the authority to the cluster's names"
+        click.echo(f"limits   {unlimited if limits is None else ', '.join([*limits, 'private addresses'])}")
     click.echo(f"expires  {found.not_valid_after_utc:%Y-%m-%d}")
     if advice := advice_for_clients(config, own_host(config)):
         say(advice)

@@ -88,3 +88,30 @@ def test_a_bad_name_is_refused_before_anything_is_written(tmp_path: Path, name: 
     with pytest.raises(Refused, match="neither an address nor a name"):
         public.issue(tmp_path, [name])
     assert not any(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("first", ["s3.example.com", "10.0.0.1"])
+@pytest.mark.parametrize("name", ["example.org", "example.com", "xs3.example.com", "2001:db8::1", "240.0.0.1"])
+def test_the_authority_cannot_certify_other_sites(tmp_path, first, name):
+    public.issue(tmp_path, [first])
+    assert public.issue(tmp_path, [name, "192.168.1.1"]) == [name]
+    handshake(trusting(tmp_path), serving(tmp_path), "192.168.1.1")
+    with pytest.raises(Refused, match=f"--new-authority {name}"):
+        public.require_permitted(tmp_path, [name])
+    public._certify(tmp_path, [public._general_name(name)])
+    with pytest.raises(ssl.SSLCertVerificationError, match="permitted subtree violation"):
+        handshake(trusting(tmp_path), serving(tmp_path), name)
+
+
+@pytest.mark.parametrize(("host", "later"), [("a.dc.example.org", "b.dc.example.org"), ("2001:db8::1", "2001:db8::2")])
+def test_the_neighbours_of_the_first_host_can_join(tmp_path, host, later):
+    public.provide(tmp_path, PublicAccess("https://s3.example.com"), [host])
+    assert public.issue(tmp_path, [later, "*.s3.example.com"]) == []
+    handshake(trusting(tmp_path), serving(tmp_path), later)
+
+
+def test_an_authority_without_constraints_goes_on_certifying_any_name(tmp_path, monkeypatch):
+    monkeypatch.setattr(public, "_constraints", lambda *_: public.x509.OCSPNoCheck())
+    public.issue(tmp_path, ["s3.example.com"])
+    assert (public.issue(tmp_path, ["example.org"]), public.limits_of(tmp_path)) == ([], None)
+    handshake(trusting(tmp_path), serving(tmp_path), "example.org")
