@@ -29,6 +29,7 @@ from cluster.identity import Credentials, NodeIdentity
 from cluster.log import get_logger
 from cluster.ports import check_exposure
 from cluster.process import notify_ready
+from cluster.rpc.catch_up import catch_up
 from metaraft.protocol.model import DEFAULT_BUCKET, Replicated
 
 _log = get_logger("api")
@@ -80,6 +81,7 @@ async def run_role(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(restart)
         await nursery.start(await_signal, stopping, config.timings.shutdown_s)
+        await catch_up(config, me)
         await run_api(config, node, me, credentials, cluster_key, ports, stopping)
         nursery.cancel_scope.cancel()
     return code

@@ -28,6 +28,7 @@ from cluster.local.hints import replace_disk
 from cluster.log import get_logger
 from cluster.outside_proxy import set_proxy
 from cluster.process import leaves, notify_ready, start_role
+from cluster.rpc.catch_up import catch_up
 
 _M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD = -1, -2, -3  # malloc.h
 
@@ -72,6 +73,7 @@ def _prepare(node: ChunkdConfig, config: Config) -> None:
 async def run(node: ChunkdConfig, config: Config) -> None:
     """Serve until SIGTERM or SIGINT."""
     me = load_identity(config, node.name)
+    await catch_up(config, me)
     store = await trio.to_thread.run_sync(open_store, node, config)
     try:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:

@@ -22,6 +22,7 @@ from cluster.identity import load_identity
 from cluster.log import get_logger
 from cluster.outside_proxy import set_proxy
 from cluster.process import leaves, notify_ready, start_role
+from cluster.rpc.catch_up import catch_up
 from metaraft.backup.restore import prepare_from
 from metaraft.raft.log import LostEntries
 from metaraft.server.crash_marker import check_last_crash, note_crash
@@ -117,6 +118,7 @@ def check(config: Config, node: MemberConfig) -> None:
 async def run(node: MemberConfig, config: Config) -> None:
     """Serve until SIGTERM or SIGINT."""
     me = load_identity(config, node.name)
+    await catch_up(config, me)
     unsafe = unsafe_when_full(store_directory(config, node))
     if unsafe:
         reason = f"{unsafe}: this member may end when its disk is full, and restarts when there is space"

@@ -47,6 +47,7 @@ from cluster.identity import NodeIdentity
 from cluster.limits import Timings
 from cluster.log import get_logger
 from cluster.process import notify_ready
+from cluster.rpc.catch_up import catch_up
 from metaraft.protocol.client import MetaClient, TimedMetadata
 
 _log = get_logger("steward")
@@ -66,6 +67,7 @@ async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> Rol
 
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
+            await catch_up(config, me)
             await nursery.start(run_steward, config, node, me)
             _log.info("ready", pid=os.getpid())
             notify_ready()

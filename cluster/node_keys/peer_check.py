@@ -10,6 +10,8 @@ Rules:
 * A process of this machine whose key and certificate are in the same folder counts, unless its key is withdrawn. So a
   host starts with a node that was added while the cluster was stopped, and registers its key afterwards.
 * While the file is corrupt, only such processes count.
+* After its start, a process serves another host only once a third host has compared registries with it. The exception
+  is a host with which it can form a quorum: refusing that would stop a cluster that has merely lost one host.
 """
 
 import fcntl
@@ -24,8 +26,9 @@ from weakref import WeakKeyDictionary
 import msgspec
 import trio
 
+from cluster.config import MEMBER
 from cluster.disk import write_file
-from cluster.errors import UNDECODABLE, Refused
+from cluster.errors import UNDECODABLE, Refused, Unavailable
 from cluster.identity import NodeIdentity, file_version
 from cluster.log import get_logger
 from cluster.node_keys.registry import NodeKey, Registry, key_in
@@ -63,6 +66,10 @@ class PeerCheck:
         self._version: tuple[int, int] | None = None
         self._watching = trio.lowlevel.RunVar[trio.Lock]("watching")  # a process may run trio several times
         self._links = WeakKeyDictionary[Link, NodeKey]()
+        self.has_doubt = False
+        self._own_hosts: set[str] = set()
+        self._witnesses: set[str] = set()
+        self._quorum = 0
 
     def current(self) -> Registry:
         """The newest registry that this host has. Costs a `stat`."""
@@ -94,6 +101,29 @@ class PeerCheck:
             why = "was withdrawn" if self._registry.is_withdrawn(key) else "is not registered"
             raise Refused("LockedOut", f"the key of {key.name} {why} in this cluster")
         self._links[link] = key
+        if self.has_doubt and (entry := self._registry.find(key)) is not None:
+            self._witnesses |= {entry.host} - self._own_hosts
+            self.has_doubt = len(self._witnesses) < 2
+
+    def begin_doubt(self, members: int) -> bool:
+        """Note that this process starts, in a cluster of so many members. Returns whether it may have missed the
+        removal of a host."""
+        active = self.current().active
+        self._own_hosts = {one.host for one in active if one.key == stored_key(self._folder, one.key.name)}
+        self._quorum = min(2, members // 2 + 1)  # the cluster may have fewer members than this host knows
+        self.has_doubt = self._registry.enforced and len({one.host for one in active} - self._own_hosts) > 1
+        return self.has_doubt
+
+    def require_witness(self, key: NodeKey) -> None:
+        """Raises Unavailable (NotConnected) if only an admitted peer's own host says that it is still registered."""
+        entry = self._registry.find(key) if self.has_doubt else None
+        if entry is None or entry.host in self._own_hosts:
+            return
+        # Only the API processes and stewards of a host connect to all nodes, so no other host is waited for.
+        awaited = {one.host for one in self._registry.recipients} - self._own_hosts - {entry.host}
+        members = {one.key.name for one in self._registry.active if one.key.role == MEMBER and one.host not in awaited}
+        if awaited and len(members) < self._quorum:
+            raise Unavailable("NotConnected", f"since this process started, no third host has confirmed {entry.host}")
 
     async def wait_changed(self, revision: int) -> None:
         """Wait until the registry has another revision. Of all waiting tasks, only one looks at the file."""

@@ -16,8 +16,8 @@ from cluster.config import Address
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity, peer_role
 from cluster.limits import MIB
-from cluster.node_keys.peer_check import decode_registry, encode_registry, peer_check_of
-from cluster.node_keys.registry import key_in, may_replace
+from cluster.node_keys.peer_check import PeerCheck, decode_registry, encode_registry, peer_check_of
+from cluster.node_keys.registry import NodeKey, key_in, may_replace
 from cluster.rpc.frames import (
     HEADER_BYTES,
     HELLO_BYTES_MAX,
@@ -122,7 +122,7 @@ async def server_handshake(connection: Connection, service: str, me: NodeIdentit
     """The server's half: returns the client's HELLO. With TLS, its name and role are those of the certificate.
 
     None: the client closed the connection or was refused. Raises FrameError. The client gets the reason in both cases.
-    Raises Refused (LockedOut).
+    Raises Refused (LockedOut), Unavailable (NotConnected).
     """
     try:
         frame = await receive_frame(connection, HELLO_BYTES_MAX)
@@ -136,10 +136,10 @@ async def server_handshake(connection: Connection, service: str, me: NodeIdentit
     if refused is not None:
         await send_refusal(connection, refused)
         return None
-    check = _KeyCheck(connection, me)
+    check = _KeyCheck(connection, me, serves=True)
     try:
         check.admit_unless_behind(hello)
-    except Refused as error:
+    except (Refused, Unavailable) as error:
         await send_refusal(connection, error)
         raise
     mine = Hello(
@@ -162,8 +162,9 @@ async def server_handshake(connection: Connection, service: str, me: NodeIdentit
 class _KeyCheck:
     """One end's check of the other's key. On a Unix socket it does nothing."""
 
-    def __init__(self, connection: Connection, me: NodeIdentity) -> None:
+    def __init__(self, connection: Connection, me: NodeIdentity, *, serves: bool = False) -> None:
         self._connection = connection
+        self._serves = serves
         self._check = None if connection.certificate is None else peer_check_of(me)
         self._known = None if self._check is None else self._check.current()
         self.revision = None if self._known is None else self._known.revision
@@ -171,7 +172,7 @@ class _KeyCheck:
     def admit_unless_behind(self, theirs: Hello) -> None:
         """Check the key, unless the other end is about to send a newer registry. Raises Refused (LockedOut)."""
         if self._check is not None and (theirs.registry or 0) <= (self.revision or 0):
-            self._check.admit(self._connection, key_in(self._connection.certificate or b""))
+            self._admit(self._check, key_in(self._connection.certificate or b""))
 
     async def exchange(self, theirs: Hello) -> None:
         """Send the newer registry, or receive it and check the key. Raises Refused (LockedOut), FrameError."""
@@ -191,7 +192,12 @@ class _KeyCheck:
             raise FrameError(f"the registry of {key.name} cannot be read: {error}") from error
         if is_taken:
             await self._check.adopt(offered)
-        self._check.admit(self._connection, key)
+        self._admit(self._check, key)
+
+    def _admit(self, check: PeerCheck, key: NodeKey) -> None:
+        check.admit(self._connection, key)
+        if self._serves:
+            check.require_witness(key)
 
 
 async def send_refusal(connection: Connection, error: TrilithError) -> None:

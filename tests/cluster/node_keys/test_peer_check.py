@@ -3,6 +3,7 @@
 import shutil
 from contextlib import asynccontextmanager
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -14,8 +15,8 @@ from cluster.identity import make_ca, make_node_certificate, tls_identity
 from cluster.limits import Limits, Timings
 from cluster.node_keys import peer_check
 from cluster.node_keys.peer_check import FILE_NAME, PeerCheck, peer_check_of, stored_key
-from cluster.node_keys.registry import Registry, Sponsor, with_keys, without_hosts
-from cluster.rpc import client
+from cluster.node_keys.registry import RECIPIENT, NodeKey, Registry, Sponsor, with_keys, without_hosts
+from cluster.rpc import catch_up, client
 from cluster.rpc.handshake import connect
 from cluster.rpc.server import Channel, serve
 from tests.cluster.rpc.service import ECHO, RecordingService
@@ -225,3 +226,42 @@ async def test_a_corrupt_file_admits_nobody_and_that_of_another_cluster_is_ignor
     assert not restarted.current().admits(daemon.key)
     await restarted.adopt(registry)
     assert PeerCheck(api.folder, CLUSTER).current() == registry
+
+
+async def four_hosts(root):
+    """Three members and a chunk daemon. Each host has an API process too."""
+    nodes = [Node(root, host, f"meta-{host}", "metaraft") for host in "abc"] + [Node(root, "d", "chunk-d", "chunkd")]
+    registry = Registry(CLUSTER, enforced=True)
+    for node in nodes:
+        recipient = NodeKey(f"api-{node.host}", RECIPIENT, node.host.encode())
+        registry = with_keys(registry, node.host, [recipient], nodes[0].sponsor)
+    registry = added(registry, nodes[0], *nodes)
+    for node in nodes:
+        await node.check.adopt(registry)
+    return registry, *nodes
+
+
+async def test_a_starting_process_learns_of_a_removal_before_it_serves(tmp_path, monkeypatch):
+    monkeypatch.setattr(catch_up, "MEMBER", "test")
+    monkeypatch.setattr(catch_up, "CATCH_UP_S", PATIENCE_S)
+    registry, staying, gone, returning, _ = await four_hosts(tmp_path)
+    await staying.check.adopt(removed(registry, staying, gone))
+    async with staying.serving(), gone.serving():
+        members = [SimpleNamespace(name=one.name, dial=str(one.address)) for one in (gone, staying)]
+        await catch_up.catch_up(SimpleNamespace(member=members, base=""), returning.me)
+    async with returning.serving():
+        assert await gone.calls(returning) == "LockedOut"
+        assert await staying.calls(returning) == ""
+
+
+@pytest.mark.parametrize(("was_removed", "code"), [(True, "LockedOut"), (False, "")])
+async def test_a_host_that_reaches_no_member_waits_for_a_third_host(tmp_path, was_removed, code):
+    registry, third, doubted, member, daemon = await four_hosts(tmp_path)
+    if was_removed:
+        await third.check.adopt(removed(registry, third, doubted))
+    assert all(one.check.begin_doubt(3) for one in (member, daemon))
+    async with daemon.serving(), member.serving():
+        assert await doubted.calls(daemon) == "NotConnected"
+        assert await third.calls(member) == ""  # two members are a quorum
+        assert await third.calls(daemon) == ""
+        assert await doubted.calls(daemon) == code
