@@ -11,6 +11,7 @@ from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.kms.names import KEEP_CLUSTER_KEY
+from cluster.errors import Refused
 
 
 def takes_default_encryption[**P, R](function: Callable[P, R]) -> Callable[P, R]:
@@ -26,7 +27,13 @@ def set_encryption(client: Client, bucket: str, *, encrypt: bool, key: str | Non
     body = decode(client.call("GET", path), dict[str, Any])
     if key or not encrypt or body["mode"] is None:
         body |= {"mode": None if not encrypt else "SSE-KMS" if key else "SSE-S3", "key": key}
-    found = decode(client.send_json("PUT", path, body), dict[str, Any])
+    try:
+        found = decode(client.send_json("PUT", path, body), dict[str, Any])
+    except Refused as error:
+        if key or error.code != "NoSuchNamedKey":
+            raise
+        say(f"note: the bucket's key {shown(body['key'])} has been removed")
+        found = decode(client.send_json("PUT", path, body | {"mode": "SSE-S3", "key": None}), dict[str, Any])
     if encrypt:
         say(f"warning: {KEEP_CLUSTER_KEY}")
     return found

@@ -13,6 +13,7 @@ from metaraft.protocol.commands.backups import BackupRecord
 from metaraft.protocol.commands.edges import Edge
 from metaraft.protocol.feed import Change, ChangedFeeds, Feed, Subscription
 from metaraft.protocol.iam.model import AccessKey, Group, InstanceProfile, ManagedPolicy, Role, User
+from metaraft.protocol.jobs import BucketJob, Counts, JobDone
 from metaraft.protocol.model import (
     Bucket,
     Chunk,
@@ -153,6 +154,12 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
         case ObjectDone():
             released = zip(value.__struct_fields__, released_fields(value), strict=False)
             return encode({"type": "object_done", **dict(released)})
+        case Counts():
+            return encode(dict(zip(value.__struct_fields__[:8], astuple(value), strict=False)))
+        case BucketJob():
+            return encode([*astuple(value)[:12], msgspec.Raw(encoded_by_bb3c8c7(value.counts)), *astuple(value)[13:16]])
+        case JobDone(job):
+            return encode({"type": "job_done", "job": msgspec.Raw(encoded_by_bb3c8c7(job))})
         case Transacted():
             return encode(msgspec.structs.replace(value, results=[*map(msgspec.Raw, map(encode_row, value.results))]))
         case ObjectsDeleted():

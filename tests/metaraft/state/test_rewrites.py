@@ -1,8 +1,12 @@
 """Rewrites: which versions are queued, what a draft accepts, and what its swap changes."""
 
+from types import SimpleNamespace
+
 import pytest
 from msgspec.structs import replace
 
+from api.steward.rewrites.version import Rewriter
+from cluster.errors import Refused
 from metaraft.check.references import compare
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.backups import BackupProgress, ReportBackup, StartBackup
@@ -15,13 +19,14 @@ from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetTags
 from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.rewrites import EncryptExisting, NoteRewriteError
 from metaraft.protocol.commands.steward import AcquireLease
+from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.locks import UNTIL_MS_MAX, BucketLock, Lock, Retention
 from metaraft.protocol.model import Inline, Part, Parts, Replicated
 from metaraft.protocol.named_keys import KeyVersion, VaultKey, WrappedKey
 from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.objects import GetObject, GetParts
-from metaraft.protocol.queries.rewrites import ListRewrites, SurveyBucket
+from metaraft.protocol.queries.rewrites import ListQueued, ListRewrites, SurveyBucket
 from metaraft.protocol.rewrites import RewriteProgress
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.rewrites import progress_key
@@ -281,12 +286,20 @@ def test_a_swap_outdates_a_backup_that_has_only_the_metadata_of_the_version(meta
 
 
 @pytest.mark.parametrize("lock", [Lock(Retention("COMPLIANCE", UNTIL_MS_MAX)), Lock(hold=True)])
-def test_a_locked_version_is_not_put_under_a_key_in_vault(lock):
+async def test_a_locked_version_is_not_put_under_a_key_in_vault(lock):
     metadata = with_key(BucketLock())
     metadata.do(AddNamedKey("far", OTHER_ID, KeyVersion(1), VaultKey("https://vault", "transit", "far", "", b"x")))
     metadata.do(replace(put("k", b"data"), lock=lock))
     metadata.do(put("free", b"data"))
     encrypt(metadata)
+    change(metadata, SetBucketEncryption("b", BucketEncryption("kms", "alias/far")))
+
+    async def read(query):
+        return metadata.ask(query)
+
+    without_content = Rewriter(SimpleNamespace(read=read), None, None, 0)
+    with pytest.raises(Refused, match="stays plain while it is locked"):
+        await without_content.rewrite("b", metadata.ask(ListQueued("b")).versions[-1])
     far, near = (replace(ENCRYPTION, key=key) for key in (wrapped(1, "far", OTHER_ID), wrapped()))
     body = Inline(b"atad", b"seal")
     assert metadata.code(swap(metadata, far, body)) == "ObjectLocked"

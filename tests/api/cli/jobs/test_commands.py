@@ -7,7 +7,7 @@ from tests.api.cli.jobs.running import with_steward
 
 
 async def test_a_restore_shows_its_plan_asks_and_prints_how_to_undo_it(monkeypatch):
-    async with with_steward(monkeypatch) as (trilith, site):
+    async with with_steward(monkeypatch, level=3) as (trilith, site):
         await site.put("my%20a/changed", "my%20a/deleted", "my%20a/equal", "other")
         await site.snapshot()
         await site.put("my%20a/changed", "my%20a/new%1B", "other", data=b"bad")

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 async def keyed(monkeypatch):
     """The bucket `default` has the key `payroll`, and `photos` is plain."""
     async with with_steward(monkeypatch) as (trilith, site):
-        added = await site.cluster.call("POST", "/kms/keys", b'{"name": "payroll"}', app=site.cluster.apps.operator)
+        added = await site.cluster.call("POST", "/kms", b'{"name": "payroll"}', app=site.cluster.apps.operator)
         assert added.status < 300, added.body
         await trilith("bucket", "set", "default", "--encrypt", "--key", "payroll")
 

@@ -72,10 +72,11 @@ def test_the_version_option_is_sent(tmp_path: Path) -> None:
         (("rm", "box/a"), answering(204), "DELETE /buckets/box/objects/a?version=00ff"),
         (("cp", "box/a", "box/b"), json_response(key="b"), "PUT /buckets/box/objects/b"),
     ]:
-        with scripted(step) as script:
+        first = ["GET /buckets/box/objects/a?metadata=&version=00ff"] if words[0] == "cp" else []
+        with scripted(*[step] * (1 + len(first))) as script:
             assert trilith(script, *words, "--version", "00ff").exit_code == 0
-        assert requests(script) == [expected]
-        assert script.seen[0].header("X-Copy-Source-Version") == ("00ff" if words[0] == "cp" else "")
+        assert requests(script) == [*first, expected]
+        assert script.seen[-1].header("X-Copy-Source-Version") == ("00ff" if words[0] == "cp" else "")
 
 
 @pytest.mark.parametrize(
