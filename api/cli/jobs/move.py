@@ -5,7 +5,7 @@ from typing import Any
 import click
 
 from api.cli.jobs.following import finish, no_wait_option, print_plan, start
-from api.cli.objects.kept_encryption import KeptEncryption
+from api.cli.kept_encryption import KeptEncryption
 from api.cli.options import client_of, plan_option, reaches_cluster
 from api.cli.output import print_json
 from api.cli.shell.names import complete_name

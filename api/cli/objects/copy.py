@@ -11,8 +11,8 @@ from typing import Any, Literal
 
 import click
 
+from api.cli.kept_encryption import KeptEncryption
 from api.cli.objects.encryption_options import encryption_options
-from api.cli.objects.kept_encryption import KeptEncryption
 from api.cli.objects.objects import (
     access_of,
     class_option,

@@ -9,8 +9,8 @@ from typing import Any
 
 import click
 
+from api.cli.kept_encryption import KeptEncryption
 from api.cli.objects.encryption_options import encryption_options
-from api.cli.objects.kept_encryption import KeptEncryption
 from api.cli.options import Size, bypass_option, client_of, reaches_cluster, refuse_version_of_many, version_option
 from api.cli.output import Skipped, meter, print_json, say
 from api.cli.shell.names import complete_file, complete_name

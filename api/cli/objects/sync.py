@@ -25,8 +25,8 @@ from typing import Literal
 
 import click
 
+from api.cli.kept_encryption import KeptEncryption
 from api.cli.objects.equal_files import EqualFiles, equal_files
-from api.cli.objects.kept_encryption import KeptEncryption
 from api.cli.objects.objects import fetch_each, files_below, keys_of_files, require_objects_below
 from api.cli.options import reaches_cluster
 from api.cli.output import Skipped, meter, print_json, say

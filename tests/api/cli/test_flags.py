@@ -49,6 +49,7 @@ MEANINGS = """
 --member-dir          | a folder for members                            | backup init recover up
 --members             | the number of members                           | backup host init up
 --name                | the name of what the command is about           | backup disk policy
+--no-encrypt          | ask for no encryption                           | bucket cp
 --no-wait             | end without waiting                             | bucket kms mv watch
 --overwrite           | replace objects at the destination              | mv replication
 --password-file       | the secret for signing in at a target           | notification target
