@@ -121,12 +121,14 @@ def renew(folder: Path, names: Iterable[str], hosts: Iterable[str] = ()) -> None
 
 def require_permitted(folder: Path, names: Iterable[str]) -> None:
     """Raises Refused (BadName) if the cluster has an authority that may not certify one of these names."""
-    if has_authority(folder) and (left_out := _not_permitted(folder, names)):
-        raise Refused("BadName", left_out_advice(left_out))
+    if advice := advice_for(folder, names):
+        raise Refused("BadName", advice)
 
 
-def left_out_advice(names: list[str]) -> str:
-    """What to do about names that the authority may not certify."""
+def advice_for(folder: Path, wanted: Iterable[str]) -> str | None:
+    """What to do if the cluster has an authority that may not certify one of these names, or None."""
+    if not has_authority(folder) or not (names := _not_permitted(folder, wanted)):
+        return None
     command = shlex.join(["trilith", "certificate", "renew", "--new-authority", *names])
     return (
         f"the authority for clients may not certify {', '.join(names)}; if clients connect there, run `{command}`, "

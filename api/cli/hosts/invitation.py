@@ -168,10 +168,8 @@ class Invitation:
             self._report(f"{join.address} is joining")
         grant = await trio.to_thread.run_sync(self._make_grant, join, place, members)
         files = await certificate_for(self._config, self._meta, sorted(self._places))
-        try:
-            public.require_permitted(self._config.path(self._config.identity.tls), [join.address])
-        except Refused as error:
-            self._report(error.message)
+        if advice := public.advice_for(self._config.path(self._config.identity.tls), [join.address]):
+            self._report(advice)
         certificates = map(str.encode, grant.certificates.values())
         files[REGISTRY_FILE] = await register_keys(self._config, self._meta, join.address, certificates)
         return msgspec.structs.replace(grant, tls_files=files)
