@@ -51,6 +51,7 @@ nav:
           - lock.md
           - encryption.md
           - replication.md
+          - backup-schedules.md
       - Work with objects:
           - jobs.md
           - transactions.md
@@ -78,7 +79,6 @@ nav:
       - recovery.md
       - restore.md
       - resume.md
-      - backup-schedules.md
       - members.md
       - manual-setup.md
   - Reference:

@@ -61,8 +61,9 @@ class Recovery(msgspec.Struct, frozen=True):
 def stored_plan(folder: Path, name: str = PLAN_FILE) -> Recovery | None:
     """The plan of an interrupted recovery. With `MADE_FILE`, that of one which lacks only the start. Raises Corrupt
     (BadState)."""
+    file = folder / RECOVERING / name
     try:
-        return msgspec.json.decode((file := folder / RECOVERING / name).read_bytes(), type=Recovery)
+        return msgspec.json.decode(file.read_bytes(), type=Recovery)
     except FileNotFoundError:
         return None
     except UNDECODABLE as error:

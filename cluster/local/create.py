@@ -173,7 +173,7 @@ def _refuse_remains(directory: Path, shape: Shape, *, is_empty: bool) -> None:
     command = recover(str(directory), used, shape.member_dir)
     members = (member_folder(shape.member_dir, f"meta-{n + 1}", n) for n in range(shape.members))
     others = [*(file.parent for file in directory.glob("*/format")), *directory.glob(f"{ASIDE}-*")] if is_empty else []
-    for name in (*_node_folders(shape), *members, *others):
+    for name in (*_node_folders(shape), *members, *map(str, others)):
         if (directory / name).exists() and not (shape.member_dir and os.path.ismount(directory / name)):
             advice = f"restore that file, or move the folder away. If the file is lost, run {command}"
             raise Refused("FolderNotEmpty", f"{directory / name} exists but {FILE_NAME} does not; {advice}")

@@ -167,6 +167,8 @@ def test_a_backup_fills_in_what_the_last_drive_lacks(site):
     site.create(1, PLAIN_UP)
     site.type(*commands("The site is lost")[0])
     site.lose_system_drives(1)
+    for name in "efg":  # a host sees only the mounts from before its start
+        site.drive(1, name)
     recover = "trilith recover /srv/trilith --disk /mnt/a --cluster-key-file /media/usb/cluster.key"
     report = site.type(1, f"{recover} --backup /media/usb/backup", 8)
     assert "can be filled in from the backup" in report

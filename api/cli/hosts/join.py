@@ -182,8 +182,9 @@ def _failed_services(config: Config) -> dict[str, str]:
 
 def _read_state(folder: Path) -> State | None:
     """The state of an interrupted join. Raises Corrupt (BadState)."""
+    file = folder / STATE_FILE
     try:
-        return msgspec.json.decode((file := folder / STATE_FILE).read_bytes(), type=State)
+        return msgspec.json.decode(file.read_bytes(), type=State)
     except FileNotFoundError:
         return None
     except UNDECODABLE as error:

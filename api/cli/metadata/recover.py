@@ -104,7 +104,7 @@ def recover(directory: str, **given: Any) -> None:
     Exit codes: 0 all disks and objects are back; 8 some are missing.
     """
     options, folder = _Options(**given), directory_of(directory).resolve()
-    for path in (folder, *options.disks, *options.member_dir):
+    for path in (str(folder), *options.disks, *options.member_dir):
         require_utf8_path(Path(path))
     if options.address is not None:
         require_reachable_name(options.address)
@@ -214,7 +214,7 @@ def _examine(found: Remains, options: _Options, given_key: Path | None, *, has_r
         found.sources = find_sources(found, [*map(Path, options.member_dir)], backups)
         sources = choose_sources(found, options.owner)
         packed, setup = choose_setup(found, sources[0].cluster_id)
-        voters = setup and find_voters(found, setup.config)
+        voters = find_voters(found, setup.config) if setup else None
         if setup and voters:
             refuse_quorum(voters, found, setup.host, force=options.force or options.owner is not None)
         say("rebuilding the newest state")
@@ -226,7 +226,7 @@ def _examine(found: Remains, options: _Options, given_key: Path | None, *, has_r
         census = take_census(file, disks, chunk_ids, work / "census")
     shape = _with_ports(old_shape(setup, voters, state.snapshot.level, options.address), options)
     shape = dataclasses.replace(shape, member_dir=member_dirs(found, options.member_dir))
-    secrets = setup and setup.secrets(key)
+    secrets = setup.secrets(key) if setup else None
     return Findings(found, state, disks, census, setup, secrets, voters, shape, key, has_root, options.backup)
 
 
