@@ -22,7 +22,7 @@ from metaraft.protocol.model import DeleteMarker, Which
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.replication import Delivery, VersionOrigin
 
-_CLOCKS_MS = 5000
+_CLOCKS_MS = 2000
 """By how much a Last-Modified at another site may seem too early: it has whole seconds, and clocks differ (chosen)."""
 
 
@@ -98,23 +98,30 @@ class Replica:
         return origin is not None and is_comparable and origin.follows(self.origin)
 
     async def would_destroy(self, current: Message) -> bool:
-        """Whether a write would destroy the replica of a version that was written after this cluster's backup."""
-        if (origin := self._origin_in(current)) is None or self.delivery.purpose == "overwrite":
-            return False
-        ancestors = self._cluster.ancestors
-        is_lost = any(
-            origin.source == self._source(one.cluster_id) and origin.revision > one.revision for one in ancestors
+        """Whether a write would destroy an object that was written after this cluster's backup. One without
+        an origin may be such an object, unless it is older than the version or has its content."""
+        if (origin := self._origin_in(current)) is None:
+            is_other = current.get("etag") != f'"{self.found.version.etag}"' and not self._remote.is_trilith
+            is_newer = self._is_from_backup and is_other and self._may_be_later(current)
+        else:
+            sources = (
+                self._source(one.cluster_id) for one in self._cluster.ancestors if origin.revision > one.revision
+            )
+            is_newer = origin.source in sources
+        return (
+            is_newer and self.delivery.purpose != "overwrite" and not await keeps_versions(self._remote, default=False)
         )
-        return is_lost and not await keeps_versions(self._remote, default=False)
 
     async def is_ahead(self, current: Message | None) -> bool:
         """Whether the target's current object is newer than all versions that the key has here."""
         newest = None if current is None else await self.newest()
         if current is None or newest is None or newest.is_in(current):
             return False
-        if (origin := self._origin_in(current)) is not None:
-            return origin.follows(newest.origin) or await self.would_destroy(current)
-        return self._remote.is_trilith and _date_ms(current) + _CLOCKS_MS > newest.origin.order_ms
+        origin = self._origin_in(current)
+        is_clients = origin is None and self._remote.is_trilith and newest._may_be_later(current)
+        return (
+            is_clients or (origin is not None and origin.follows(newest.origin)) or await newest.would_destroy(current)
+        )
 
     async def newest(self) -> "Replica | None":
         """The replica of the key's newest version."""
@@ -139,6 +146,11 @@ class Replica:
     @property
     def _original_id(self) -> str:
         return version_id(self.origin.revision, null=False)
+
+    def _may_be_later(self, shown: Message) -> bool:
+        """For an object without an origin. Where the dates are too close, the id of an original decides."""
+        precedes_original = self._may_have_original and id_in(shown) < self._original_id
+        return _date_ms(shown) + (0 if precedes_original else _CLOCKS_MS) > self.origin.order_ms
 
     def _origin_in(self, shown: Message) -> VersionOrigin | None:
         return maybe_origin(shown.get(self._origin_header, ""))

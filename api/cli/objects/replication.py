@@ -3,6 +3,7 @@
 import shlex
 import time
 from collections.abc import Callable
+from functools import partial
 from urllib.parse import unquote
 
 import click
@@ -89,6 +90,8 @@ def replicate(
                 one.target == name and (one.id == rule.id or not prefix) for one in present.config.rules
             ):
                 _refill(client, bucket, name)
+        if wait:
+            _check(client, bucket)
         found = _wait(client, bucket, None, _advances) if wait else _read(client, bucket)
         _show(client, bucket, found, as_json=as_json)
     if wait and not remove:
@@ -130,7 +133,9 @@ def verify(
             _show(client, bucket, _read(client, bucket), as_json=as_json)
             return
         client.send_json("POST", _verification(bucket), VerifyRequest(name or "", read, repair, overwrite)).body()
-        found = _wait(client, bucket, name, lambda link: link.checking or (link.is_verifying and not link.error))
+        _check(client, bucket)
+        _wait(client, bucket, name, lambda link: link.checking or (link.is_verifying and not link.error))
+        found = _wait(client, bucket, name, partial(_sends_older, time.monotonic()))
         _show(client, bucket, found, as_json=as_json)
     _require_complete(bucket, found)
     if any(link.verification is None for link in found.links):
@@ -173,10 +178,19 @@ def _advances(link: LinkState) -> bool:
     return link.checking or is_undecided or (not link.failed and (link.waiting > 0 or link.searching))
 
 
-def _wait(client: Client, bucket: str, target: str | None, goes_on: Callable[[LinkState], bool]) -> BucketReplication:
-    """Wait for the link to a target, or for all. They are checked first, so that no outdated state ends the wait."""
+def _sends_older(moment: float, link: LinkState) -> bool:
+    """Whether versions from before a moment are on their way. A verification has passed over them."""
+    return link.lag_s > time.monotonic() - moment and not (link.failed or link.error)
+
+
+def _check(client: Client, bucket: str) -> None:
+    """Have the links checked, so that no outdated state ends a wait."""
     with suppress_refused("AccessDenied"):
         _maybe_post(client, f"{bucket_path(bucket)}/replication/check")
+
+
+def _wait(client: Client, bucket: str, target: str | None, goes_on: Callable[[LinkState], bool]) -> BucketReplication:
+    """Wait for the link to a target, or for all."""
     say_at = time.monotonic() + _SAY_S
     with meter(in_bytes=False) as progress:
         while True:

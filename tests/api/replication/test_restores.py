@@ -14,6 +14,7 @@ from metaraft.protocol.locks import Retention
 from metaraft.rows.schema import SCHEMA
 from metaraft.storage.inspect import FORMAT_KEY, Format
 from tests.api.replication.sites import BOTH, LOCK, rule, site, two_sites
+from tests.polling import until
 
 RETENTION = write_retention(Retention("GOVERNANCE", 4 * 10**12))
 
@@ -102,6 +103,39 @@ async def test_a_restored_cluster_destroys_newer_replicas_only_when_it_is_asked_
         assert await replicas() == [b"old", None, b"third", None]
 
 
+@pytest.mark.exhaustive
+async def test_a_version_from_a_backup_does_not_destroy_a_later_object_without_an_origin(restore_source):
+    async with two_sites(foreign=True, bucket="flat") as (near, far):
+        await near.replicate()
+        await near.put("k", b"old")
+        written, backup = await near.clock(), back_up(near)
+        await far.ok("PUT", "/flat")
+        await near.caught_up()
+        await until(far.clock, lambda date: date > written)
+        await far.ok("PUT", "/flat/k", b"newer")
+        await restore_source(near, backup)
+        assert await near.verify("--repair", code=1) == ["k newer"]
+        assert (await far.ok("GET", "/flat/k")).body == b"newer"
+
+
+@pytest.mark.exhaustive
+async def test_the_second_site_gives_a_restored_first_site_its_later_versions_back(restore_source):
+    async with two_sites() as (first, second):
+        await first.replicate()
+        await first.put("k", b"old")
+        await first.caught_up()
+        backup = back_up(first)
+        for key in ("k", "later"):
+            await first.put(key, b"newer")
+        await first.caught_up()
+        await second.add_target(first, "first")
+        await second.replicate(rule("first", existing="Disabled"))
+        await restore_source(first, backup)
+        assert await first.verify(code=1) == ["k newer", "later extra"]
+        await second.trilith("replication", "add", "data", "first", "--wait")
+        assert (await first.history(), await first.verify()) == (await second.history(), [])
+
+
 @BOTH
 @pytest.mark.exhaustive
 async def test_a_second_restore_of_one_backup_writes_after_the_first(restore_source, foreign):
@@ -134,6 +168,7 @@ async def test_a_restore_of_the_target_is_noticed_and_repaired(foreign):
         await near.caught_up()
         await restore(far, backup)
         assert "4 differences" in await near.wait(code=1)
+        await until(near.link, lambda link: not link["verification"]["running"])
         await near.hold("later")
         assert await near.verify(code=1) == ["deleted not_deleted", "held differs lock", "lost missing"]
         assert await near.verify("--repair") == []

@@ -29,6 +29,8 @@ async def test_each_difference_is_named_and_repaired(foreign, monkeypatch):
         await near.put("older", b"2")
         assert await near.verify("--read") == []
 
+        written = await near.clock()
+        await until(far.clock, lambda date: date > written)  # the clocks of two clusters differ
         await far.ok("DELETE", "/data/hidden")
         await delete_current(far, "lost")
         await far.ok("DELETE", f"/data/older?versionId={older}")
@@ -53,7 +55,7 @@ async def test_each_difference_is_named_and_repaired(foreign, monkeypatch):
         ]
 
         changed = await far.clock()
-        await until(near.clock, lambda date: date > changed)  # the clocks of two clusters differ
+        await until(near.clock, lambda date: date > changed)
         assert await near.verify("--repair", "--overwrite") == ["a +z extra"]
         here, there = await near.history(), await far.history()
         assert {key: there[key][: len(etags)] for key, etags in here.items()} == here
