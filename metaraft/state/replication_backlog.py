@@ -142,7 +142,8 @@ def offer_existing(counters: Counters, bucket: Bucket, link: Link, key: str, ver
     to the older versions of its key."""
     delivery = version.delivery(link.link_id)
     is_left_out = (
-        delivery is not None
+        counters.state.level >= VERIFYING_LEVEL
+        and delivery is not None
         and delivery.state == "failed"
         and version.encryption_mode == "kms"
         and not stored.find_waiting(counters.rows, bucket.space, link.link_id, key, version.revision)

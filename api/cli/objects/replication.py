@@ -359,6 +359,8 @@ def _verified(bucket: str, state: VerificationState, differences: list[ReplicaDi
     counts += (f"{state.found[kind]:,} {words}" for kind, words in _KINDS.items() if kind in state.found)
     lines = [f"  {'verifying since' if state.running else 'verified'} {state.time}: {', '.join(counts)}"]
     for one in differences:
+        if one.kind == "waiting":  # the failures name their causes
+            continue
         name = f"{one.key} ({one.version_id})" if one.version_id else one.key
         lines.append("    " + ": ".join(filter(None, (name, _KINDS[one.kind], one.detail))))
     repair = f"trilith replication verify {shlex.quote(bucket)}{' --read' * state.read} --repair"

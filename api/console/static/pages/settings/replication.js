@@ -69,7 +69,7 @@ function Verification({ path, link, onVerify, onCancel }) {
         ? html`<button class="secondary" onClick=${onCancel}>Stop verifying</button>`
         : html`<button class="secondary" onClick=${onVerify}>Verify replicas</button>`}
     </div>
-    ${found.data?.differences?.filter(({ target }) => target === link.target).map(({ key, version_id, kind, detail }) => html`
+    ${found.data?.differences?.filter(({ target, kind }) => target === link.target && kind !== "waiting").map(({ key, version_id, kind, detail }) => html`
       <p class="soft" key=${key + version_id}>${[key, KINDS[kind], detail].filter(Boolean).join(": ")}</p>
     `)}
   `;
