@@ -77,7 +77,8 @@ def body_of(name, size):
 def populate(hosts, host, s3):
     """Returns the buckets to compare, with the alias of a snapshot."""
     hosts.run(host, "bucket", "add", "coded", "--coded", "2+1")
-    hosts.run(host, "bucket", "add", "encrypted", "--encrypt")
+    s3("PUT", "/encrypted")
+    hosts.run(host, "bucket", "set", "encrypted", "--encrypt")
     s3("PUT", "/plain")
     s3("PUT", "/locked", bucket_object_lock_enabled="true")
     for bucket in BUCKETS:
@@ -199,9 +200,9 @@ def test_three_hosts_come_back_from_minio_on_one_machine_although_the_restore_is
 
 @NEEDED
 def test_one_machine_comes_back_from_a_folder_on_three_hosts(hosts, tmp_path):
-    root = start(hosts, 4, "--chunkds=4", "--members=1")
+    root = start(hosts, 4, "--chunkds=6", "--members=1")
     with s3_at(4, root) as s3:
-        hosts.run(4, "class", "add", "ONEZONE_IA", "--disks", "chunk-4", "--copies", "1")
+        hosts.run(4, "class", "add", "ONEZONE_IA", "--disks", "chunk-4,chunk-5,chunk-6", "--copies", "2")
         buckets = populate(hosts, 4, s3)
         s3("PUT", "/locked/cold", body_of("cold", MIB), storage_class="ONEZONE_IA")
         user = json.loads(hosts.run(4, "user", "add", "app", "--bucket", "plain", "--rights", "read", "--json"))

@@ -61,7 +61,7 @@ class FullRestore:
         """Ends the command with INCOMPLETE unless every object can be read."""
         quiet()
         folder, where = self.folder, shlex.quote(str(self.folder))
-        if is_new := not (folder / FILE_NAME).exists():
+        if not (folder / FILE_NAME).exists():
             self._create()
         run = restored_run(folder)
         if not restoring_from(folder):
@@ -74,7 +74,7 @@ class FullRestore:
         config = load(folder / FILE_NAME)
         try:
             _start(folder)
-            if is_new and self.hosts_first:
+            if self.hosts_first:
                 say(f"The cluster runs without its content. Let the other hosts join: trilith host add --dir {where}")
                 sys.exit(CommandExit.INCOMPLETE)
             self._fill(config, run, as_json=as_json)

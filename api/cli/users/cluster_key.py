@@ -165,7 +165,8 @@ def remove(directory: str | None, end_sessions: bool) -> None:
 def _pass_keys_to_backups(config: Config) -> None:
     """Store the former keys in each full backup, because its next run may come after they are removed."""
     found = _with_metadata(config, lambda meta: MetaCalls(meta, config.timings).read_or(ListBackups(), BackupsFound()))
-    for record in found.records:
+    is_paused = _with_metadata(config, lambda meta: MetaCalls(meta, config.timings).read(GetSpace())).space.paused
+    for record in () if is_paused else found.records:  # the backups of a practice are those of the real cluster
         if any(run and run.full for run in (record.good, record.running, record.failed)):
             try:
                 with open_destination(record.destination, Path(config.base), config) as destination:
