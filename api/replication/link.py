@@ -10,8 +10,8 @@ A version is sent by rules and a target that were read after the version entered
 
 import dataclasses
 import math
-from collections.abc import Awaitable, Callable
-from contextlib import nullcontext, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 
 import trio
@@ -65,7 +65,8 @@ class LinkSender:
         self._routes: tuple[Route, ...] = ()
         self._level = 0
         self._checked_turn = 0  # the routes and the target were read after a version with this turn
-        self._busy: set[str] = set()
+        self._busy: dict[str, trio.CancelScope] = {}
+        self._queued: set[str] = set()  # busy keys that wait for a connection behind existing versions
         self._finds, self._notes = Bursts(), Bursts()
         self._retries = Retries(Backoff(cluster.timings.reconnect_s, RETRY_S_MAX))
         self._checked_at, self._failed_checks = -math.inf, 0
@@ -164,6 +165,9 @@ class LinkSender:
             if any(waiting.error for waiting in page):  # a backlog of failed keys must not occupy the leader
                 await trio.sleep(trio.current_time() - began)
             for waiting in page:
+                if express and waiting.key in self._queued:
+                    self._queued.remove(waiting.key)
+                    self._busy.pop(waiting.key).cancel()
                 if self._is_due(waiting, with_others):
                     await nursery.start(self._send_key, remote, waiting, express)
             start = page[-1].key + "\x01"
@@ -192,17 +196,19 @@ class LinkSender:
             task_status.started()
             if not self._is_due(waiting, with_others=True):  # the other pass has taken the key meanwhile
                 return
-            self._busy.add(key)
-            try:
-                while self._is_usable and await self._send(remote, waiting, express):
-                    page = (await self._cluster.meta.read(ListBacklog(self._link.link_id, key, 1, express))).waiting
-                    if not page or page[0].key != key:
-                        break
-                    waiting = page[0]
-            except TrilithError as error:
-                self._log_failure(error)
-            finally:
-                self._busy.remove(key)
+            with trio.CancelScope() as self._busy[key]:
+                await self._send_versions(remote, waiting, express)
+                del self._busy[key]
+
+    async def _send_versions(self, remote: Remote, waiting: Waiting, express: bool) -> None:
+        try:
+            while self._is_usable and await self._send(remote, waiting, express):
+                page = (await self._cluster.meta.read(ListBacklog(self._link.link_id, waiting.key, 1, express))).waiting
+                if not page or page[0].key != waiting.key:
+                    break
+                waiting = page[0]
+        except TrilithError as error:
+            self._log_failure(error)
 
     async def _send(self, remote: Remote, waiting: Waiting, express: bool) -> bool:
         """Send a version and record the result. Returns whether the key may have more to send."""
@@ -220,7 +226,7 @@ class LinkSender:
         transfer = Transfer(remote, cluster.reads, cluster.new_call, note, replica=replica, route=route)
         try:
             try:
-                async with nullcontext() if express else remote.slots:
+                async with nullcontext() if express else self._slot(remote, key):
                     is_stale = trio.current_time() > found_at + _FRESH_S and not await replica.is_unchanged()
                     if is_stale or not self._is_usable:
                         return True
@@ -240,6 +246,15 @@ class LinkSender:
         if result is not None:
             self._retries.note_success(key)
         return not found.current
+
+    @asynccontextmanager
+    async def _slot(self, remote: Remote, key: str) -> AsyncIterator[None]:
+        """Until the key has its slot, the express pass may take it over."""
+        self._queued.add(key)
+        async with remote.slots:
+            await trio.lowlevel.checkpoint_if_cancelled()
+            self._queued.remove(key)
+            yield
 
     async def _maybe_join(self, bursts: Bursts, express: bool) -> None:
         """Only while more keys are in progress than can be sent, so that the wait leaves no connection idle."""

@@ -133,6 +133,7 @@ async def test_a_version_that_is_encrypted_later_gets_an_encrypted_replica():
 
 async def test_a_new_write_does_not_wait_for_the_first_copy(monkeypatch):
     monkeypatch.setattr(target, "PARALLEL", 2)
+    monkeypatch.setattr(target, "SILENCE_S", 3600.0)
     async with two_sites() as (near, far):
 
         async def hold_existing(line):
@@ -143,7 +144,7 @@ async def test_a_new_write_does_not_wait_for_the_first_copy(monkeypatch):
         for key in ("a1", "a2", "a3", "z"):
             await near.put(key, b"old")
         await near.replicate()
-        await until(lambda: "PUT /data/a2" in far.wire.requests)
+        await until(lambda: sum(line.startswith("PUT /data/a") for line in far.wire.requests) == 2)
         await near.put("z", b"new")
         await until(near.link, lambda one: one["sent"] == 2)
         assert (await far.history())["z"] == (await near.history())["z"]
