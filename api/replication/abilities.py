@@ -149,7 +149,8 @@ async def lack_of_tags(remote: Remote, key: str) -> str:
     """Some stores refuse the header. Others ignore it, and refuse to show tags."""
     try:
         async with trial_upload(remote, key, {"x-amz-tagging": f"{NAME}=1"}) as upload:
-            with suppress(Refused):  # without a version, SeaweedFS searches for 12 s
+            # SeaweedFS needs the version if its bucket has versioning, or it searches for 12 s. Otherwise it fails.
+            with suppress(TrilithError):
                 await _maybe_document(remote, upload.path, {"tagging": "", "versionId": "null"}, "403", "404")
                 return ""
             await _maybe_document(remote, upload.path, {"tagging": ""}, "403", "404")

@@ -88,7 +88,9 @@ class Replica:
             return has_size and (has_etag or has_own_etag) and _date_ms(shown) <= self.origin.order_ms
         lacks_origin = self._origin_header not in shown and not self._remote.is_trilith  # it may have had no room
         may_be_current = self.found.current and (has_etag or not has_room_for_origin(version))
-        return lacks_origin and which == self.delivery.version_id and (which != NULL or may_be_current)
+        if which == NULL:  # Garage names a version in its response to a write, but not to a HEAD
+            return lacks_origin and bool(self.delivery.version_id) and may_be_current
+        return lacks_origin and which == self.delivery.version_id
 
     def is_followed_by(self, shown: Message) -> bool:
         """Whether an object at the target is the replica of a later version. A version from a backup yields to every

@@ -20,10 +20,9 @@ from types import SimpleNamespace
 import pytest
 
 from api.client.s3 import S3Client
-from api.client.s3_writes import put_document
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import MIB
-from tests.api.replication.sites import ENABLED, document, rule
+from tests.api.replication.sites import ENABLED
 from tests.clients import other_stores
 from tests.clients.provisioning.provisioned import client
 from tests.patience import patient
@@ -225,11 +224,7 @@ def test_small_objects_over_https_beside_rclone(folder, monkeypatch, size):
         began = time.monotonic()
         subprocess.run(["rclone", "-q", "copy", "here:data", "there:rclone"], env=environment, check=True)
         seconds["rclone"], began = time.monotonic() - began, time.monotonic()
-        with S3Client(first.access()) as here, here.rest() as rest:
-            put_document(here, "/data", {"replication": ""}, document(rule()))
-            block_until(
-                lambda: json.loads(rest.call("GET", "/buckets/data/replication").body())["links"][0]["sent"] == count
-            )
+        run(first, "replication", "add", "data", "far", "--wait")
         seconds["replication"] = time.monotonic() - began
 
         expected = {one["Key"]: one["ETag"] for one in s3.list_objects_v2(Bucket="data")["Contents"]}
