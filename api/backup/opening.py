@@ -130,14 +130,18 @@ def _from_environment(endpoint: str, bucket: str) -> tuple[Target, senders.Desti
     return target, login
 
 
-@contextmanager
-def _scratch_folder(parent: Path) -> Iterator[Path]:
-    """A private folder. Those of killed commands are deleted first, because each may have a copy of the metadata."""
+def remove_abandoned_scratch(parent: Path) -> None:
+    """Delete the scratch folders of killed commands, because each may have a copy of the metadata."""
     for lock in parent.glob(f"{_SCRATCH}*/lock"):
         with suppress(OSError):  # in use, or another user's
             if lock.parent.lstat().st_uid == os.getuid():
                 os.close(lock_file(lock))
                 shutil.rmtree(lock.parent)
+
+
+@contextmanager
+def _scratch_folder(parent: Path) -> Iterator[Path]:
+    remove_abandoned_scratch(parent)
     with tempfile.TemporaryDirectory(prefix=_SCRATCH, dir=parent, ignore_cleanup_errors=True) as name:
         descriptor = lock_file(Path(name, "new"))
         try:

@@ -18,7 +18,7 @@ from api.admin.check.consistency import check_consistency
 from api.backup.destination import Destination, Run
 from api.backup.fill import fill_from
 from api.backup.locks import Lock
-from api.backup.opening import canonical, open_destination
+from api.backup.opening import canonical, open_destination, remove_abandoned_scratch
 from api.backup.verify import verify_content
 from api.cli.check.command import SHOWN_MAX, name_of
 from api.cli.local.foreground import READY_S
@@ -61,6 +61,8 @@ class FullRestore:
         """Ends the command with INCOMPLETE unless every object can be read."""
         quiet()
         folder, where = self.folder, shlex.quote(str(self.folder))
+        for parent in folder.parents:  # an earlier attempt began before the folder existed
+            remove_abandoned_scratch(parent)
         if not (folder / FILE_NAME).exists():
             self._create()
         run = restored_run(folder)
