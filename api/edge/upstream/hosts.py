@@ -171,7 +171,7 @@ class Upstream:
         self.refusal = ""
         self._credential = credential
         self._open_paths = open_paths
-        self._turn = 0
+        self._turn = self._refused_at = 0
 
     async def run(self) -> None:
         """Watch the hosts until cancelled."""
@@ -243,6 +243,7 @@ class Upstream:
         is_read: bool,
     ) -> Reply:
         self._turn += 1
+        turn = self._turn
         first = self._turn % len(self.hosts)
         hosts = sorted(self.hosts[first:] + self.hosts[:first], key=lambda host: bool(host.failure))
         busy: Reply | None = None
@@ -257,7 +258,7 @@ class Upstream:
                 busy = reply
                 continue
             is_open = target.partition(b"?")[0] in self._open_paths
-            return reply if is_open and reply.status < 400 else self._admitted(reply)
+            return reply if is_open and reply.status < 400 else self._admitted(reply, turn)
         if busy is not None:
             return busy
         raise unreachable("; ".join(f"{host.url}: {host.failure}" for host in hosts))
@@ -283,10 +284,11 @@ class Upstream:
                     return None
                 idle = None  # the host may have closed the idle connection at this moment
 
-    def _admitted(self, reply: Reply) -> Reply:
+    def _admitted(self, reply: Reply, turn: int) -> Reply:
         """A decision without the mark was made with the edge's address, by a process that does not know edges."""
         if BODY in reply.fields:
-            self.refusal = ""
+            if turn > self._refused_at:  # a request from before the refusal may be answered after it
+                self.refusal = ""
             return reply
         if reply.fields.get("x-error-code") == "InvalidEdgeToken":
             refusal = "the origin does not accept the token of this edge; `trilith edge add` makes a new one"
@@ -297,7 +299,7 @@ class Upstream:
         reply.close()
         if refusal != self.refusal:
             _log.error("edge_refused", reason=refusal)
-        self.refusal = refusal
+        self.refusal, self._refused_at = refusal, self._turn
         raise Unavailable("EdgeRefused", refusal)
 
 
