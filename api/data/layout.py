@@ -84,11 +84,13 @@ class Layout:
     def of(cls, space: SpaceInfo, nodes: Nodes) -> Self:
         """The layout as this process knows it."""
         statuses = {node.disk_id: node.status for node in nodes.status()}
-        sites = []
+        sites, has_hosts = [], any(host_of(node.address) for node in nodes.up()) or any(map(host_of_disk, space.disks))
         for disk in disks_in_use(space):
             node, status = nodes.node(disk.disk_id), statuses.get(disk.disk_id)
             drive = status.volume.drive if status is not None and status.disk_id == disk.disk_id else ""
             host = (host_of(node.address) if node else "") or host_of_disk(disk)
+            if has_hosts and node is None and not disk.address:  # missing since a restore, so its host is not known
+                host = disk.zone
             sites.append(Site(disk.node, disk.disk_id, disk.zone, host, drive, disk.pool))
         return cls(sites)
 

@@ -3,6 +3,8 @@
 import os
 import shlex
 from collections.abc import Iterable
+from contextlib import suppress
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Literal
 
@@ -11,6 +13,7 @@ from api.recovery.remains import Remains
 from cluster.config import ApiConfig, Identity
 from cluster.errors import Corrupt, Refused
 from cluster.identity import speaks_tcp
+from cluster.local.address import likely_address
 from cluster.local.create import Shape, default_apis
 from cluster.local.hints import program
 from cluster.local.hosts import is_this_host
@@ -104,6 +107,9 @@ def old_shape(setup: Setup | None, voters: Voters | None, level: int, address: s
         return Shape(chunkds=0, apis=default_apis(), address=address or "", transport="tcp" if address else "unix")
     old = setup.config
     host = address or (setup.host if setup.host and is_this_host(setup.host) else "")
+    if setup.host and not host and len({*voters.hosts.values()}) > 1:
+        with suppress(ValueError):  # it is not clear
+            host = str(ip_address(likely_address(setup.host)))
     apis = [one for one in old.api if one.name in setup.nodes] or [ApiConfig(name="")]
     members = len(voters.hosts) | 1
     if len({*voters.hosts.values()}) > 1:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from cluster.config import FILE_NAME, Config, Identity, checked, load
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.identity import file_version, read_cluster_keys
+from cluster.local.address import lost_address
 from cluster.local.hosts import local_nodes_only, own_host
 from cluster.local.public import PUBLIC_FILES
 from cluster.sealing import Sealer
@@ -67,7 +68,7 @@ def pack_setup(config: Config) -> bytes:
         sealed = sealer.seal(msgspec.json.encode(Secrets(files, config.audit.webhook)).decode(), _PURPOSE)
     values = msgspec.to_builtins(replace(config, audit=replace(config.audit, webhook="")))
     nodes = tuple(node.name for node in local_nodes_only(config).nodes)
-    return msgspec.msgpack.encode(Setup(values, own_host(config), nodes, sealed))
+    return msgspec.msgpack.encode(Setup(values, own_host(config) or lost_address(config), nodes, sealed))
 
 
 def unpack_setup(packed: bytes) -> Setup | None:

@@ -50,6 +50,8 @@ _UPKEEP = (
 )
 """What an idle cluster commits, beside the commands of its steward."""
 
+_NAMES_MAX = 10
+
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
 _decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 _decode_space = msgspec.msgpack.Decoder(Space).decode
@@ -62,6 +64,14 @@ class Position(NamedTuple):
 
     term: int = 0
     entry: int = 0
+
+
+class Changes(NamedTuple):
+    """The `number` of changes, and the `names` of the first. `is_complete` is false if the log begins too late."""
+
+    number: int
+    names: list[str]
+    is_complete: bool
 
 
 class _ReadOnly(Disk):
@@ -128,14 +138,15 @@ class Source:
         if damage is not None:
             raise damage
 
-    def changes_after(self, position: Position) -> tuple[int, bool]:
-        """How many commands of clients and operators follow a position, and whether the log reaches back to it."""
-        count, first = 0, self.end
+    def changes_after(self, position: Position) -> Changes:
+        """The commands of clients and operators that follow a position."""
+        number, names, first = 0, list[str](), self.end
         for entry in self.entries():
             first = min(first, here := Position(entry.term, entry.index))
             if here > position and is_batch(entry.data):
-                count += sum(map(_is_change, _decode_batch(entry.data).envelopes))
-        return count, first <= position
+                found = [*filter(None, map(_name_of_change, _decode_batch(entry.data).envelopes))]
+                number, names = number + len(found), [*names, *found][:_NAMES_MAX]
+        return Changes(number, names, first <= position)
 
 
 def examine(source: Source) -> Source:
@@ -173,11 +184,16 @@ def _with_database(source: Source) -> Source:
     return source
 
 
-def _is_change(envelope: msgspec.Raw) -> bool:
-    with suppress(*UNDECODABLE):
+def _name_of_change(envelope: msgspec.Raw) -> str:
+    """The command with its bucket and key; empty for upkeep."""
+    try:
         command = _decode_envelope(envelope).command
-        return not isinstance(command, _UPKEEP) and not getattr(command, "epoch", 0)
-    return True
+    except UNDECODABLE:
+        return "a command of a later release"
+    if isinstance(command, _UPKEEP) or getattr(command, "epoch", 0):
+        return ""
+    path = [text for name in ("bucket", "key") if isinstance(text := getattr(command, name, None), str)]
+    return f"{type(command).__name__} {'/'.join(path)}".rstrip()
 
 
 def isolated[*Arguments, T](function: Callable[[*Arguments], T], *arguments: *Arguments) -> T | str:

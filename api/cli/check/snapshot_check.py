@@ -49,12 +49,12 @@ def check_chunks(directory: str | None, repair: bool, source: str | None, as_jso
     if as_json:
         print_json(report)
     else:
-        _print(report)
+        _print(report, is_repaired=repair)
     if not report.whole:
         sys.exit(CommandExit.UNAVAILABLE if report.silent else CommandExit.INCOMPLETE)
 
 
-def _print(report: Report) -> None:
+def _print(report: Report, *, is_repaired: bool) -> None:
     for one in report.objects[:SHOWN_MAX]:
         click.echo(f"{name_of(one)}: {one.missing} chunks missing, {one.thin} with too few replicas")
     count = report.objects_missing + report.objects_thin
@@ -72,7 +72,8 @@ def _print(report: Report) -> None:
         say(f"{plural(report.made, 'copy was', 'copies were')} made")
     if report.under_replicated:
         have = plural(report.under_replicated, "chunk has", "chunks have")
-        say(f"{have} fewer replicas than the bucket requires; --repair makes them")
+        remedy = "too few disks can take them" if is_repaired else "--repair makes them"
+        say(f"{have} fewer replicas than the bucket requires; {remedy}")
     click.echo(
         f"{plural(report.chunks, 'chunk')}: {report.missing} missing, {report.thin} with too few replicas; "
         f"objects and uploads: {report.objects_missing} with missing chunks, "

@@ -54,8 +54,8 @@ def check_returning(token: Token, folder: Path, disks: list[str], *, discard_new
     if restored is not None and not discard_newer:
         key = () if (folder / "cluster.key").exists() else ("--cluster-key-file", "FILE")
         advice = (
-            f"To keep those changes, run {recover(str(folder), disks, options=key)} here, and let the other hosts join "
-            "this one; that drops all writes since the first recovery. To drop those changes, add --discard-newer"
+            "To drop those changes, add --discard-newer. To keep them, and drop all writes since the recovery: run "
+            f"`trilith down` on the recovered hosts, and {recover(str(folder), disks, options=key)} here"
         )
         refuse_newer(found, origin.cluster_id, restored.snapshot, advice)
     return found

@@ -264,7 +264,7 @@ def _stop_old(findings: Findings) -> None:
         with redirect_stdout(sys.stderr):
             stop_cluster(found.folder)
     for one in found.sources:
-        if one.kind == "member" and examine(Source("member", one.path)).changes_after(one.end)[0]:
+        if one.kind == "member" and examine(Source("member", one.path)).changes_after(one.end).number:
             raise Unavailable("ChangedElsewhere", f"{one.path} has got further changes meanwhile; run this again")
 
 

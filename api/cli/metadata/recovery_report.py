@@ -171,8 +171,8 @@ def _lost_setup(findings: Findings) -> Iterator[str]:
     for name in named_files(setup.config):
         if name not in files and not (findings.found.folder / name).exists():
             yield f"The settings name the file {name}, which this host lacks."
-    if setup.host and not findings.shape.address:
-        yield f"This host does not have the address {setup.host}, so the cluster runs on one machine; see --address."
+    if setup.host not in ("", new := findings.shape.address):
+        yield f"This host had the address {setup.host}, and will {f'use {new}' if new else 'have none'}; see --address."
 
 
 def next_steps(findings: Findings) -> Iterator[str]:

@@ -54,7 +54,7 @@ def read(survey: Survey, report: Report) -> None:
     awaited = sorted((one.node for one in awaited_disks(space, survey.config)), key=name_order) if space else []
     for name in awaited:
         text = (
-            f"{name} is missing since the restore. Bring it back by `trilith disk add FOLDER`, or with its host by "
+            f"{name} is missing since the restore. Bring it back by `trilith disk add /FOLDER`, or with its host by "
             "`trilith host add`. If it is lost, remove it"
         )
         report.add("degraded", text, "disk", "remove", name)

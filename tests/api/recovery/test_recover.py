@@ -128,7 +128,7 @@ def test_a_second_recovery_takes_a_newer_source_and_a_later_disk(tmp_path):
     write_member(old, 2, log_of(put("newer"), after=LOG))[0].rename(late / "meta-2")
     recover(tmp_path, "--yes")
     refusal = run("disk", "add", late, "--dir", tmp_path / "c", code=1).stderr
-    assert "1 change that the recovered cluster lacks" in refusal
+    assert "1 change (PutObject b/newer) that the recovered cluster lacks" in refusal
     assert read_format(late).cluster_id == old.cluster_id
     assert "5 of 7" in run(*refusal.split("`")[-2].split()[1:], "--yes", code=8).stdout
     assert sorted(node.name for node in load(tmp_path / "c" / FILE_NAME).chunkd) == ["chunk-1", "chunk-2", "chunk-4"]

@@ -81,7 +81,10 @@ def test_a_damaged_journal_counts_up_to_the_damage_which_is_reported(config):
 def test_upkeep_is_no_change(config):
     log = log_of(BUCKET, put("a"), AcquireLease("steward-1", 0))
     source = examine(Source("member", write_member(config, 1, log)[0]))
-    assert [source.changes_after(Position(1, entry)) for entry in (2, 3)] == [(1, True), (0, True)]
+    assert [source.changes_after(Position(1, entry)) for entry in (2, 3)] == [
+        (1, ["PutObject b/a"], True),
+        (0, [], True),
+    ]
 
 
 def test_a_crash_while_a_database_is_read_is_damage():

@@ -23,14 +23,15 @@ async def test_status_names_the_command_that_lets_gained_time_count(monkeypatch)
             line = ["clock", "--json", "--dir", cluster.config.base, *words]
             return await trio.to_thread.run_sync(lambda: CliRunner().invoke(main, line, input=given))
 
-        async def status():
+        async def notes():
             await cluster.apps.meta.commit(Touch(), deadline=trio.current_time() + 60)
-            return (await cluster.call("GET", "/status", app=cluster.apps.operator)).json
+            found = (await cluster.call("GET", "/status", app=cluster.apps.operator)).json["notes"]
+            return [note for note in found if not note.startswith("no mirror")]
 
-        assert (await status())["notes"] == []
+        assert await notes() == []
         true_ns = time.time_ns
         monkeypatch.setattr(time, "time_ns", lambda: true_ns() + THREE_DAYS_S * 10**9)
-        [note] = (await status())["notes"]
+        [note] = await notes()
         assert note.startswith("retention and expiry are 3 days late")
         assert note.endswith("trilith clock --confirm")
         assert (await clock("--confirm", given="n\n")).exit_code == 1
@@ -38,4 +39,4 @@ async def test_status_names_the_command_that_lets_gained_time_count(monkeypatch)
         assert round((parse_iso_ms(shown["clock"]) - parse_iso_ms(shown["passed"])) / 86_400_000) == 3
         confirmed = json.loads((await clock("--confirm", "--yes")).stdout)
         assert (confirmed["passed"], confirmed["unconfirmed_s"]) == (confirmed["clock"], 0)
-        assert (await status())["notes"] == []
+        assert await notes() == []
