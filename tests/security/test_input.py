@@ -119,8 +119,13 @@ UNPACKING = re.compile(
 )
 
 
-UNPACKING_NOTHING_OF_CLIENTS = ["api/console/files.py", "api/console/zips/writer.py", "api/cli/importing/iam_export.py"]
-"""Files of the product itself, a writer that only packs, and a file that the operator names, up to a limit."""
+UNPACKING_NOTHING_OF_CLIENTS = [
+    "api/console/files.py",
+    "api/console/zips/writer.py",
+    "api/cli/importing/iam_export.py",
+    "api/backup/destination.py",
+]
+"""Files of the product itself, a writer that only packs, and files that the operator names, up to a limit."""
 
 
 @pytest.mark.slow
