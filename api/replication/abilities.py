@@ -13,6 +13,7 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from email.message import Message
+from functools import partial
 from typing import NamedTuple
 from urllib.parse import unquote
 
@@ -149,11 +150,12 @@ async def lack_of_tags(remote: Remote, key: str) -> str:
     """Some stores refuse the header. Others ignore it, and refuse to show tags."""
     try:
         async with trial_upload(remote, key, {"x-amz-tagging": f"{NAME}=1"}) as upload:
-            # SeaweedFS needs the version if its bucket has versioning, or it searches for 12 s. Otherwise it fails.
-            with suppress(TrilithError):
-                await _maybe_document(remote, upload.path, {"tagging": "", "versionId": "null"}, "403", "404")
-                return ""
-            await _maybe_document(remote, upload.path, {"tagging": ""}, "403", "404")
+            # For a missing key SeaweedFS responds with 500, or searches for 12 s unless the request names a version.
+            show = partial(_maybe_document, remote, upload.path)
+            try:
+                await show({"tagging": "", "versionId": "null"}, "403", "404", "500")
+            except Refused:
+                await show({"tagging": ""}, "403", "404", "500")
     except Refused as error:
         return _refusal(error)
     return ""
@@ -287,7 +289,7 @@ async def _remove(remote: Remote, path: str, query: dict[str, str]) -> None:
 async def _maybe_document(remote: Remote, path: str, query: dict[str, str], *statuses: str) -> xml.Node | None:
     try:
         return await remote.run(lambda client: client.document(path, query))
-    except Refused as error:
+    except TrilithError as error:
         if status_of(error) not in statuses:
             raise
         return None

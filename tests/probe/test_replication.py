@@ -86,7 +86,9 @@ def add_target(cluster, name, port, access, *options):
 
 
 def run(cluster, *words, **options):
-    return cluster.command(*words, env=os.environ | {"TRILITH_DIR": str(cluster.folder)}, **options).stdout
+    done = cluster.command(*words, check=False, env=os.environ | {"TRILITH_DIR": str(cluster.folder)}, **options)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
 
 
 def write(s3, draw, count):
