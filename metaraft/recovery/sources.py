@@ -190,7 +190,7 @@ def _name_of_change(envelope: msgspec.Raw) -> str:
         command = _decode_envelope(envelope).command
     except UNDECODABLE:
         return "a command of a later release"
-    if isinstance(command, _UPKEEP) or getattr(command, "epoch", 0):
+    if isinstance(command, _UPKEEP) or bool(getattr(command, "epoch", 0)):
         return ""
     path = [text for name in ("bucket", "key") if isinstance(text := getattr(command, name, None), str)]
     return f"{type(command).__name__} {'/'.join(path)}".rstrip()

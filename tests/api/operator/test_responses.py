@@ -146,17 +146,20 @@ class Client:
     async def prepare(self, cluster: WholeCluster) -> None:
         """Add a user, and obtain the credentials that differ between runs."""
         await self.send("POST", Case("root", "", "/users", {"name": "ann", **ANN, **READ}))
+        await self.sign_in()
+        key_file = cluster.config.path(cluster.config.identity.cluster_key)
+        key_file.parent.mkdir(exist_ok=True)
+        key_file.write_text("ab" * 32)
+        key_file.chmod(0o600)
+        self.callers["token"] = f"authorization: Bearer {derived_tokens(cluster.config)[0]}\r\n"
+
+    async def sign_in(self) -> None:
         for name, key in (("ann", ANN), ("root", {"access_key": ACCESS, "secret_key": SECRET})):
             head, _ = await self.send("POST", Case("no session", "", "/console/api/session", key))
             cookie = re.search("set-cookie: ([^;]+)", head)[1]
             self.callers[f"{name}'s session"] = f"x-console: 1\r\ncookie: {cookie}\r\n"
         self.callers["wrong session"] = self.callers["root's session"].replace("=", "=x", 1)
         self.callers["other origin"] = self.callers["root's session"] + "sec-fetch-site: same-site\r\n"
-        key_file = cluster.config.path(cluster.config.identity.cluster_key)
-        key_file.parent.mkdir(exist_ok=True)
-        key_file.write_text("ab" * 32)
-        key_file.chmod(0o600)
-        self.callers["token"] = f"authorization: Bearer {derived_tokens(cluster.config)[0]}\r\n"
 
     async def send(self, method: str, case: Case) -> tuple[str, bytes]:
         """The head and the body of the response."""
@@ -251,6 +254,8 @@ async def test_responses_and_logs_are_those_of_the_release(capfd: pytest.Capture
             for method in case.methods.split():
                 name = f"{case.caller}: {method} {case.target} {case.variant}".strip()
                 responses[name] = (method, case.target.partition("?")[0], *await client.send(method, case))
+                if method == "DELETE" and "set-cookie" in responses[name][2]:  # that has ended the session
+                    await client.sign_in()
         audit_file = cluster.config.path("audit") / "api-1.jsonl"
         await until(lambda: audit_file.exists() and "/last" in audit_file.read_text())
         audited, logged = by_request_id(audit_file.read_text()), by_request_id(capfd.readouterr().err)
