@@ -41,7 +41,7 @@ from cluster.local.create import STEWARD_NAME, Shape, create
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, read_endpoints
 from cluster.local.hints import program
 from cluster.local.hosts import local_nodes_only, own_host, pending_change, read_change
-from cluster.local.public import has_authority
+from cluster.local.public import advice_for, has_authority
 from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, Supervisor, locked
 from cluster.local.systemd import unit
@@ -208,8 +208,11 @@ def _change_address(folder: Path, new: str | None, peers: tuple[str, ...], *, de
 
     started = file_version(pid_file)
     is_news = record_change(config, new, peers)
-    if is_news and new and config.s3.public_listen and not has_authority(config.path(config.identity.tls)):
-        say(f"if clients use the address {new} itself, give your certificate that name: `trilith certificate set`")
+    if is_news and new and config.s3.public_listen:
+        if not has_authority(tls := config.path(config.identity.tls)):
+            say(f"if clients use the address {new} itself, give your certificate that name: `trilith certificate set`")
+        elif advice := advice_for(tls, [new]):
+            say(advice)
     deadline = time.monotonic() + foreground.READY_S
     while (is_news or detach) and read_pid(pid_file) is not None:
         if (not is_news or file_version(pid_file) != started) and (folder / ENDPOINTS_FILE).exists():
