@@ -9,13 +9,11 @@ from dataclasses import replace
 import msgspec
 import trio
 
-from api.cli.output import say
 from api.host_sync.new_address import publish
 from api.host_sync.registration import own_gate
 from cluster.config import ChunkdConfig, Config, TcpAddress, address
 from cluster.errors import Refused, TrilithError
 from cluster.identity import operator_identity, operator_name
-from cluster.local import public
 from cluster.local.address import Server, apply_change, likely_address, own_servers, place_of
 from cluster.local.hints import program
 from cluster.local.hosts import AddressChange, is_this_host, read_change, write_change
@@ -61,8 +59,6 @@ def record_change(config: Config, new: str | None, peers: tuple[str, ...]) -> bo
     if new != old:
         _check(config, old, new, servers)
         _follow_members(config, servers)
-        if advice := public.advice_for(config.path(config.identity.tls), [new]):
-            say(f"warning: {advice}")
     clients = [node.name for nodes in (config.api, config.steward) for node in nodes]
     keyed = [name for name in clients if config.path(f"{config.identity.tls}/{name}.key").exists()]
     change = AddressChange(
