@@ -150,4 +150,4 @@ class ReplicationHandlers:
             if error.code != "RulesChanged":
                 raise
             raise Refused("PreconditionFailed", error.message) from None
-        return Response(204, [(WARNING, quote(one[:_WARNING_CHARACTERS_MAX], safe=" `';:")) for one in warnings])
+        return Response(204, tuple((WARNING, quote(one[:_WARNING_CHARACTERS_MAX], safe=" `';:")) for one in warnings))

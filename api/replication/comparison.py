@@ -25,7 +25,7 @@ _TAG_COUNT = "x-amz-tagging-count"
 async def differences(remote: Remote, key: str, version: Version, which: str, shown: Message) -> list[str]:
     """In which of `size` and `LOSSES` the replica `which` differs, without the losses that the operator allows. `shown`
     is the response to its HEAD. A replica may have more protection than its version."""
-    losses, mode = remote.target.losses, version.encryption and version.encryption.mode
+    losses, mode = remote.target.losses, None if version.encryption is None else version.encryption.mode
     is_equal = {
         "size": shown.get("content-length") in (None, str(version.size)),
         "encryption": mode is None or shown.get(SSE, "") in (ALGORITHMS.get(mode), ALGORITHMS["kms"]),

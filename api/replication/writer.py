@@ -42,6 +42,7 @@ from api.s3.formats.replication import REPLICA, origin_text
 from api.s3.protocol.checksums import elements_of, headers_of
 from cluster.errors import Refused, TrilithError
 from cluster.limits import UPLOAD_PARTS_MAX
+from metaraft.protocol.encryption import EncryptionMode
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, DeleteMarker, Version
 from metaraft.protocol.queries.objects import ObjectFound
@@ -115,11 +116,15 @@ class Writer:
     async def _kept(self) -> Version:
         """The version without what the target lacks and the operator has given up."""
         remote, key, version = self.remote, self.key, self.found.version
-        encrypts = partial(keeps, "encryption", abilities.lack_of_encryption, remote, key)
+
+        async def encrypts(mode: EncryptionMode) -> bool:
+            kms_key = self.route.kms_key if mode == "kms" else ""
+            return await keeps("encryption", abilities.lack_of_encryption, remote, key, mode, kms_key)
+
         own = version.encryption
-        if own is not None and not await encrypts(own.mode, self.route.kms_key if own.mode == "kms" else ""):
+        if own is not None and not await encrypts(own.mode):
             weaker = replace(own, mode="s3", context={})
-            version = replace(version, encryption=weaker if await encrypts("s3", "") else None)
+            version = replace(version, encryption=weaker if await encrypts("s3") else None)
         if version.tags and not await keeps("tags", abilities.lack_of_tags, remote, key):
             version = replace(version, tags={})
         is_locked = version.lock is not None and lasting_lock(version.lock, time.time() * 1000) != Lock()
