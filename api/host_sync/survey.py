@@ -10,7 +10,7 @@ from contextlib import suppress
 import trio
 from msgspec.structs import replace
 
-from api.data.space import disks_in_use
+from api.data.space import awaited_disks, disks_in_use
 from api.host_sync.registration import change_registry
 from chunkd.protocol.messages import Method as DiskMethod
 from cluster.config import CHUNK_DAEMON, MEMBER, Config, address
@@ -33,7 +33,10 @@ async def survey(config: Config, meta: MetaClient, me: NodeIdentity, sponsor: Sp
     calls = MetaCalls(meta, config.timings)
     space = (await calls.read(GetSpace())).space
     places = {node.name: node.dial or node.listen for node in config.chunkd}
-    disks = {disk.node: disk.address or places.get(disk.node, "") for disk in disks_in_use(space)}
+    awaited = awaited_disks(space, config)  # their keys are registered when they return
+    disks = {
+        disk.node: disk.address or places.get(disk.node, "") for disk in disks_in_use(space) if disk not in awaited
+    }
     logged = {disk.node for disk in space.disks} | {disk.disk_id.hex() for disk in space.disks}
     disks |= {node.name: places[node.name] for node in config.chunkd if logged.isdisjoint((node.name, node.disk_id))}
     members = {member.name: meta.channel(member.slot) for member in await meta.status()}

@@ -78,6 +78,7 @@ def test_the_last_of_three_hosts_serves_and_the_others_return_only_by_join(site)
     site.typed = 0
     report = site.type(*recover, 8)
     assert "trilith host add --count 2" in report
+    assert "ObjectsLost" in site.type(*resume, 1)
     assert site.status(3)["wrong_zones"] == []
     site.compare(s3 := site.s3(3), report, but=lost)
 

@@ -26,7 +26,7 @@ from api.recovery.census import take_census
 from api.recovery.plan import choose_setup, choose_sources, key_file, member_dirs, old_shape, refuse_quorum
 from api.recovery.quorum import find_voters
 from api.recovery.remains import Remains, find_disks, find_sources, free_aside, require_unused
-from cluster.config import FILE_NAME, load
+from cluster.config import FILE_NAME, Identity, load
 from cluster.disk import lock_folder
 from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import CommandExit
@@ -34,6 +34,7 @@ from cluster.identity import read_cluster_keys, read_credentials, write_cluster_
 from cluster.local import hints
 from cluster.local.create import Shape, require_utf8_path
 from cluster.local.hosts import is_this_host
+from cluster.local.public import advice_for
 from cluster.local.restored import MADE_FILE, PLAN_FILE, RECOVERING, Restored, Snapshot
 from cluster.local.supervisor import PID_FILE, RUN_NAME, locked
 from cluster.ports import require_reachable_name
@@ -275,6 +276,8 @@ def _start(folder: Path, plan: steps.Recovery, options: _Options) -> int:
         click.echo(f"the old configuration and keys are in {plan.aside}")
     if read_pid(folder / RUN_NAME / PID_FILE) is None:
         code = start_and_report(folder, {"port": options.port, "admin_port": options.admin_port})
+    if advice := advice_for(folder / Identity().tls, filter(None, [plan.shape.address])):
+        say(advice)
     click.echo("\n".join(("Next:", *plan.advice)))
     (folder / RECOVERING / MADE_FILE).unlink()
     return code

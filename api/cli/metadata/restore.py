@@ -1,5 +1,6 @@
 """`trilith backup restore` and `adopt`: create a cluster from a backup, with the old disks (docs/restore.md)."""
 
+import shlex
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -121,10 +122,11 @@ def _print_restored(made: Config, found: Verified, lost: list[Key], folder: Path
     click.echo(f"made cluster {made.cluster_id} in {folder}")
     click.echo(f"of the metadata of cluster {found.snapshot.cluster_id} at index {found.snapshot.index}, {when}")
     say_lost_keys(lost)
-    click.echo("its disks are to be adopted, each by: trilith backup adopt FOLDER --dir DIRECTORY")
-    for disk in found.disks:
+    where = shlex.quote(str(folder))
+    click.echo(f"its disks are to be adopted, each by: trilith backup adopt FOLDER --dir {where}")
+    for disk in (disk for disk in found.disks if disk.state != "removed"):
         click.echo(f"  {disk.disk_id} of {shown(disk.node)}, zone {shown(disk.zone)}, {shown(disk.state)}")
-    click.echo("then: trilith up DIRECTORY; trilith backup check DIRECTORY")
+    click.echo(f"then: trilith up {where} --detach; trilith backup check {where} --repair")
 
 
 @click.command()

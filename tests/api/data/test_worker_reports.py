@@ -31,8 +31,9 @@ async def test_the_workers_of_the_lease_move_to_the_next_steward_and_are_readabl
         await cluster.start("steward-1")
         await until(read, lambda found: {"lifecycle", "replication", "subscriptions"} <= succeeded(found, "steward-1"))
         await cluster.start("steward-2")
-        found = await until(read, lambda found: succeeded(found, "steward-2") == {"host_sync", "horizon"})
-        assert (found.steward, len(found.by_process["steward-2"])) == ("steward-1", 2)
+        own = {"host_sync", "horizon", "backups"}
+        found = await until(read, lambda found: succeeded(found, "steward-2") == own)
+        assert (found.steward, len(found.by_process["steward-2"])) == ("steward-1", len(own))
 
         await cluster.stop("steward-1")
         await until(read, lambda found: "steward-1" not in found.by_process)
