@@ -8,7 +8,8 @@ from itertools import count
 import pytest
 import trio
 
-from api.backup import catalog
+from api.admin.action import Admin, connected
+from api.backup import add, catalog
 from api.backup.destination import Destination
 from api.backup.fill import Filled, fill_from
 from api.backup.locks import Lock
@@ -134,6 +135,14 @@ async def test_a_run_that_has_lost_its_hold_writes_no_manifest(tmp_path, monkeyp
         with pytest.raises(Refused, match="has replaced"):
             await site.add()
         assert not site.files("runs")
+
+
+async def test_a_run_keeps_no_hash_list_of_the_chunks_that_it_has_read(tmp_path):
+    async with running_site(tmp_path) as site, connected(site.config) as (meta, nodes):
+        await site.put("a")
+        [chunk] = (await ask(site, ListChunks())).chunks
+        assert await add._read(Admin(site.config, meta, nodes), [chunk]) == body_of("a")
+        assert not any(node._hash_lists.get(chunk.chunk_id) for node in nodes.up())
 
 
 class Killed(BaseException):
