@@ -65,6 +65,16 @@ class Replica:
                 return shown
         return None
 
+    async def has_key(self, *, counts_marker: bool) -> bool:
+        """Whether the key has a current object at the target, or a delete marker if that counts."""
+        try:
+            await self._remote.request("HEAD", self.path)
+        except Refused as error:
+            if status_of(error) not in ("404", "405"):
+                raise
+            return counts_marker and "delete_marker" in (error.detail or {})
+        return True
+
     async def has_original(self) -> bool:
         """Whether the version is itself a replica of one that the target has."""
         shown = await self.head(self._original_id) if self._may_have_original else None

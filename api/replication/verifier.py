@@ -196,7 +196,7 @@ class Verifier:
         if not replica.delivery.version_id and (is_replica or replica.delivery.state == "superseded"):
             # The id of its replica is unknown, so it is known to be missing only if the target lacks the whole key.
             newest = await replica.newest()
-            if newest is None or (newest.is_marker and not is_replica) or await replica.head() is not None:
+            if newest is None or await replica.has_key(counts_marker=newest.is_marker and not is_replica):
                 return None
         return _Finding("missing")
 

@@ -62,6 +62,28 @@ async def test_each_difference_is_named_and_repaired(foreign, monkeypatch):
         assert (len(there["tags"]), await far.body("tags?tagging")) == (1, await near.body("tags?tagging"))
 
 
+@BOTH
+@pytest.mark.slow
+async def test_lost_versions_of_a_deleted_key_are_found_after_the_rule_was_added_again(foreign):
+    async with two_sites(foreign=foreign) as (near, far):
+        await near.replicate()
+        replicas = []
+        for body in (b"1", b"2"):
+            await near.put("k", body)
+            await near.caught_up()
+            replicas.append((await far.ok("HEAD", "/data/k")).headers["x-amz-version-id"])
+        await near.trilith("replication", "remove", "data", "far")
+        await near.trilith("replication", "add", "data", "far", "--wait")
+        await near.ok("DELETE", "/data/k")
+        assert await near.verify() == []
+
+        for version in (*replicas, (await far.s3("HEAD", "/data/k")).headers["x-amz-version-id"]):
+            await far.ok("DELETE", f"/data/k?versionId={version}")
+        assert await near.verify(code=1) == ["k missing"] * 2
+        assert await near.verify("--repair") == []
+        assert await far.history() == await near.history()
+
+
 @pytest.mark.exhaustive
 async def test_only_a_read_finds_other_bytes_behind_equal_headers():
     async with two_sites(foreign=True) as (near, far):
