@@ -35,8 +35,9 @@ _PARALLEL, _STARTING_S = 8, 1.0
 """Probes in progress, and for how long further ones begin. The other keys are first at the next status (chosen)."""
 
 _RESTORE = (
-    "if that key was deleted or made anew, restore it in Vault; otherwise lower its min_decryption_version. Or delete"
-    " the objects that `trilith check --read` names, and run `trilith kms rotate NAME`"
+    "if that key was deleted or made anew, restore it in Vault, but first download what was written under a new one;"
+    " otherwise lower its min_decryption_version. Or delete the objects that `trilith check --read` names, and"
+    " run `trilith kms rotate NAME`"
 )
 
 

@@ -37,6 +37,10 @@ _JWT_FILE = "/var/run/secrets/kubernetes.io/serviceaccount/token"
 _HEADERS = {"x-vault-request": "true", "content-type": "application/json"}
 _REDIRECTS_MAX = 2
 
+_NO_NEW_KEY = {"type": "(the key does not exist)"}
+"""An encryption creates a missing key if the token may, and a restore of the real key then loses what was written.
+Vault reads the type only to create a key, and quotes an unknown one in its refusal."""
+
 _SET_COMMAND = "`trilith kms set NAME --vault-token-file FILE`"
 _SET_ROLE_COMMAND = "`trilith kms set NAME --vault-role-id ID --vault-token-file FILE`"
 
@@ -100,9 +104,10 @@ class Vault:
         self._role_to_look_up = ""
         self._secret_id_expiry: Expiry | None = None
 
-    async def encrypt(self, key: VaultKey, plain: bytes) -> bytes:
+    async def encrypt(self, key: VaultKey, plain: bytes, *, may_create: bool = False) -> bytes:
         """Encrypt with the newest version of a key. Raises Unavailable."""
-        _, found = await self._call(f"{key.mount}/encrypt/{key.key}", {"plaintext": base64.b64encode(plain).decode()})
+        body = {"plaintext": base64.b64encode(plain).decode()} | ({} if may_create else _NO_NEW_KEY)
+        _, found = await self._call(f"{key.mount}/encrypt/{key.key}", body)
         if found.data is None or not found.data.ciphertext:
             raise self._unavailable("sent no ciphertext")
         return found.data.ciphertext.encode()
@@ -120,7 +125,7 @@ class Vault:
 
     async def probe(self, key: VaultKey) -> bytes:
         """Encrypt and decrypt once, and return the ciphertext. Raises as `decrypt`."""
-        sealed = await self.encrypt(key, plain := bytes(64))
+        sealed = await self.encrypt(key, plain := bytes(64), may_create=True)
         if await self.decrypt(key, sealed) != plain:
             raise self._unavailable("decrypted something else than it had encrypted")
         return sealed

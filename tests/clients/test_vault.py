@@ -312,6 +312,32 @@ async def test_a_lost_key_fails_status_check_and_reads_until_it_is_back(vault, l
         assert (await keyed.check())[0] == 5
 
 
+async def test_a_write_does_not_make_a_deleted_key_anew(vault):
+    vault.call(
+        "transit/keys/pay/config", {"exportable": True, "allow_plaintext_backup": True, "deletion_allowed": True}
+    )
+    async with running_cluster() as cluster:
+        keyed = Keyed(cluster)
+        await keyed.add("pay", vault=vault.access(vault.root))
+        backup = vault.call("transit/backup/pay", method="GET")["data"]
+        vault.call("transit/keys/pay", method="DELETE")
+        assert await put(keyed.root, "k", under("pay")) == UNAVAILABLE
+        vault.call("transit/restore", backup)
+        assert await put(keyed.root, "k", under("pay")) == await get(keyed.root, "k") == ""
+
+
+async def test_a_rotation_that_cannot_end_says_why(vault, monkeypatch):
+    monkeypatch.setattr("api.cli.users.kms._ASK_S", 0)
+    async with running_cluster() as cluster:
+        keyed = Keyed(cluster)
+        await keyed.add("pay", vault=vault.access(vault.token("rotate")))
+        assert await put(keyed.root, "k", under("pay")) == ""
+        vault.call("transit/keys/pay/rotate")
+        vault.call("transit/keys/pay/config", {"min_decryption_version": 2})
+        done = await keyed.trilith("kms", "rotate", "pay")
+        assert (done.exit_code, "lower its min_decryption_version" in done.stderr) == (1, True), done.output
+
+
 async def test_the_status_announces_the_end_of_credentials(vault):
     async with running_cluster() as cluster:
         keyed, ends = Keyed(cluster), "the token of the key pay ends at"

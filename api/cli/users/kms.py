@@ -19,6 +19,9 @@ from cluster.text import plural
 
 _POLL_S = 0.5
 
+_ASK_S = 10
+"""After this long without progress, a waiting command asks whether the key can be used (chosen)."""
+
 _STALLED_S = 60
 """After this long without progress, a waiting command says where to look (chosen)."""
 
@@ -177,10 +180,11 @@ def _body(users: tuple[str, ...], **options: str | None) -> dict[str, Any]:
 
 
 def _wait(client: Client, entry: NamedKeyEntry) -> NamedKeyEntry:
-    """The key, once nothing is left to rewrap. Raises Refused (NamedKeyDisabled)."""
+    """The key, once nothing is left to rewrap. Raises Refused (NamedKeyDisabled, NamedKeyUnusable)."""
     with meter(in_bytes=False) as progress:
         progress.start("rewrapping", entry.outdated)
         stalled_at: float | None = time.monotonic() + _STALLED_S
+        ask_at = time.monotonic() + _ASK_S
         while left := entry.outdated:
             if not entry.enabled:
                 raise Refused("NamedKeyDisabled", "the key was disabled; rewrapping continues once it is enabled")
@@ -188,11 +192,20 @@ def _wait(client: Client, entry: NamedKeyEntry) -> NamedKeyEntry:
             entry = decode(client.call("GET", _path(entry.name)), NamedKeyEntry)
             if entry.outdated < left:
                 progress.add(left - entry.outdated)
-                stalled_at = time.monotonic() + _STALLED_S
+                stalled_at, ask_at = time.monotonic() + _STALLED_S, time.monotonic() + _ASK_S
+            elif time.monotonic() > ask_at:
+                _require_usable(client, entry.name)
+                ask_at = time.monotonic() + _ASK_S
             elif stalled_at is not None and time.monotonic() > stalled_at:
                 say(f"nothing was rewrapped for {_STALLED_S} s; see `trilith status` and the steward's log")
                 stalled_at = None
     return entry
+
+
+def _require_usable(client: Client, name: str) -> None:
+    for entry in decode(client.call("GET", "/kms"), NamedKeyList).keys:  # only the list probes Vault
+        if entry.name == name and entry.problem:
+            raise Refused("NamedKeyUnusable", f"rewrapping continues once the key can be used: {entry.problem}")
 
 
 def _print_one(entry: NamedKeyEntry, *, as_json: bool) -> None:
