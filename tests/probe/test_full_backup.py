@@ -190,7 +190,7 @@ def test_three_hosts_come_back_from_minio_on_one_machine_although_the_restore_is
                         process.wait(0.01)
                 os.killpg(process.pid, signal.SIGKILL)
         assert "the restore has not finished" in str(hosts.status(4))
-        assert "all objects can be read" in hosts.run(4, *restore)
+        assert "all objects have their content" in hosts.run(4, *restore)
         assert_restored(s3, buckets, state, acknowledged)
     assert "the restore has not finished" not in str(hosts.status(4))
     assert address_of(2) not in hosts.run(4, "disk", "list", "--json")

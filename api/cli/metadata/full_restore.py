@@ -58,7 +58,7 @@ class FullRestore:
     hosts_first: bool
 
     def run(self, *, as_json: bool) -> None:
-        """Ends the command with INCOMPLETE unless every object can be read."""
+        """Ends the command with INCOMPLETE unless every object has its content."""
         quiet()
         folder, where = self.folder, shlex.quote(str(self.folder))
         for parent in folder.parents:  # an earlier attempt began before the folder existed
@@ -135,7 +135,8 @@ class FullRestore:
         if as_json:
             print_json({"cluster_id": config.cluster_id, "run": run, "filled": filled, "check": report})
         else:
-            click.echo(f"stored {human_bytes(filled.size)}; {'all' if is_whole else 'not all'} objects can be read")
+            which = "all" if is_whole else "not all"
+            click.echo(f"stored {human_bytes(filled.size)}; {which} objects have their content")
             click.echo(f"cluster {config.cluster_id} runs in {self.folder}: {read_endpoints(self.folder).object}")
         for one in [one for one in report.objects if one.missing][:SHOWN_MAX]:
             say(f"lost: {name_of(one)}")
