@@ -126,4 +126,4 @@ if "_TRILITH_COMPLETE" in os.environ:  # a shell completes a command line
     importlib.import_module("api.cli.shell.completion")
 
 if __name__ == "__main__":
-    main()
+    main(prog_name="trilith")

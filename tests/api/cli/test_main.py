@@ -101,3 +101,8 @@ def test_host_with_a_list_of_hosts_runs_one_whatever_its_folder_is_named(line, v
     context = click.Context(main)
     _, found, rest = main.resolve_command(context, line.split())
     assert (found is main.get_command(context, "autojoin"), rest) == (runs, line.split()[1:])
+
+
+def test_the_module_that_a_detached_start_runs_calls_itself_trilith():
+    line = [sys.executable, "-P", "-m", "api.cli.main", "--help"]
+    assert subprocess.run(line, capture_output=True, text=True, check=True).stdout.startswith("Usage: trilith ")
