@@ -60,7 +60,10 @@ def test_the_cluster_of_each_release_opens_at_its_level_with_all_content(number:
         for (bucket, key), data in make.OBJECTS.items():
             assert Http(cluster.access())("GET", f"/buckets/{bucket}/objects/{quote(key)}").body == data
         if number > 1:
-            assert read_contents(str(folder), level) == recorded_contents(number)
+            contents = read_contents(str(folder), level)
+            for job in (job for call, found in contents.items() if call.endswith("/jobs") for job in found["jobs"]):
+                assert job["counts"].pop("weaker") == 0  # added with level 4
+            assert contents == recorded_contents(number)
 
 
 @pytest.mark.parametrize("number", range(1, len(RELEASES) + 1))

@@ -38,6 +38,7 @@ class KeysRead(msgspec.Struct):
     failed: int = 0
     objects: list[Undecryptable] = []
     unchecked: dict[str, str] = {}
+    lacks_cluster_key: bool = False  # not every host has it, and the stored bytes are verified without it
 
 
 async def read_object_keys(admin: Admin, keys: KeyService, scope: Name | None) -> KeysRead:
@@ -49,7 +50,7 @@ async def read_object_keys(admin: Admin, keys: KeyService, scope: Name | None) -
 
     async def work(waiting: Iterator[tuple[Keyless, Encryption]]) -> None:
         for one, encryption in waiting:
-            if one.named_key not in read.unchecked:
+            if one.named_key not in read.unchecked and not read.lacks_cluster_key:
                 await _try(keys, one, encryption, Call(_CHECK, meta.deadline(), ""), read)
 
     bucket_id = None if scope is None else (await meta.read(GetBucket(scope.bucket))).bucket.bucket_id
@@ -74,6 +75,8 @@ async def _try(keys: KeyService, one: Keyless, encryption: Encryption, call: Cal
             read.failed += 1
             if len(read.objects) < NAMED_MAX:
                 read.objects.append(Undecryptable(one, error.message))
+        elif isinstance(error.__cause__, FileNotFoundError) and error.code == "NoClusterKey":
+            read.lacks_cluster_key = True
         else:
             read.unchecked[one.named_key] = error.message
     else:

@@ -190,6 +190,8 @@ def _print_keys(read: Read | None) -> None:
     keys = KeysRead() if read is None else read.keys
     for one in keys.objects[:SHOWN_MAX]:
         click.echo(f"{name_of(one.object)}: cannot be decrypted: {shown(one.reason)}")
+    if keys.lacks_cluster_key:
+        say("not decrypted: the keys of objects, because this host has no cluster.key")
     for name, reason in keys.unchecked.items():
         say(f"not decrypted: the objects of the key {name}: {shown(reason)}")
 
