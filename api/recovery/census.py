@@ -51,11 +51,12 @@ class Unreadable(msgspec.Struct, frozen=True):
 
 class Census(msgspec.Struct):
     """`objects` counts all versions and uploads. `unreadable` counts them by the place of their content and by bucket,
-    and `named` has the first of them."""
+    and `named` has the first of them. `unknown_files` counts the chunks on the disks that have no row."""
 
     objects: int
     unreadable: dict[str, Counter[str]] = {}
     named: list[Unreadable] = []
+    unknown_files: int = 0
 
     @property
     def readable(self) -> int:
@@ -71,7 +72,7 @@ def take_census(file: Path, disks: Mapping[str, Path], in_backup: Iterable[bytes
         closing(open_environment(work, Limits().map_bytes, create=True)) as env,
     ):
         census = Census(_count_objects(rows := LmdbReader(txn)))
-        _note_missing(rows, disks, env)
+        census.unknown_files = _note_missing(rows, disks, env)
         if not env.stat()["entries"]:
             return census
         for chunk_ids in batched(in_backup, _IDS_AT_ONCE, strict=False):
@@ -102,22 +103,27 @@ def _count_objects(rows: Reader) -> int:
     return uploads + sum(not isinstance(decode_version(row).body, DeleteMarker) for row in versions)
 
 
-def _note_missing(rows: Reader, disks: Mapping[str, Path], env: lmdb.Environment) -> None:
-    """Store the place of each file that the disks lack, under the key of its row."""
+def _note_missing(rows: Reader, disks: Mapping[str, Path], env: lmdb.Environment) -> int:
+    """Store the place of each file that the disks lack, under the key of its row. Returns how many files have no
+    row."""
     others = {one.disk_id for one in disks_of(rows) if one.state != "removed" and one.disk_id.hex() not in disks}
     layouts, schemes = [*map(layout.Layout, disks.values())], chunk_schemes(rows, DEFAULT_SPACE)
-    deleted = _in_trash(layouts)
+    deleted, unknown = _in_trash(layouts), 0
     for first_byte in range(256):
-        here = deleted.pop(first_byte, set())
+        rowless: set[bytes] = set()
         for one in layouts:
             with suppress(OSError):  # what cannot be listed counts as missing
-                here.update(layout.chunk_ids(Disk(), one, DEFAULT_SPACE, first_byte))
+                rowless.update(layout.chunk_ids(Disk(), one, DEFAULT_SPACE, first_byte))
+        here = rowless | deleted.pop(first_byte, set())
         with env.begin(write=True) as missing:
             for scheme in schemes:
                 for key, row in rows_below(rows, chunk_key(DEFAULT_SPACE, scheme, bytes([first_byte]))):
-                    if key[-CHUNK_ID_BYTES:] not in here:
+                    rowless.discard(chunk_id := key[-CHUNK_ID_BYTES:])
+                    if chunk_id not in here:
                         is_lost = others.isdisjoint(decode_chunk(row).holders)
                         missing.put(key, bytes([_Where.NOWHERE if is_lost else _Where.OTHER_DISKS]))
+        unknown += len(rowless)
+    return unknown
 
 
 def _in_trash(layouts: Collection[layout.Layout]) -> dict[int, set[bytes]]:

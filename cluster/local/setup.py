@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+from blake3 import blake3
 from msgspec.structs import replace
 
 from cluster.config import FILE_NAME, Config, Identity, checked, load
@@ -33,7 +34,7 @@ class Secrets(msgspec.Struct, frozen=True):
         return "Secrets([hidden])"
 
 
-class Setup(msgspec.Struct, frozen=True):
+class Setup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """`values` are those of `cluster.toml`. `nodes` names the nodes of the host, whose address is `host`; that is empty
     in a cluster on one machine. `sealed` has the `Secrets`, and is empty if the host has no cluster key."""
 
@@ -41,6 +42,7 @@ class Setup(msgspec.Struct, frozen=True):
     host: str
     nodes: tuple[str, ...]
     sealed: bytes
+    checksum: bytes = b""
 
     @property
     def config(self) -> Config:
@@ -68,14 +70,17 @@ def pack_setup(config: Config) -> bytes:
         sealed = sealer.seal(msgspec.json.encode(Secrets(files, config.audit.webhook)).decode(), _PURPOSE)
     values = msgspec.to_builtins(replace(config, audit=replace(config.audit, webhook="")))
     nodes = tuple(node.name for node in local_nodes_only(config).nodes)
-    return msgspec.msgpack.encode(Setup(values, own_host(config) or lost_address(config), nodes, sealed))
+    return msgspec.msgpack.encode(
+        _with_checksum(Setup(values, own_host(config) or lost_address(config), nodes, sealed))
+    )
 
 
 def unpack_setup(packed: bytes) -> Setup | None:
-    """None if there is no setup, or none that this release can use."""
+    """None if there is no setup, or if it is damaged or has settings of a later release."""
     with suppress(Refused, *UNDECODABLE):
         setup = msgspec.msgpack.decode(packed, type=Setup)
-        return setup if setup.config.member else None  # `config` raises for unknown settings
+        if (not setup.checksum or setup == _with_checksum(setup)) and setup.config.member:
+            return setup
     return None
 
 
@@ -95,6 +100,10 @@ def named_files(config: Config) -> list[str]:
 def is_inside(name: str) -> bool:
     """Whether a path of the configuration stays in the cluster's folder."""
     return not Path(name).is_absolute() and ".." not in Path(name).parts
+
+
+def _with_checksum(setup: Setup) -> Setup:
+    return replace(setup, checksum=blake3(msgspec.msgpack.encode(replace(setup, checksum=b""))).digest(16))
 
 
 def _present(config: Config) -> Config:

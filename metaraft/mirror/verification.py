@@ -17,6 +17,7 @@ import trio
 
 from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.exit_codes import RoleExit
+from cluster.local.setup import unpack_setup
 from metaraft.backup import backup_file
 from metaraft.mirror.drive import reason_of
 from metaraft.mirror.reader import Mirror
@@ -37,6 +38,8 @@ def verify(mirror: Mirror, snapshot: SnapshotInfo | None = None) -> None:
             manifest = backup_file.finish(mirror.base, snapshot, __version__)
             backup_file.check_bytes(mirror.base, manifest, lambda _count: None, lambda _piece: None)
         deque(mirror.entries(), maxlen=0)
+        if (packed := mirror.setup()) and unpack_setup(packed) is None:
+            raise Corrupt("MirrorDamaged", f"the settings in {mirror.folder} are damaged")
     except (TrilithError, OSError) as error:
         raise Corrupt("MirrorDamaged", reason_of(error)) from error
 

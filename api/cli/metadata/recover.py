@@ -102,7 +102,7 @@ def recover(directory: str, **given: Any) -> None:
     back, and asks. The old files are kept. If it was interrupted, run it again.
 
     \b
-    Exit codes: 0 all disks and objects are back; 8 some are missing.
+    Exit codes: 0 all disks and objects are back; 8 some are missing, or a source is damaged.
     """
     options, folder = _Options(**given), directory_of(directory).resolve()
     for path in (str(folder), *options.disks, *options.member_dir):
@@ -192,9 +192,7 @@ def _begin(folder: Path, options: _Options) -> steps.Recovery:
         members=tuple(map(str, found.members)),
         aside=str(free_aside(folder)),
         advice=tuple(next_steps(findings)),
-        is_whole=not findings.missing_disks
-        and not findings.census.unreadable
-        and all(one.opens for one in findings.state.named_keys),
+        is_whole=findings.is_whole,
     )
     if options.plan:
         return plan

@@ -21,7 +21,7 @@ from cluster.config import Identity
 from cluster.local.create import Shape
 from cluster.local.hints import other_cluster, program
 from cluster.local.restored import OldDisk
-from cluster.local.setup import Secrets, Setup, named_files
+from cluster.local.setup import Secrets, Setup, named_files, unpack_setup
 from cluster.text import plural
 from metaraft.raft.membership import RESIZE_LEVEL
 from metaraft.recovery.sources import Position, Source
@@ -58,6 +58,13 @@ class Findings:
         return [one for one in self.state.disks if one.state != "removed" and one.disk_id not in self.disks]
 
     @property
+    def is_whole(self) -> bool:
+        """Whether all disks, objects and keys are here, and no damaged source may have had a later state."""
+        is_damaged = any(one.damage for one in self.found.sources)
+        has_keys = all(one.opens for one in self.state.named_keys)
+        return has_keys and not (self.missing_disks or self.census.unreadable or is_damaged)
+
+    @property
     def other_hosts(self) -> list[str]:
         """The addresses of the other hosts that had a member or a missing disk."""
         hosts = {*(self.voters.hosts.values() if self.voters else ()), *(one.host for one in self.missing_disks)}
@@ -68,7 +75,7 @@ def print_findings(findings: Findings, *, as_json: bool) -> None:
     """Print the report that precedes any change."""
     state, census = findings.state.snapshot, findings.census
     sources = [_source(one, findings) for one in findings.found.sources]
-    warnings = [*_lost_changes(findings), *_lost_setup(findings), *findings.found.unreadable]
+    warnings = [*_damage(findings), *_lost_changes(findings), *_lost_setup(findings), *findings.found.unreadable]
     if as_json:
         print_json(
             {
@@ -106,7 +113,7 @@ def _source(one: Source, findings: Findings) -> dict[str, str]:
     if one.cluster_id not in ("", state.cluster_id):
         note = f"not used; --from {one.cluster_id} chooses it"
     else:
-        note = one.damage or ("the newest" if one.end == Position(state.term, state.index) else "")
+        note = "damaged" if one.damage else ("the newest" if one.end == Position(state.term, state.index) else "")
     path = findings.backup if one.kind == "backup" else one.path
     return {"kind": one.kind, "path": str(path), "until": iso_time(one.time_ms) if one.time_ms else "", "note": note}
 
@@ -121,6 +128,17 @@ def _disks(findings: Findings) -> Iterator[tuple[str, str]]:
     for disk in findings.missing_disks:
         place = f"{disk.host and ' on '}{disk.host}{folders.get(disk.node, '')}"
         yield disk.node, f"missing; it was{place or f' in the zone {disk.zone}'}"
+
+
+def _damage(findings: Findings) -> Iterator[str]:
+    for one in findings.found.sources:
+        if one.damage:
+            yield f"The {one.kind} {one.path} is damaged, and may have had further objects: {one.damage}"
+        if (packed := one.setup()) and unpack_setup(packed) is None:
+            yield f"The settings in {one.path} are damaged, or are those of a later release."
+    if unknown := findings.census.unknown_files:
+        files = plural(unknown, "file on the disks belongs", "files on the disks belong")
+        yield f"{files} to no object of this state. Later writes and failed uploads leave such files."
 
 
 def _lost_changes(findings: Findings) -> Iterator[str]:
@@ -162,7 +180,7 @@ def _lost_setup(findings: Findings) -> Iterator[str]:
         keys = plural(len(lost), "access key of a user is", "access keys of users are")
         yield f"{keys} lost without the old cluster key (--cluster-key-file)."
     if not findings.has_root and Identity().credentials not in files:
-        yield "The root key will be a new one. --cluster-key-file or --credentials-file keeps the old one."
+        yield f"The root key will be new, unless you give {'--cluster-key-file or ' * bool(setup)}--credentials-file."
     if setup is None:
         yield "No source has the settings, so they get their defaults."
         return

@@ -18,6 +18,7 @@ from chunkd.store.layout import Layout, flat, prepare, read_format
 from cluster.config import FILE_NAME, load
 from cluster.local import create as creating
 from cluster.local.settings import change_settings
+from cluster.local.setup import pack_setup, unpack_setup
 from metaraft.backup.restore import prepare_from
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.model import Disk
@@ -104,6 +105,18 @@ def test_the_report_names_what_cannot_come_back_before_anything_changes(tmp_path
     assert [one["node"] for one in report["missing_disks"]] == ["chunk-3"]
     assert "b/lost version null" in recover(tmp_path, code=1, typed="n\n").stdout
     assert files(tmp_path) == before
+
+
+def test_damage_and_the_files_of_later_writes_are_among_the_warnings(tmp_path):
+    packed = pack_setup(remains(tmp_path))
+    assert unpack_setup(packed).config.s3.region == "north"
+    assert unpack_setup(packed.replace(b"north", b"south")) is None
+    [segment] = tmp_path.glob("c/meta-1/journal/*.segment")
+    segment.write_bytes(segment.read_bytes().replace(b"small", b"large"))
+    Layout(tmp_path / "d2").chunk((1, chunk_id("later"))).touch()
+    damage, later, *_ = json.loads(recover(tmp_path, "--plan", "--json").stdout)["warnings"]
+    assert "meta-1 is damaged" in damage
+    assert later.startswith("1 file on the disks belongs to no object")
 
 
 def test_settings_and_keys_come_back_and_the_old_files_stay(tmp_path):
