@@ -17,7 +17,7 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from itertools import batched
+from itertools import batched, count, islice
 from pathlib import Path
 from typing import Literal
 
@@ -136,7 +136,7 @@ def create(directory: Path, shape: Shape, origin: Origin | None = None) -> Confi
     directory.mkdir(parents=True, exist_ok=True)
     draft = directory / _DRAFT_NAME
     _clear_interrupted(draft)
-    _refuse_remains(directory, shape, is_empty=origin is None)
+    _refuse_remains(directory, shape, origin)
     config = _with_old_settings(_plan(directory, shape, origin), shape, origin)
     for api in config.api:
         check_exposure(api, api.object_listen)
@@ -167,13 +167,15 @@ def require_utf8_path(directory: Path) -> None:
         raise Refused("BadFolder", f"the path {os.fsencode(directory)!r} is not UTF-8; name another folder") from None
 
 
-def _refuse_remains(directory: Path, shape: Shape, *, is_empty: bool) -> None:
+def _refuse_remains(directory: Path, shape: Shape, origin: Origin | None) -> None:
     """Never overwrite data whose configuration is missing. Raises Refused (FolderNotEmpty, PrepareFailed)."""
     used = [disk for disk in shape.disks if Path(disk, "format").exists()]
     command = recover(str(directory), used, shape.member_dir)
     members = (member_folder(shape.member_dir, f"meta-{n + 1}", n) for n in range(shape.members))
-    others = [*(file.parent for file in directory.glob("*/format")), *directory.glob(f"{ASIDE}-*")] if is_empty else []
-    for name in (*_node_folders(shape), *members, *map(str, others)):
+    others = (
+        [*(file.parent for file in directory.glob("*/format")), *directory.glob(f"{ASIDE}-*")] if not origin else []
+    )
+    for name in (*_node_folders(shape, origin), *members, *map(str, others)):
         if (directory / name).exists() and not (shape.member_dir and os.path.ismount(directory / name)):
             advice = f"restore that file, or move the folder away. If the file is lost, run {command}"
             raise Refused("FolderNotEmpty", f"{directory / name} exists but {FILE_NAME} does not; {advice}")
@@ -208,15 +210,17 @@ def _clear_interrupted(draft: Path) -> None:
     draft.unlink()
 
 
-def _node_folders(shape: Shape) -> Iterator[str]:
+def _node_folders(shape: Shape, origin: Origin | None) -> Iterator[str]:
+    """New disks get other names than the old ones that a restored cluster still knows."""
+    taken = {disk.node for disk in origin.facts.disks} if origin and not origin.facts.run else set()
     yield from (f"meta-{n}" for n in range(1, shape.members + 1))
-    yield from (f"chunk-{n}" for n in range(1, shape.chunkds + 1))
+    yield from islice((name for n in count(1) if (name := f"chunk-{n}") not in taken), shape.chunkds)
 
 
 def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
     old_disks = 0 if origin is None else len(origin.facts.disks)
     cluster_id = secrets.token_hex(16)
-    names = list(_node_folders(shape))
+    names = list(_node_folders(shape, origin))
     members, chunkds = names[: shape.members], names[shape.members :]
     if shape.transport == "unix":
         folder = socket_folder(directory, cluster_id)
@@ -246,7 +250,7 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
                 disk_id=secrets.token_hex(16),
                 listen=listens[name],
                 directory=shape.disks[number - 1] if shape.disks else name,
-                zone=shape.address or f"zone-{number}",
+                zone=shape.address or name.replace("chunk-", "zone-"),
             )
             for number, name in enumerate(chunkds, 1)
         ),

@@ -13,6 +13,7 @@ import trio
 from cluster.config import Config, MemberConfig
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
+from cluster.local.hints import recover
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MembersResponse, MemberStatus, Method, MoveLeader, decode_members, encode
 from metaraft.raft.membership import Change
@@ -93,8 +94,8 @@ class Operator:
                 raise Unavailable(
                     "NoQuorum",
                     f"no leader in {patience_s:.0f} s; of {len(self.config.member)} members these respond: {there}. "
-                    "Start those that still have their disks; if a majority has lost theirs, create a new cluster from "
-                    "a snapshot (`trilith backup restore FILE DIRECTORY`)",
+                    "Start those that still have their disks; if a majority has lost theirs, run "
+                    f"{recover(self.config.base)}",
                 )
             await trio.sleep(PAUSE_S)
 

@@ -180,3 +180,21 @@ def test_a_backup_fills_in_what_the_last_drive_lacks(site):
         site.type(1, line)
     site.compare(site.s3(1), "")
     site.wait_ok(1)
+
+
+def test_a_copy_of_the_objects_refills_restored_metadata_whose_disks_are_gone(site):
+    site.create(1, PLAIN_UP)
+    site.type(1, "trilith backup add /media/usb/metadata --dir /srv/trilith")
+    for bucket in ("plain", "coded"):
+        site.type(1, f"trilith sync s3://{bucket} /media/usb/{bucket} --dir /srv/trilith")
+    site.lose_system_drives(1)
+    site.written, site.typed = {name: one for name, one in site.written.items() if name[0] in ("plain", "coded")}, 0
+    site.type(
+        1,
+        "trilith backup restore /media/usb/metadata /srv/trilith --cluster-key-file /media/usb/cluster.key --chunkds 4",
+    )
+    site.type(1, "trilith up /srv/trilith --detach")
+    for bucket in ("plain", "coded"):
+        site.type(1, f"trilith sync /media/usb/{bucket} s3://{bucket} --dir /srv/trilith")
+    site.compare(site.s3(1), "")
+    assert [one["up"] for one in site.status(1)["chunkds"]] == [False] * 4 + [True] * 4
