@@ -17,7 +17,7 @@ from functools import partial
 import trio
 from msgspec.structs import replace
 
-from api.replication.bursts import Bursts
+from api.replication.batches import Batches
 from api.replication.replica import Replica
 from api.replication.retries import Retries
 from api.replication.source import Cluster
@@ -28,7 +28,13 @@ from api.workers.worker import note_error
 from cluster.backoff import Backoff
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.log import get_logger
-from metaraft.protocol.commands.replication import NoteDelivery, NoteLinkChecked, NoteLinkError, RecheckKey
+from metaraft.protocol.commands.replication import (
+    NoteDeliveries,
+    NoteDelivery,
+    NoteLinkChecked,
+    NoteLinkError,
+    RecheckKey,
+)
 from metaraft.protocol.model import Which
 from metaraft.protocol.queries.replication import GetReplication, ListBacklog
 from metaraft.protocol.queries.targets import GetTarget
@@ -67,7 +73,7 @@ class LinkSender:
         self._checked_turn = 0  # the routes and the target were read after a version with this turn
         self._busy: dict[str, trio.CancelScope] = {}
         self._queued: set[str] = set()  # busy keys that wait for a connection behind existing versions
-        self._finds, self._notes = Bursts(), Bursts()
+        self._notes = Batches[NoteDelivery](lambda notes: cluster.meta.commit(NoteDeliveries(notes, cluster.epoch)))
         self._retries = Retries(Backoff(cluster.timings.reconnect_s, RETRY_S_MAX))
         self._checked_at, self._failed_checks = -math.inf, 0
         self._asked, self._has_failed_since = 0, False
@@ -75,6 +81,8 @@ class LinkSender:
     async def run(self, next_poll: Callable[[], Awaitable[Link]]) -> None:
         """Work until cancelled. `next_poll` returns the link when the steward has read it again."""
         async with trio.open_nursery() as nursery:
+            with suppress(TrilithError):  # saves a new link one poll; the loop repeats the step, and logs its error
+                await self._watch(self._link)
             nursery.start_soon(self._repeat, self._watch, next_poll)
             nursery.start_soon(self._repeat, self._verify, next_poll)
             for express in (False, True):
@@ -215,7 +223,6 @@ class LinkSender:
         if waiting.turn > self._checked_turn:
             await self._read_settings(remote, waiting.turn)
         cluster, link, key = self._cluster, self._link, waiting.key
-        await self._maybe_join(self._finds, express)
         found = await cluster.find(link.bucket, key, Which(None if waiting.null else waiting.revision))
         found_at = trio.current_time()
         if found is None or not _still_waits(waiting, found.version.delivery(link.link_id)):
@@ -237,8 +244,7 @@ class LinkSender:
                 has_uploaded = transfer.has_written and not replica.is_marker
                 await self._note_failure(waiting, transfer.delivery, error, has_uploaded=has_uploaded)
                 return False
-            await self._maybe_join(self._notes, express)
-            await (self._note_missing(waiting) if result is None else self._note(waiting, result))
+            await (self._note_missing(waiting) if result is None else self._note_result(waiting, result, express))
         except BaseException:
             if transfer.has_written and not remote.is_trilith:
                 await self._recheck(key)
@@ -256,10 +262,12 @@ class LinkSender:
             self._queued.remove(key)
             yield
 
-    async def _maybe_join(self, bursts: Bursts, express: bool) -> None:
-        """Only while more keys are in progress than can be sent, so that the wait leaves no connection idle."""
-        if not express and len(self._busy) > PARALLEL:
-            await bursts.join()
+    async def _note_result(self, waiting: Waiting, delivery: Delivery, express: bool) -> None:
+        """Waits for a batch only while more keys are in progress than can be sent, so that no connection is idle."""
+        if len(self._busy) > PARALLEL and not express and self._level >= NoteDeliveries.level_min:
+            await self._notes.add(NoteDelivery(waiting.key, waiting.revision, waiting.turn, delivery))
+        else:
+            await self._note(waiting, delivery)
 
     async def _note(self, waiting: Waiting, delivery: Delivery, error: str = "", *, is_missing: bool = False) -> None:
         version = (waiting.key, waiting.revision, waiting.turn)

@@ -31,7 +31,7 @@ PARALLEL = 16
 """Keys that are sent to one target at once (chosen: 300 small objects a second across 50 ms)."""
 
 WINDOW = 128
-"""Keys in progress for one target. Most wait for a connection, or for a burst of calls to the metadata (chosen)."""
+"""Keys in progress for one target. Most wait for a connection, or for their batch of commits (chosen)."""
 
 PARTS_PARALLEL = 8
 """Parts that are sent to one target at once, besides one for each key (chosen)."""

@@ -4,6 +4,7 @@ Exit codes are those of `cluster.exit_codes.RoleExit`. If several stewards run, 
 """
 
 import argparse
+import gc
 import sys
 
 import trio
@@ -33,6 +34,8 @@ def main() -> RoleExit:
     except Refused as error:
         log.error("refused_to_start", code=error.code, reason=error.message)
         return RoleExit.CONFIG
+    gc.freeze()  # objects that live as long as the process are not scanned again
+    gc.set_threshold(20_000, 20, 50)
     try:
         return trio.run(run_role, config, node, me)
     except Exception:

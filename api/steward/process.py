@@ -48,6 +48,7 @@ from cluster.limits import Timings
 from cluster.log import get_logger
 from cluster.process import notify_ready
 from cluster.rpc.catch_up import catch_up
+from metaraft.direct.reader import DirectReader
 from metaraft.protocol.client import MetaClient, TimedMetadata
 
 _log = get_logger("steward")
@@ -87,7 +88,7 @@ async def run_steward(
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Work, or wait for the lease, until cancelled. Started when the first connections are attempted."""
-    meta = MetaClient(config, me)
+    meta = MetaClient(config, me, direct=DirectReader(config, me))
     nodes = Nodes.of(config, me, meta)
     keys = KeyService(meta, FileSealer(config.path(config.identity.cluster_key)))
     buffers, object_keys = BufferPool(config.limits, wait_s=config.timings.memory_wait_s), ObjectKeys(meta, keys)

@@ -38,8 +38,11 @@ else:  # the S3 client takes megabytes, and most clusters replicate nothing
 POLL_S = 0.25
 """How often the steward reads the links (chosen). It bounds the delay of a version in an idle link."""
 
-IDLE_POLL_S = 2.0
-"""The same while the cluster has no links."""
+IDLE_POLL_S = 0.5
+"""The same while the cluster has no links. It bounds the delay of the first link."""
+
+RETRY_S = 2.0
+"""The pause after an error (chosen)."""
 
 SLEEP_PER_STEP = 1.0
 """The search for existing versions works half of the time (chosen)."""
@@ -49,7 +52,7 @@ _log = get_logger("steward")
 
 def replication_worker(config: Config, meta: Metadata, reads: Reads, sealer: Sealer, epoch: int) -> Worker:
     cluster = Cluster(config.cluster_id, MetaCalls(meta, config.timings), reads, config.timings, epoch)
-    return Worker("replication", _Links(cluster, sealer).run, IDLE_POLL_S)
+    return Worker("replication", _Links(cluster, sealer).run, RETRY_S)
 
 
 class _Links:
@@ -129,6 +132,6 @@ class _Links:
                 except TrilithError as error:
                     _log.warning("replication_interrupted", code=error.code, reason=error.message)
                     note_error(error, f"bucket {link.bucket}")
-                    await trio.sleep(IDLE_POLL_S)
+                    await trio.sleep(RETRY_S)
             if not due:
                 await self._polled.wait()

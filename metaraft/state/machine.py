@@ -197,6 +197,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.replication.SetReplication: _in_bucket(replication.set_replication),
     commands.replication.AdvanceLink: fenced(replication.advance_link),
     commands.replication.NoteDelivery: fenced(replication.note_delivery),
+    commands.replication.NoteDeliveries: fenced(replication.note_deliveries),
     commands.replication.NoteLinkError: fenced(replication.note_link_error),
     commands.replication.AskLinks: _in_bucket(replication.ask_links),
     commands.replication.NoteLinkChecked: fenced(replication_verification.note_link_checked),

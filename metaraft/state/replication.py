@@ -17,6 +17,7 @@ from metaraft.protocol.commands.replication import (
     RULES_BYTES_MAX,
     AdvanceLink,
     AskLinks,
+    NoteDeliveries,
     NoteDelivery,
     NoteLinkError,
     RecheckKey,
@@ -192,6 +193,13 @@ def note_delivery(counters: Counters, space: int, command: NoteDelivery) -> Resu
         put_waiting(counters, space, link.link_id, waiting, None)
     rows.put(found.row_key, encode_row(with_delivery(place.bucket, found.version, delivery)))
     return Done(counters.revise(space))
+
+
+def note_deliveries(counters: Counters, space: int, command: NoteDeliveries) -> Result:
+    """Record each attempt."""
+    for note in command.notes:
+        note_delivery(counters, space, note)
+    return Done(counters.revision(space))
 
 
 def _count_sent(counters: Counters, space: int, link: Link, key: str, version: Version) -> None:

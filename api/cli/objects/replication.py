@@ -32,7 +32,7 @@ from cluster.errors import Refused, suppress_refused
 from cluster.text import human_bytes, plural
 
 _NONE = BucketReplication(Configuration(rules=()), "", [], sends_kms=False)
-_POLL_S = 0.5
+_POLL_S = 0.2
 _SAY_S = 30.0
 """How often a waiting command says what it waits for."""
 

@@ -63,6 +63,19 @@ class NoteDelivery(Command[Done], frozen=True, tag="note_delivery"):
         return (self.key,)
 
 
+class NoteDeliveries(Command[Done], frozen=True, tag="note_deliveries"):
+    """Apply some dozen `notes` in their order. Only this command's epoch counts. Refused: StaleSteward."""
+
+    notes: tuple[NoteDelivery, ...]
+    epoch: int = 0
+
+    level_min, heavy, grows = 4, True, False
+
+    @property
+    def changed_keys(self) -> tuple[str, ...]:
+        return tuple(one.key for one in self.notes)
+
+
 class NoteLinkError(Command[Done], frozen=True, tag="note_link_error"):
     """Record why a link's target cannot be used, or (empty) that it can. Refused: StaleSteward."""
 
@@ -162,6 +175,7 @@ type ReplicationCommand = (
     SetReplication
     | AdvanceLink
     | NoteDelivery
+    | NoteDeliveries
     | NoteLinkError
     | RecheckKey
     | AskLinks

@@ -158,3 +158,15 @@ async def test_level_3_refuses_a_search_that_would_send_the_markers_of_lifecycle
         await near.ok("PUT", "/data?lifecycle", f"<LifecycleConfiguration>{expiry}</LifecycleConfiguration>".encode())
         await near.trilith("replication", "add", "data", "far", "--prefix", "a/")
         assert "level 4" in (await near.trilith("replication", "add", "data", "far", "--prefix", "b/", code=1)).output
+
+
+@pytest.mark.parametrize("level", [3, 4])
+@pytest.mark.slow
+async def test_many_keys_at_once_are_each_recorded_with_or_without_batches(level):
+    async with site() as far, site(level=level) as near:
+        await near.add_target(far)
+        for key in range(40):
+            await near.put(key, b"x")
+        await near.replicate()
+        assert (await near.caught_up())["sent"] == 40
+        assert await far.history() == await near.history()

@@ -91,6 +91,7 @@ SetHostState          3  heavy  never      all
 SetReplication        3  heavy  sometimes  all
 AdvanceLink           3  heavy  always     all
 NoteDelivery          3  light  never      one
+NoteDeliveries        4  heavy  never      notes
 NoteLinkError         3  light  never      none
 AskLinks              4  light  never      none
 NoteLinkChecked       4  light  never      none
@@ -164,6 +165,7 @@ CHANGED_KEYS = {
         key for one in command.operations for key in CHANGED_KEYS[OF_OPERATION.get(type(one).__name__, "one")](one)
     ),
     "repairs": lambda command: tuple(one.key for one in command.repairs),
+    "notes": lambda command: tuple(one.key for one in command.notes),
     "listed": lambda command: tuple(deletion.key for deletion in command.deletions if deletion),
     "expiries": lambda command: tuple(expiry.key for expiry in command.expiries),
     "all": lambda _: None,

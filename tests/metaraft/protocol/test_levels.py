@@ -262,6 +262,7 @@ FIELDS_OF_4 = {
     "SetTags": ["sender_version"],
     "SetRetention": ["sender_version"],
     "SetLegalHold": ["sender_version"],
+    "NoteDeliveries": ["notes", "epoch"],
     "AskLinks": ["bucket"],
     "NoteLinkChecked": ["link", "asked", "has_lost", "epoch"],
     "VerifyLinks": ["bucket", "target", "reads", "repairs", "overwrites", "cancels"],

@@ -1,0 +1,50 @@
+"""Lets many tasks share one commit."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+
+import trio
+
+from cluster.errors import OutcomeUnknown, TrilithError
+
+SIZE = 48
+WAIT_S = 0.1
+"""A batch is committed when it has `SIZE` items, or when no item was added for that long (chosen)."""
+
+
+@dataclass(slots=True)
+class _Batch[T]:
+    items: list[T] = field(default_factory=list)
+    timer: trio.CancelScope = field(default_factory=trio.CancelScope)
+    ended: trio.Event = field(default_factory=trio.Event)
+    error: TrilithError | None = field(default_factory=lambda: OutcomeUnknown("Interrupted", "the batch was cancelled"))
+
+
+class Batches[T]:
+    """Collects items for `commit`. The task that adds the first item of a batch makes the call."""
+
+    def __init__(self, commit: Callable[[tuple[T, ...]], Awaitable[object]]) -> None:
+        self._commit = commit
+        self._open = _Batch[T]()
+
+    async def add(self, item: T) -> None:
+        """Return when the item is committed. Raises the error of its batch."""
+        if len(self._open.items) == SIZE or self._open.timer.cancel_called or self._open.ended.is_set():
+            self._open = _Batch()
+        batch = self._open
+        batch.items.append(item)
+        batch.timer.deadline = trio.current_time() + (WAIT_S if len(batch.items) < SIZE else 0)
+        await (self._run(batch) if len(batch.items) == 1 else batch.ended.wait())
+        if batch.error is not None:
+            raise batch.error
+
+    async def _run(self, batch: _Batch[T]) -> None:
+        try:
+            with batch.timer:
+                await trio.sleep_forever()
+            await self._commit(tuple(batch.items))
+            batch.error = None
+        except TrilithError as error:
+            batch.error = error
+        finally:
+            batch.ended.set()
