@@ -77,6 +77,7 @@ class LinkSender:
         self._retries = Retries(Backoff(cluster.timings.reconnect_s, RETRY_S_MAX))
         self._checked_at, self._failed_checks = -math.inf, 0
         self._asked, self._has_failed_since = 0, False
+        self._is_repairing = False
 
     async def run(self, next_poll: Callable[[], Awaitable[Link]]) -> None:
         """Work until cancelled. `next_poll` returns the link when the steward has read it again."""
@@ -112,8 +113,8 @@ class LinkSender:
         if link.asked > self._asked or trio.current_time() >= self._checked_at + pause_s:
             await self._check(link)
         if link.asked > self._asked:
-            self._asked, self._has_failed_since = link.asked, False
-            self._retries.hasten()
+            # The failure of a key that must not be uploaded yet stands.
+            self._asked, self._has_failed_since = link.asked, not self._retries.hasten(trio.current_time())
         if link.asked and (not link.failed or self._has_failed_since or not self._is_usable):
             await self._cluster.meta.commit(NoteLinkChecked(link.link_id, link.asked, epoch=self._cluster.epoch))
 
@@ -151,6 +152,10 @@ class LinkSender:
         return not error
 
     async def _verify(self, link: Link) -> None:
+        is_repairing = link.is_verifying and link.verification is not None and link.verification.repairs
+        if is_repairing and not self._is_repairing:
+            self._retries.clear()
+        self._is_repairing = is_repairing
         if link.is_verifying and self._is_usable:
             await Verifier(self._cluster, self._open_remote(), link, self._probe).run()
 
@@ -194,7 +199,10 @@ class LinkSender:
             raise Refused("LinkChanged", f"the target {self._link.target!r} has been changed")
         self._cluster, self._level = dataclasses.replace(self._cluster, ancestors=found.ancestors), found.level
         if turn >= self._checked_turn:  # another key's task may have read newer routes meanwhile
-            self._checked_turn, self._routes = turn, () if found.rules is None else found.rules.routes
+            routes = () if found.rules is None else found.rules.routes
+            if routes != self._routes:
+                self._retries.clear()
+            self._checked_turn, self._routes = turn, routes
 
     async def _send_key(
         self, remote: Remote, waiting: Waiting, express: bool, *, task_status: trio.TaskStatus[None]
@@ -241,8 +249,7 @@ class LinkSender:
             except TrilithError as error:
                 if error.code == "StaleSteward":
                     raise
-                has_uploaded = transfer.has_written and not replica.is_marker
-                await self._note_failure(waiting, transfer.delivery, error, has_uploaded=has_uploaded)
+                await self._note_failure(waiting, transfer.delivery, error, transfer.uploads)
                 return False
             await (self._note_missing(waiting) if result is None else self._note_result(waiting, result, express))
         except BaseException:
@@ -283,12 +290,10 @@ class LinkSender:
         delivery = Delivery(self._link.link_id, "superseded" if sends_anew else "pending")
         await self._note(waiting, delivery, is_missing=sends_anew)
 
-    async def _note_failure(
-        self, waiting: Waiting, delivery: Delivery, error: TrilithError, *, has_uploaded: bool
-    ) -> None:
+    async def _note_failure(self, waiting: Waiting, delivery: Delivery, error: TrilithError, uploads: int) -> None:
         """Only an error that a retry is unlikely to cure makes a version FAILED."""
         if await self._probe():
-            lasts = self._retries.note_failure(waiting, trio.current_time(), has_uploaded=has_uploaded)
+            lasts = self._retries.note_failure(waiting, trio.current_time(), uploads=uploads)
             has_failed = lasts or waiting.failed or isinstance(error, Refused | Corrupt)
             delivery = replace(delivery, state="failed" if has_failed else "pending")
             await self._note(waiting, delivery, f"{error.code}: {error.message}")

@@ -75,6 +75,12 @@ class Transfer:
         """Whether a request was sent that may have changed the key's current version."""
         return self._writer.has_written
 
+    @property
+    def uploads(self) -> int:
+        """How many uploads of the content were in vain, if the attempt has failed."""
+        writer = self._writer
+        return 0 if self._replica.is_marker else writer.aborted + (writer.has_written or writer.has_lost_parts)
+
     async def run(self) -> Delivery | None:
         """The version's new state, or None if it must be sent anew. Raises the errors of the target and of reading."""
         if self._version.encryption is not None and self._version.encryption.mode == "customer":

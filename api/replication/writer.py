@@ -59,7 +59,8 @@ class Writer:
     """Writes the version `found` of `key`. `new_call` gives the context of a read.
 
     `upload_id` names an upload that is in progress, and `note_upload` records a new one. `has_written` tells whether a
-    request was sent that may have changed the key's current version.
+    request was sent that may have changed the key's current version. `has_lost_parts` tells that the target has
+    discarded the upload of an earlier attempt, and `aborted` counts those that this attempt has given up.
     """
 
     remote: Remote
@@ -71,6 +72,8 @@ class Writer:
     route: Route
     upload_id: str
     has_written: bool = False
+    has_lost_parts: bool = False
+    aborted: int = 0
     _object_key: ObjectKey | None = None
 
     async def write(self, origin: VersionOrigin, current: Message | None) -> str | None:
@@ -102,6 +105,7 @@ class Writer:
     async def abort(self) -> None:
         """Abort the upload, if there is one."""
         if self.upload_id:
+            self.aborted += 1
             try:
                 await self.remote.request("DELETE", self._path, {"uploadId": self.upload_id.removeprefix(_SIMPLE)})
             except Refused as error:
@@ -254,6 +258,7 @@ class Writer:
         except Refused as error:
             if status_of(error) != "404":
                 raise
+            self.has_lost_parts = True
             return None
         return {number: etag for number, etag, _ in parts}
 

@@ -163,6 +163,26 @@ async def test_parts_go_in_parallel_and_are_not_sent_again_while_the_completion_
         assert store.uploaded_bytes("k") == 2 * 12 * MIB
 
 
+@pytest.mark.slow
+async def test_waiting_causes_no_fourth_upload_to_a_store_that_discards_each_but_a_repair_does(monkeypatch):
+    async def discards(request, far):
+        if request.completes:
+            await far.s3("DELETE", f"{request.path}?{request.query}")
+            raise Refusal(400, "InvalidRequest", "never")
+
+    monkeypatch.setattr("api.replication.link.RETRY_S_MAX", 10**6)
+    async with mock_store(discards) as store, site() as near:
+        await near.add_target(store)
+        await near.upload("k", PARTS)
+        await near.replicate()
+        for _ in range(5):
+            assert "never" in await near.wait(code=1)
+        assert store.uploaded_bytes("k") == 3 * 12 * MIB
+        store.quirks = s3
+        await near.verify("--repair")
+        assert await near.status("k") == "COMPLETED"
+
+
 async def test_a_missing_key_costs_no_connection_and_a_connection_no_tls_context(tmp_path, monkeypatch):
     (context, authority), made = plain_certificates(tmp_path), []
     monkeypatch.setattr(client, "tls_context", lambda ca, _: made.append(ca) or tls_context(ca, ""))
