@@ -182,7 +182,7 @@ class LinkSender:
                     self._queued.remove(waiting.key)
                     self._busy.pop(waiting.key).cancel()
                 if self._is_due(waiting, with_others):
-                    await nursery.start(self._send_key, remote, waiting, express)
+                    await self._start_key(nursery, remote, waiting, express)
             start = page[-1].key + "\x01"
 
     def _is_due(self, waiting: Waiting, with_others: bool) -> bool:
@@ -204,17 +204,23 @@ class LinkSender:
                 self._retries.clear()
             self._checked_turn, self._routes = turn, routes
 
-    async def _send_key(
-        self, remote: Remote, waiting: Waiting, express: bool, *, task_status: trio.TaskStatus[None]
-    ) -> None:
-        key = waiting.key
-        async with remote.express_slots if express else remote.window:
-            task_status.started()
-            if not self._is_due(waiting, with_others=True):  # the other pass has taken the key meanwhile
-                return
-            with trio.CancelScope() as self._busy[key]:
-                await self._send_versions(remote, waiting, express)
-                del self._busy[key]
+    async def _start_key(self, nursery: trio.Nursery, remote: Remote, waiting: Waiting, express: bool) -> None:
+        """Does not yield while there is room. Keys would otherwise end as fast as they begin, and fill no batch."""
+        room = remote.express_slots if express else remote.window
+        try:
+            room.acquire_nowait()
+        except trio.WouldBlock:
+            await room.acquire()
+        nursery.start_soon(self._send_key, remote, waiting, express, room)
+
+    async def _send_key(self, remote: Remote, waiting: Waiting, express: bool, room: trio.Semaphore) -> None:
+        try:
+            if self._is_due(waiting, with_others=True):  # the other pass may have taken the key meanwhile
+                with trio.CancelScope() as self._busy[waiting.key]:
+                    await self._send_versions(remote, waiting, express)
+                    del self._busy[waiting.key]
+        finally:
+            room.release()
 
     async def _send_versions(self, remote: Remote, waiting: Waiting, express: bool) -> None:
         try:
