@@ -182,13 +182,14 @@ class MirrorKeeper:
         with failing_disk():
             membership = self._store.membership
         occasion = membership.index, trio.current_time() // RESOLVE_S
+        has_mirror = bool(self._job or self._current)  # sealing the setup loads megabytes of modules
 
         def read() -> tuple[object, Config, tuple[ChunkdConfig, ...], set[int]] | None:
             config, stamp = self._config, setup_stamp(self._config)
-            if stamp != self._stamp:
+            if stamp != self._stamp or (has_mirror and not self._setup):
                 with suppress(Refused, OSError):  # somebody is editing the file
                     if (found := load(Path(config.base, FILE_NAME))).cluster_id == config.cluster_id:
-                        config, self._setup = found, pack_setup(found)
+                        config, self._setup = found, pack_setup(found) if has_mirror else b""
             elif occasion == self._resolved:
                 return None
             return stamp, config, local_nodes_only(config).chunkd, {self._slot, *local_slots(config, membership)}
@@ -297,6 +298,7 @@ class MirrorKeeper:
                     self._store, self._folder, drive, folder.path / BASE, self._config.limits
                 )
                 await verify_in_child(Mirror.of(folder), snapshot)
+                await self._read_settings()
                 await mirror.catch_up(self._commit(), self._setup)
                 await mirror.publish(snapshot.size)
                 await trio.lowlevel.checkpoint_if_cancelled()
