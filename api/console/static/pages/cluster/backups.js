@@ -35,7 +35,7 @@ export const Backups = ({ status: { backups, paused } }) => backups && html`
     `}
     ${!backups.some((one) => one.full || one.every_s || one.progress !== null) && html`
       <p><${Badge} kind="warn">No full backup<//> This command, on a host of the cluster, makes one each day:</p>
-      <div class="snippet"><pre class="code">${COMMAND}</pre><${CopyButton} quiet text=${COMMAND} /></div>
+      <div class="snippet"><pre class="code" tabindex="0">${COMMAND}</pre><${CopyButton} quiet text=${COMMAND} /></div>
     `}
   </div>
 `;

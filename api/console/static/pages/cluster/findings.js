@@ -25,7 +25,7 @@ function Finding({ finding }) {
     <li>
       <span>${sentence(text).split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part))}</span>
       ${details.length > 0 && html`<small>${details.join(" · ")}</small>`}
-      ${command && html`<div class="snippet"><pre class="code">${command}</pre><${CopyButton} quiet text=${command} /></div>`}
+      ${command && html`<div class="snippet"><pre class="code" tabindex="0">${command}</pre><${CopyButton} quiet text=${command} /></div>`}
     </li>
   `;
 }
