@@ -35,6 +35,7 @@ from api.steward.repair.rebuild import read_chunk
 from chunkd.protocol.chunk_format import name_chunk
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.process import release_memory
 from cluster.sealing import key_id
 from metaraft.backup.runs import RecordedRun, record_run
 from metaraft.backup.save import Watcher, save
@@ -158,6 +159,7 @@ def _write_state(cluster: Connection, destination: Destination, record: Recorded
         for _ in range(2):
             lost = _send(cluster, destination, catalog, record, rows, lost)
         catalog.write_index()
+        release_memory()  # other threads compress the metadata, and cannot reuse what the packs took
         loss = loss_of(rows, lost, destination.scratch)
         id_parts = destination.write_chunk_ids(name, (chunk_id for chunk_id, _ in referenced(rows)))
     metadata_parts = destination.write_metadata(name, file)
