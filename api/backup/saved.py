@@ -11,8 +11,8 @@ from api.backup.destination import Loss, LostObject
 from api.backup.streams import Lookup, SortedRecords
 from chunkd.protocol.chunk_format import ID_BYTES
 from metaraft.protocol.model import DEFAULT_SPACE, Coded
-from metaraft.protocol.queries.chunks import FindChunks, ListedChunk, ListReferences, Reference, ReferencesFound
-from metaraft.query.chunks import PARTS_MAX, find_chunks, list_references
+from metaraft.protocol.queries.chunks import FindChunks, ListedChunk, Reference
+from metaraft.query.chunks import all_references, find_chunks
 from metaraft.rows.lmdb import LmdbReader
 from metaraft.rows.lookups import chunk_schemes, decode_chunk, decode_stripe, rows_below
 from metaraft.rows.schema import Kind, Reader, parse_scheme, space_key
@@ -72,13 +72,4 @@ def _objects(rows: Reader) -> Iterator[tuple[tuple[LostObject, int], Iterator[Re
     def name(one: Reference) -> tuple[LostObject, int]:
         return LostObject(one.bucket, one.key, version_of(one), one.upload_id.hex()), one.revision
 
-    return groupby(_references(rows), name)
-
-
-def _references(rows: Reader) -> Iterator[Reference]:
-    cursor: bytes | None = b""
-    while cursor is not None:
-        page = list_references(rows, DEFAULT_SPACE, ListReferences(cursor), PARTS_MAX)
-        assert isinstance(page, ReferencesFound), "the cursor is one that was given"
-        yield from page.references
-        cursor = page.cursor
+    return groupby(all_references(rows, DEFAULT_SPACE), name)

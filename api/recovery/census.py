@@ -5,7 +5,7 @@ missing go into a temporary database, so memory does not grow with their number.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import closing, suppress
 from enum import IntEnum
 from itertools import batched, groupby
@@ -20,8 +20,8 @@ from chunkd.store import layout
 from cluster.disk import Disk
 from cluster.limits import Limits
 from metaraft.protocol.model import DEFAULT_SPACE, Coded, DeleteMarker, Scheme
-from metaraft.protocol.queries.chunks import ListReferences, Reference, ReferencesFound
-from metaraft.query.chunks import PARTS_MAX, list_references
+from metaraft.protocol.queries.chunks import Reference
+from metaraft.query.chunks import all_references
 from metaraft.rows.lmdb import LmdbReader, errors, open_environment
 from metaraft.rows.lookups import chunk_schemes, decode_chunk, decode_stripe, decode_version, disks_of, rows_below
 from metaraft.rows.schema import CHUNK_ID_BYTES, Kind, Reader, chunk_key, scheme_bytes, space_key, stripe_key
@@ -80,7 +80,7 @@ def take_census(file: Path, disks: Mapping[str, Path], in_backup: Iterable[bytes
                 for chunk_id in chunk_ids:
                     missing.put(b"b" + chunk_id, b"")
         with env.begin() as missing:
-            for _, group in groupby(_references(rows), object_of):
+            for _, group in groupby(all_references(rows, DEFAULT_SPACE), object_of):
                 first, *_ = parts = [*group]
                 where = max(_where(rows, missing, one.scheme, chunk_id) for one in parts for chunk_id in one.chunk_ids)
                 if where != _Where.HERE:
@@ -133,15 +133,6 @@ def _in_trash(layouts: Collection[layout.Layout]) -> dict[int, set[bytes]]:
         for _, chunk_id in filter(None, (layout.parse_flat(file.name) for file in one.trash.glob("*/*"))):
             found[chunk_id[0]].add(chunk_id)
     return found
-
-
-def _references(rows: Reader) -> Iterator[Reference]:
-    cursor: bytes | None = b""
-    while cursor is not None:
-        page = list_references(rows, DEFAULT_SPACE, ListReferences(cursor), PARTS_MAX)
-        assert isinstance(page, ReferencesFound), "the cursor is valid"
-        yield from page.references
-        cursor = page.cursor
 
 
 def _where(rows: Reader, missing: "lmdb.Transaction[bytes]", scheme: Scheme, chunk_id: bytes) -> _Where:

@@ -186,6 +186,16 @@ def list_references(rows: Reader, space: int, query: ListReferences, rows_max: i
     return ReferencesFound(tuple(found), None)
 
 
+def all_references(rows: Reader, space: int) -> Iterator[Reference]:
+    """All pages of `list_references`, for the rows of a backup file."""
+    cursor: bytes | None = b""
+    while cursor is not None:
+        page = list_references(rows, space, ListReferences(cursor), PARTS_MAX)
+        assert isinstance(page, ReferencesFound), "the cursor is one that was given"
+        yield from page.references
+        cursor = page.cursor
+
+
 class _Budget:
     """The references and rows that are left for one response."""
 
