@@ -24,7 +24,7 @@ from api.cli import session
 from api.cli.grammar import Renamed
 from api.cli.hosts.exchange import connected
 from api.cli.hosts.invite import prepared_invitation
-from api.cli.hosts.join import STATE_FILE, is_admitted, join_cluster
+from api.cli.hosts.join import is_admitted, join_cluster
 from api.cli.hosts.protocol import PORTS, Token
 from api.cli.hosts.settings import apply_settings
 from api.cli.hosts.shared_secret import read_secret, shared_token
@@ -39,6 +39,7 @@ from cluster.backoff import Backoff
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused, TrilithError
 from cluster.local.hosts import is_named, is_this_host
+from cluster.local.restored import JOINING_FILE
 from cluster.local.supervisor import PID_FILE, RUN_NAME
 from cluster.ports import HOST_PORT
 from cluster.process import leaves
@@ -182,7 +183,7 @@ def _become_part(folder: Path, hosts: str, own: str, secret_file: Path, first_st
     """Create the cluster or join it, unless this host is already part of it. Raises Refused (ClusterExists, BadSecret)
     and the errors of `trilith init`."""
     first, *others = read_hosts(hosts)
-    if (folder / FILE_NAME).exists() and not (folder / STATE_FILE).exists():
+    if (folder / FILE_NAME).exists() and not (folder / JOINING_FILE).exists():
         return
     if own == first:
         trio.run(refuse_second_cluster, folder, others)

@@ -62,8 +62,6 @@ from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import host_ports, listen_address, require_reachable_name
 from cluster.process import read_pid
 
-STATE_FILE = JOINING_FILE
-
 RETRIED_S = 600.0
 """How long a step is retried. Another host may join at the same time, and members move one by one."""
 
@@ -157,7 +155,7 @@ def join_cluster(
     config = load(folder / FILE_NAME)
     members = _read_members(config)
     follow_members(config, members)
-    (folder / STATE_FILE).unlink()
+    (folder / JOINING_FILE).unlink()
     with suppress(TrilithError):  # the invitation may have ended; this host has joined anyway
         trio.run(_report, token, state.address)
     failed = _failed_services(config)
@@ -182,7 +180,7 @@ def _failed_services(config: Config) -> dict[str, str]:
 
 def _read_state(folder: Path) -> State | None:
     """The state of an interrupted join. Raises Corrupt (BadState)."""
-    file = folder / STATE_FILE
+    file = folder / JOINING_FILE
     try:
         return msgspec.json.decode(file.read_bytes(), type=State)
     except FileNotFoundError:
@@ -222,7 +220,7 @@ def is_admitted(folder: Path) -> bool:
 
 
 def _store(folder: Path, state: State) -> State:
-    write_file(folder / STATE_FILE, msgspec.json.encode(state), 0o600)
+    write_file(folder / JOINING_FILE, msgspec.json.encode(state), 0o600)
     sync_directory(folder.parent)
     return state
 

@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from api.cli.hosts.join import STATE_FILE, State, _store
+from api.cli.hosts.join import State, _store
 from api.cli.hosts.protocol import Grant, Token, encode_token
 from cluster.config import FILE_NAME
 from cluster.exit_codes import CommandExit
+from cluster.local.restored import JOINING_FILE
 from cluster.local.supervisor import PID_FILE, RUN_NAME
 from cluster.process import read_pid
 
@@ -48,7 +49,7 @@ def test_ctrl_c_while_join_waits_for_the_invitation_leaves_only_the_file_to_resu
         silent.settimeout(TIMEOUT_S)
         with started("join", token_for(silent.getsockname()[1]), str(tmp_path)) as join, silent.accept()[0]:
             assert exit_code_after(join, signal.SIGINT) == CommandExit.INTERRUPTED
-    assert [path.name for path in tmp_path.iterdir()] == [STATE_FILE]
+    assert [path.name for path in tmp_path.iterdir()] == [JOINING_FILE]
 
 
 def test_ctrl_c_while_join_starts_the_supervisor_ends_the_supervisor(tmp_path: Path) -> None:
@@ -58,7 +59,7 @@ def test_ctrl_c_while_join_starts_the_supervisor_ends_the_supervisor(tmp_path: P
         assert read_pid(tmp_path / RUN_NAME / PID_FILE) is not None
         assert exit_code_after(join, signal.SIGINT) == CommandExit.INTERRUPTED
         assert read_pid(tmp_path / RUN_NAME / PID_FILE) is None
-    assert (tmp_path / STATE_FILE).exists()
+    assert (tmp_path / JOINING_FILE).exists()
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])

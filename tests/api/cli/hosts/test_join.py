@@ -7,12 +7,13 @@ from click.testing import CliRunner
 
 from api.cli.disks.remove import remove_daemon
 from api.cli.hosts import join as module
-from api.cli.hosts.join import STATE_FILE, _read_state, _retried, _run
+from api.cli.hosts.join import _read_state, _retried, _run
 from api.cli.hosts.protocol import Token, encode_token
 from api.cli.main import main
 from cluster.config import FILE_NAME, Config, MemberConfig, dump
 from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import CommandExit
+from cluster.local.restored import JOINING_FILE
 
 NOBODY = encode_token(Token("127.0.0.1", 1, b"c" * 32, b"s" * 16, 0))
 
@@ -24,7 +25,7 @@ def test_an_interrupted_host_keeps_its_keys(tmp_path: Path) -> None:
         assert (done.exit_code, "NoInvitation" in done.output) == (CommandExit.UNAVAILABLE, True), done.output
     state = _read_state(folder)
     assert state == _read_state(folder)
-    assert (folder / STATE_FILE).stat().st_mode & 0o777 == 0o600
+    assert (folder / JOINING_FILE).stat().st_mode & 0o777 == 0o600
     assert folder.stat().st_mode & 0o777 == 0o700
 
 
