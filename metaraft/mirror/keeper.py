@@ -23,7 +23,7 @@ from cluster.local.setup import pack_setup, setup_stamp
 from cluster.log import get_logger
 from cluster.mirror_folders import MirrorFolder
 from metaraft.journal.journal import Journal
-from metaraft.mirror.base import copy_database
+from metaraft.mirror.database_copy import copy_database
 from metaraft.mirror.drive import Drive, device_of
 from metaraft.mirror.placement import Place, choose
 from metaraft.mirror.reader import BASE, Mirror

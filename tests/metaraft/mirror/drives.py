@@ -5,7 +5,7 @@ from pathlib import Path
 
 import trio
 
-from metaraft.mirror import base, drive, keeper, verification, writer
+from metaraft.mirror import database_copy, drive, keeper, verification, writer
 
 WRITE_AT = drive.write_at
 
@@ -21,7 +21,7 @@ class Drives:
         self.writes = 0
         for module in (drive, keeper):
             patch.setattr(module, "device_of", lambda folder: folder.name if "chunk" in folder.name else "system")
-        for module in (base, writer):
+        for module in (database_copy, writer):
             patch.setattr(module, "write_at", self._write_at)
         patch.setattr(keeper, "verify_in_child", lambda *what: trio.to_thread.run_sync(verification.verify, *what))
         patch.setattr(keeper, "INTERVAL_S", 0.1)
