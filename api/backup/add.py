@@ -48,8 +48,8 @@ _CONFIRM_S = 30.0
 
 
 class Added(msgspec.Struct):
-    """A finished run. `is_key_new` if no earlier run had its cluster key. `removal` is that of old runs, unless
-    `not_removed` says why it has failed."""
+    """A finished run. `is_key_new` is true if no earlier run used the same cluster key. `removal` names the old runs
+    that were removed. If the removal failed, `not_removed` has the reason."""
 
     destination: str
     run: Run

@@ -30,7 +30,8 @@ PACK_BYTES = 16 * MIB
 PACK_CHUNKS_MAX = 2048
 INDEX_ENTRIES = 8192
 INDEX_PACKS = 256
-"""An index file is written after so many entries or packs. After a kill, at most these packs are read again."""
+"""An index file is written after `INDEX_ENTRIES` entries or `INDEX_PACKS` packs. After a kill, the packs without an
+index are read again."""
 
 _ENTRY = struct.Struct(">12sII32s")
 _PACK_ID_BYTES = 12

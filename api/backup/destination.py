@@ -211,7 +211,7 @@ class Destination:
         return self._write_parts(f"{run_name}.ids", map(b"".join, batched(chunk_ids, _IDS_PER_PART, strict=False)))
 
     def chunk_ids(self, run: Run) -> Iterator[bytes]:
-        """The sorted ids of the chunks that the state of a run references, including those of `run.lost`."""
+        """The sorted ids of the chunks that the state of a run references, including the lost chunks."""
         for part in self._read_parts(f"{run.name}.ids", run.id_parts):
             yield from split(part, ID_BYTES)
 

@@ -1,4 +1,4 @@
-"""Keeps a removal apart from all other uses of a destination, also from those of other clusters.
+"""Locks a destination, so that no command of any cluster uses it during a removal.
 
 * A process writes its lock file and then lists the others. So of two processes at least one sees the other.
 * A lock ends `EXPIRY_S` after it was last written, by the store's clock. Its holder writes it each minute, and stops

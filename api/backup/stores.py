@@ -76,7 +76,7 @@ class FolderStore(Store):
                 os.fsync(opened.fileno())
                 os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # the cache is for the cluster
             draft.replace(file)
-        except OSError as error:  # that of a write names no file
+        except OSError as error:  # the error of a write names no file
             raise OSError(error.errno, error.strerror, str(self._root)) from error
         finally:
             draft.unlink(missing_ok=True)

@@ -172,7 +172,7 @@ class KeyAdministration:
         credentials = replace(before, **given)
         if credentials.kubernetes_role and (credentials.secret or credentials.role_id):
             raise Refused("InvalidArgument", "a login by Kubernetes takes neither a token nor a role id")
-        if bool(credentials.kubernetes_role) != bool(before.kubernetes_role):  # the path was that of another method
+        if bool(credentials.kubernetes_role) != bool(before.kubernetes_role):  # each login method has its own path
             credentials = replace(credentials, auth_mount=body.auth_mount or "")
         if not ((credentials.secret or credentials.kubernetes_role) and vault.mount and vault.key) or "/" in vault.key:
             raise Refused("InvalidArgument", "a key in Vault needs a token or secret id, a mount, and a name without /")

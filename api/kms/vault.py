@@ -261,7 +261,7 @@ def version_in(sealed: bytes) -> int:
 
 
 def _token_expiry(token: _Data) -> Expiry | None:
-    """Only a periodic token can be renewed for ever. The limit of another one shows when it shortens a renewal."""
+    """Only a periodic token can be renewed for ever. Other tokens are about to end when Vault shortens a renewal."""
     if token.expire_time is None:
         return None
     remedy = f"create one with `vault token create -orphan -period=24h`, and store it by {_SET_COMMAND}"

@@ -34,7 +34,7 @@ def notes_of(sealer: Sealer, key: NamedKey) -> VaultNotes:
 
 
 async def add_samples(meta: MetaCalls, sealer: Sealer, key: NamedKey, samples: Mapping[int, bytes]) -> None:
-    """Store samples by version, and drop those of deleted versions. Raises Unavailable (NamedKeyChanged)."""
+    """Store samples by version, and drop the samples of deleted versions. Raises Unavailable (NamedKeyChanged)."""
     present = (await meta.read(GetNamedKey(key.name))).key  # a login may have changed the notes
     if present is not None and present.key_id == key.key_id:
         notes, numbers = notes_of(sealer, present), {version.number for version in present.versions}

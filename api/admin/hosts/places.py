@@ -121,7 +121,7 @@ def find_lost(host: str, members: Collection[MemberPlace], info: SpaceInfo, stat
 def weakened_by(
     lost: LostHost, zone: str, count: int, disks: Collection[Disk], buckets: Mapping[Scheme, list[str]]
 ) -> str | None:
-    """Why a bucket would lose its protection if `count` disks in `zone` replaced those of a lost host, or None."""
+    """Why `count` new disks in `zone` protect a bucket less than the lost host's disks; None if they suffice."""
     after = [disk for disk in disks if disk.node not in lost.chunkds]
     after += [Disk(number.to_bytes(2), "", zone, 1) for number in range(count)]
     for scheme, names in buckets.items():

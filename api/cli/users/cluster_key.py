@@ -166,12 +166,12 @@ def _pass_keys_to_backups(config: Config) -> None:
     """Store the former keys in each full backup, because its next run may come after they are removed."""
     found = _with_metadata(config, lambda meta: MetaCalls(meta, config.timings).read_or(ListBackups(), BackupsFound()))
     is_paused = _with_metadata(config, lambda meta: MetaCalls(meta, config.timings).read(GetSpace())).space.paused
-    for record in () if is_paused else found.records:  # the backups of a practice are those of the real cluster
+    for record in () if is_paused else found.records:  # a practice must not write to the real cluster's backups
         if any(run and run.full for run in (record.good, record.running, record.failed)):
             try:
                 with open_destination(record.destination, Path(config.base), config) as destination:
                     if not any(destination.store.files("packs")):
-                        destination.choose(None)  # raises if the folder is that of another host
+                        destination.choose(None)  # raises if the folder is on another host
                     destination.write_former_keys()
             except (TrilithError, OSError) as error:
                 again = f"trilith backup add {shlex.quote(record.destination)} --full --cluster-key-file OLD_COPY"

@@ -13,8 +13,8 @@ from metaraft.protocol.replication import REMARKS, Link, Verification
 
 
 class VerificationState(msgspec.Struct, frozen=True):
-    """The latest comparison of a bucket with its target. `time` is that of its beginning while it is `running`, and
-    then that of its end. It has a `cause` if the cluster has begun it by itself.
+    """The latest comparison of a bucket with its target. `time` is the start time while the comparison is
+    `running`, and afterwards the end time. `cause` is set if the cluster began the comparison by itself.
 
     `found` counts the findings of each kind, and `differences` those that are faults of replicas. After it has
     `repaired` versions it compares again, so at its end the counts are those that remain.
