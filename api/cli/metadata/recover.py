@@ -269,11 +269,15 @@ def _stop_old(findings: Findings) -> None:
 
 def _start(folder: Path, plan: steps.Recovery, options: _Options) -> int:
     code = 0
-    click.echo(f"made cluster {load(folder / FILE_NAME).cluster_id} in {folder}")
+    config = load(folder / FILE_NAME)
+    click.echo(f"made cluster {config.cluster_id} in {folder}")
     if os.path.exists(plan.aside):
         click.echo(f"the old configuration and keys are in {plan.aside}")
     if read_pid(folder / RUN_NAME / PID_FILE) is None:
         code = start_and_report(folder, {"port": options.port, "admin_port": options.admin_port})
+    for disk in sorted({*plan.disks} - {str(config.path(node.directory)) for node in config.chunkd}):
+        say(f"{disk} has gone since the report, so objects may be unreadable; mount it, and run `trilith disk add`")
+        code = code or CommandExit.INCOMPLETE
     if advice := advice_for(folder / Identity().tls, filter(None, [plan.shape.address])):
         say(advice)
     click.echo("\n".join(("Next:", *plan.advice)))

@@ -126,6 +126,15 @@ def test_settings_and_keys_come_back_and_the_old_files_stay(tmp_path):
     assert not any(b"hidden" in content for content in files(tmp_path / "c" / "meta-1").values())
 
 
+def test_a_disk_that_goes_after_the_report_is_named_and_makes_the_recovery_incomplete(tmp_path, monkeypatch):
+    prepare(third := tmp_path / "d3", remains(tmp_path).cluster_id, disk_id(3).hex())
+    for key in HOLDERS:
+        Layout(third).chunk((1, chunk_id(key))).touch()
+    recover(tmp_path, "--disk", third, "--plan", code=0)
+    monkeypatch.setattr(command, "confirm", lambda _otherwise: (third / "format").unlink())
+    assert f"{third} has gone" in recover(tmp_path, "--disk", third, code=8).stderr
+
+
 def test_an_intact_majority_and_the_disk_of_another_cluster_are_refused(tmp_path):
     remains(tmp_path, members=2)
     assert "trilith up" in recover(tmp_path, "--yes", code=1).stderr
