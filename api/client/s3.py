@@ -74,8 +74,8 @@ class S3Client(Client):
         return {name: value.encode().decode("latin-1") for name, value in sent.items()}  # http.client writes Latin-1
 
     def error_of(self, method: str, target: str, response: Response) -> TrilithError:
-        """The error that an error response means. Its detail has the `method`, and the `reason`, `lock`, `region`,
-        `delete_marker` and `endpoint` that the response names."""
+        """The error that an error response means. Its detail has the `method`, and the `reason`, `lock`, `region` and
+        `endpoint` that the response names."""
         raw = response.beginning(_ERROR_BYTES_MAX)
         try:
             node = xml.parse(raw, root_of(raw))
@@ -91,8 +91,6 @@ class S3Client(Client):
             detail["lock"] = reason.removeprefix(LOCKED)
         if _REGION.fullmatch(region := response.headers.get("x-amz-bucket-region") or node.value("Region") or ""):
             detail["region"] = region
-        if response.headers.get("x-amz-delete-marker") == "true":
-            detail["delete_marker"] = "true"
         location = response.headers.get("Location", "").partition("//")[2].partition("/")[0]
         if endpoint := node.value("Endpoint") or location:
             detail["endpoint"] = endpoint

@@ -6,6 +6,8 @@ names the cluster in which the version was written, so it stays the same in a cl
 
 from email.message import Message
 from email.utils import mktime_tz, parsedate_tz
+from operator import methodcaller
+from urllib.parse import unquote_plus
 
 from blake3 import blake3
 from msgspec.structs import replace
@@ -21,6 +23,9 @@ from cluster.errors import Refused
 from metaraft.protocol.model import DeleteMarker, Which
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.replication import Delivery, VersionOrigin
+
+_PAGES_MAX = 100
+"""Pages of one key's versions that are searched for a replica (chosen)."""
 
 _CLOCKS_MS = 2000
 """By how much a Last-Modified at another site may seem too early: it has whole seconds, and clocks differ (chosen)."""
@@ -65,15 +70,28 @@ class Replica:
                 return shown
         return None
 
-    async def has_key(self, *, counts_marker: bool) -> bool:
-        """Whether the key has a current object at the target, or a delete marker if that counts."""
-        try:
-            await self._remote.request("HEAD", self.path)
-        except Refused as error:
-            if status_of(error) not in ("404", "405"):
-                raise
-            return counts_marker and "delete_marker" in (error.detail or {})
-        return True
+    async def search(self, headers: dict[str, str] | None = None) -> Message | None:
+        """The headers of the replica among all versions of the key at the target. Raises Refused (TooManyVersions)."""
+        version, bucket = self.found.version, path_of(self._remote.target.bucket)
+        query = {"versions": "", "prefix": self.key, "encoding-type": "url"}
+        for _ in range(_PAGES_MAX):
+            page = await self._remote.run(methodcaller("document", bucket, query))
+            decode = unquote_plus if page.value("EncodingType") == "url" else str
+            own = [one for one in page.all("Version") if (key := one.find("Key")) and decode(key.text) == self.key]
+            for one in sorted(own, key=lambda one: one.value("ETag") != f'"{version.etag}"'):
+                has_size = one.value("Size") == str(version.size)
+                if (
+                    has_size
+                    and (shown := await self.head(one.value("VersionId") or NULL, headers))
+                    and self.is_in(shown)
+                ):
+                    return shown
+            marker = page.find("NextKeyMarker")
+            last = max((decode(key.text) for one in page.all("Version") if (key := one.find("Key"))), default=self.key)
+            if page.value("IsTruncated") != "true" or marker is None or last != self.key:
+                return None
+            query |= {"key-marker": decode(marker.text), "version-id-marker": page.value("NextVersionIdMarker") or ""}
+        raise Refused("TooManyVersions", f"the target lists over {_PAGES_MAX} pages of versions for this key")
 
     async def has_original(self) -> bool:
         """Whether the version is itself a replica of one that the target has."""

@@ -192,12 +192,8 @@ class Verifier:
             return await self._compare_with(replica, shown, reads)
         if not await replica.is_kept():
             return None
-        is_replica = bool(replica.found.version.origin.source)
-        if not replica.delivery.version_id and (is_replica or replica.delivery.state == "superseded"):
-            # The id of its replica is unknown, so it is known to be missing only if the target lacks the whole key.
-            newest = await replica.newest()
-            if newest is None or await replica.has_key(counts_marker=newest.is_marker and not is_replica):
-                return None
+        if not replica.delivery.version_id and (shown := await replica.search(CHECK_CONTENT)) is not None:
+            return await self._compare_with(replica, shown, reads)
         return _Finding("missing")
 
     async def _compare_with(self, replica: Replica, shown: Message, reads: bool) -> _Finding | None:

@@ -84,6 +84,26 @@ async def test_lost_versions_of_a_deleted_key_are_found_after_the_rule_was_added
         assert await far.history() == await near.history()
 
 
+@BOTH
+@pytest.mark.slow
+async def test_one_lost_older_version_is_found_after_the_rule_was_added_again(foreign):
+    async with two_sites(foreign=foreign) as (near, far):
+        await near.replicate()
+        replicas = []
+        for body in (b"1", b"2", b"3"):
+            await near.put("k", body)
+            await near.caught_up()
+            replicas.append((await far.ok("HEAD", "/data/k")).headers["x-amz-version-id"])
+        await near.trilith("replication", "remove", "data", "far")
+        await near.trilith("replication", "add", "data", "far", "--wait")
+        assert await near.verify() == []
+
+        await far.ok("DELETE", f"/data/k?versionId={replicas[0]}")
+        assert await near.verify(code=1) == ["k missing"]
+        assert await near.verify("--repair") == []
+        assert await far.body("k") == b"3"
+
+
 @pytest.mark.exhaustive
 async def test_only_a_read_finds_other_bytes_behind_equal_headers():
     async with two_sites(foreign=True) as (near, far):
