@@ -10,8 +10,8 @@ from cluster.process import read_pid
 pytestmark = pytest.mark.probe
 
 
-def test_a_cluster_at_rest_takes_less_than_260_mib(cluster: LocalCluster) -> None:
+def test_a_cluster_at_rest_takes_less_than_250_mib(cluster: LocalCluster) -> None:
     pids = {file.stem: read_pid(file) for file in (cluster.folder / "run").glob("*.pid")}
     taken = {name: private_bytes(pid) / MIB for name, pid in pids.items() if pid is not None}
     assert len(taken) == 9, "a supervisor, three members, three chunk daemons, an API and a steward"
-    assert sum(taken.values()) < 260, taken
+    assert sum(taken.values()) < 250, taken
