@@ -97,6 +97,7 @@ async def test_a_restored_cluster_destroys_newer_replicas_only_when_it_is_asked_
         assert "newer at the target" in await near.wait(code=1)
         await near.put("c", b"third")
         await near.ok("DELETE", "/data/d")
+        await until(near.link, lambda link: link["failed"] == 2)  # a verification skips a version whose state changes
         assert {*await near.verify("--repair", code=1)} == {*(f"{key} newer" for key in "abcd"), "e extra"}
         assert await replicas() == [b"newer"] * 4
         assert await near.verify("--repair", "--overwrite") == ["e extra"]
