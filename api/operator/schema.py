@@ -4,7 +4,7 @@ The command must start quickly, so this module imports nothing slower than msgsp
 send has a default. Fields are sent in the order in which they are declared.
 """
 
-from typing import Any, Literal
+from typing import Any, Literal, Self
 
 import msgspec
 
@@ -256,6 +256,34 @@ class RepairFacts(msgspec.Struct):
     fragile: int = 0
 
 
+class BacklogFacts(msgspec.Struct):
+    """What some background `work` has `left` to do, and its rate, counted in a `unit` such as `replica`. None means
+    unknown. `seconds_left` assumes that the rate holds and that no work is added."""
+
+    work: str
+    unit: str
+    left: int
+    per_s: float | None
+    left_bytes: int | None
+    bytes_per_s: float | None
+    seconds_left: int | None
+
+    @classmethod
+    def of(
+        cls,
+        work: str,
+        unit: str,
+        left: int,
+        per_s: float | None,
+        left_bytes: int | None = None,
+        bytes_per_s: float | None = None,
+    ) -> Self:
+        """A backlog whose time left follows from the bytes, or from the count if the bytes are unknown."""
+        amount, rate = (left_bytes, bytes_per_s) if left_bytes and bytes_per_s else (left, per_s)
+        seconds_left = 0 if not left else int(amount / rate) if rate else None
+        return cls(work, unit, left, per_s, left_bytes, bytes_per_s, seconds_left)
+
+
 class FeedFacts(msgspec.Struct):
     """The change feeds of `buckets` store `bytes`, of which targets still need `backlog_bytes`; the cap is `bytes_max`.
     The buckets in `full` refuse changes."""
@@ -436,6 +464,7 @@ class StatusFacts(msgspec.Struct):
     unknown: list[str] = []
     backups: list[BackupFacts] | None = None
     paused: bool | None = None
+    backlogs: list[BacklogFacts] = []
 
 
 class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

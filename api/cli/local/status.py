@@ -17,7 +17,7 @@ from api.cli.output import describe_space, print_json
 from api.client.endpoint import existing_directory, find
 from api.client.http import Client, decode
 from api.client.progress import shown
-from api.operator.schema import ChunkdFacts, Finding, MemberFacts, RepairFacts, StatusFacts, WorkerFacts
+from api.operator.schema import BacklogFacts, ChunkdFacts, Finding, MemberFacts, RepairFacts, StatusFacts, WorkerFacts
 from cluster.config import FILE_NAME, Address, ChunkdConfig, MemberConfig, address, load
 from cluster.errors import Unavailable
 from cluster.exit_codes import CommandExit
@@ -119,6 +119,7 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: b
         "problems:": [line for one in findings if one.is_problem for line in _finding(one)],
         "advice:": [line for one in findings if one.severity == "advice" for line in _finding(one)],
         "repair:": [*_repair(facts.repair)] if facts.repair else [],
+        "backlogs:": [_backlog(one) for one in facts.backlogs if in_full or (one.left and one.work != "repair")],
         "facts:": [one.text for one in findings if one.severity == "fact" and in_full],
         "workers:": [_worker(one) for one in facts.workers if in_full],
     }
@@ -246,6 +247,18 @@ def _repair(repair: RepairFacts) -> Iterator[str]:
         rate = f", {human_bytes(repair.bytes_per_s)}/s" if repair.bytes_per_s else ""
         time_left = f", about {human_seconds(repair.seconds_left)}" if repair.seconds_left else ""
         yield f"{repair.step} replicas: {repair.made} made, {left}{rate}{time_left}"
+
+
+def _backlog(backlog: BacklogFacts) -> str:
+    if not backlog.left:
+        return f"{backlog.work:<10} nothing left"
+    size = f" ({human_bytes(backlog.left_bytes)})" if backlog.left_bytes else ""
+    parts = [f"{plural(backlog.left, backlog.unit)}{size} left"]
+    if per_s := backlog.per_s:
+        parts.append(f"{per_s:.0f} a second" if per_s >= 1 else f"one in {human_seconds(1 / per_s)}")
+    if backlog.seconds_left:
+        parts.append(f"about {human_seconds(backlog.seconds_left)}")
+    return f"{backlog.work:<10} {', '.join(parts)}"
 
 
 def _scrub(member: MemberFacts) -> str:

@@ -23,7 +23,7 @@ from api.kms.problems import KeyProblems
 from api.openapi.operations import described
 from api.operator.adapter import NO_STORE
 from api.operator.process import Process
-from api.operator.schema import Finding, Severity, StatusFacts, UnderReplicatedFacts
+from api.operator.schema import BacklogFacts, Finding, Severity, StatusFacts, UnderReplicatedFacts
 from api.operator.status import (
     backups,
     bucket_snapshots,
@@ -102,6 +102,12 @@ _SEVERITIES: tuple[Severity, ...] = get_args(Severity.__value__)
 _STATES = ("ok", "degraded", "unavailable")
 _KNOWN: Row[bool] = ("trilith_subject_known", "Whether this subject of the status could be read.", float)
 _FINDINGS: Row[int] = ("trilith_findings", "Findings that `trilith status` shows.", float)
+_BACKLOGS: tuple[Row[BacklogFacts], ...] = (
+    ("trilith_backlog_items", "Replicas or chunks that background work has left.", lambda one: one.left),
+    ("trilith_backlog_bytes", "Bytes of these items.", lambda one: one.left_bytes),
+    ("trilith_backlog_items_per_second", "The rate of the work.", lambda one: one.per_s),
+    ("trilith_backlog_left_seconds", "The time left at this rate.", lambda one: one.seconds_left),
+)
 
 
 def status_blueprint(status: "Status") -> Blueprint:
@@ -148,6 +154,8 @@ class Status:
         self._seen |= {name: report.seen for name, report in known.items()}
         findings = [one for report in known.values() for one in report.findings]
         _conclude(facts, findings)
+        facts.backlogs = [one for report in known.values() for one in report.backlogs]
+        whole.measure(_BACKLOGS, facts.backlogs, work="work")
         whole.measure_states("trilith_cluster_state", "As in `trilith status`.", ("state",), _STATES, [(facts.state,)])
         return facts, [*_counts(findings, known), *(table for report in known.values() for table in report.tables)]
 

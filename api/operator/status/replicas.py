@@ -20,7 +20,7 @@ from api.data.chunk_rows import read_named
 from api.data.layout import Layout
 from api.data.space import disks_in_use, is_absent
 from api.http.counters import Row
-from api.operator.schema import RepairFacts, UnderReplicatedFacts
+from api.operator.schema import BacklogFacts, RepairFacts, UnderReplicatedFacts
 from api.operator.status.codings import read_codings
 from api.operator.status.report import Report, Survey
 from cluster.local.restored import restoring_from
@@ -59,6 +59,10 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     if repair and repair.left and repair.step != "done" and report.is_stalled(repair.made, repair.checked):
         left = plural(repair.left, "replica")
         report.add("degraded", f"the repair does not advance, with {left} left to make or move", "check", "--repair")
+    if repair:
+        rate = repair.bytes_per_s if repair.left else 0
+        per_s = rate * repair.made / max(1, repair.made_bytes)
+        report.backlogs.append(BacklogFacts.of("repair", "replica", repair.left, per_s, repair.left_bytes, rate))
     report.measure(_SHORT, [short or UnderReplicatedFacts(0, 0)])
     report.measure(_REPAIR, [repair] if repair else [])
 

@@ -16,7 +16,7 @@ from api.data.worker_reports import ClusterWorkers
 from api.http.counters import Row
 from api.http.timestamps import iso_time
 from api.kms.problems import KeyProblems
-from api.operator.schema import Finding, Severity, StatusFacts
+from api.operator.schema import BacklogFacts, Finding, Severity, StatusFacts
 from chunkd.protocol.messages import NodeStatus
 from cluster.config import Config
 from cluster.local.hints import program
@@ -118,6 +118,7 @@ class Report:
 
     def __init__(self, subject: str, survey: Survey, before: Mapping[Hashable, float] | None) -> None:
         self.findings: list[Finding] = []
+        self.backlogs: list[BacklogFacts] = []
         self.tables: list[Table] = []
         self.seen: dict[Hashable, float] = {}
         self._subject = subject

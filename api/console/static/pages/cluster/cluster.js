@@ -2,7 +2,7 @@
 
 import { html } from "../../vendor/preact.js";
 import { Badge, Waiting } from "../../parts/fields.js";
-import { ago, count, milliseconds, plural, sentence, size } from "../../parts/format.js";
+import { ago, count, duration, milliseconds, plural, sentence, size } from "../../parts/format.js";
 import { Classes } from "./classes.js";
 import { Events } from "./events.js";
 import { Attention } from "./findings.js";
@@ -56,9 +56,26 @@ const Services = ({ services }) => html`
 
 const WORKER_KINDS = { ok: "good", retrying: "warn", failing: "bad", stuck: "bad" };
 
-const Workers = ({ workers }) => html`
+const rate = (perSecond) => (perSecond >= 1 ? `${count(Math.round(perSecond))} a second` : `one in ${duration(1 / perSecond)}`);
+
+const Backlogs = ({ backlogs }) => html`
+  <table class="stacked">
+    <thead><tr><th scope="col">Work</th><th scope="col">Backlog</th><th scope="col">Rate</th><th scope="col">Time left</th></tr></thead>
+    <tbody>${backlogs.map(({ work, unit, left, left_bytes: bytes, per_s: perSecond, seconds_left: seconds }) => html`
+      <tr key=${work}>
+        <th scope="row">${work}</th>
+        <td data-name="Backlog">${left ? plural(left, unit) : "none"}${bytes > 0 && `, ${size(bytes)}`}</td>
+        <td data-name="Rate">${left && perSecond ? rate(perSecond) : "–"}</td>
+        <td data-name="Time left">${!left ? "–" : seconds === null ? "unknown" : `about ${duration(seconds)}`}</td>
+      </tr>
+    `)}</tbody>
+  </table>
+`;
+
+const Workers = ({ workers, backlogs }) => html`
   <section class="card">
     <h2>Background work</h2>
+    ${backlogs.length > 0 && html`<${Backlogs} backlogs=${backlogs} />`}
     <details>
       <summary>${plural(workers.length, "worker reports", "workers report")}</summary>
       <table class="stacked">
@@ -124,7 +141,7 @@ export const Cluster = ({ session, status }) => html`
       <${Layout} status=${found} />
       <${Members} members=${found.members} />
       <${Services} services=${found.services} />
-      <${Workers} workers=${found.workers ?? []} />
+      <${Workers} workers=${found.workers ?? []} backlogs=${found.backlogs ?? []} />
       <${Events} />
     `}<//>
   </main>
