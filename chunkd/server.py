@@ -151,6 +151,7 @@ class ChunkServer:
         check_disk(self._node, self._store, body.disk_id)
         names = chunk_names(request, body.ids)
         self._verifier.note_deleted(names)
+        self._store.seen.note_horizon(space_of(request), body.horizon)
         return _results(await self._threads.write(self._store.delete, names, body.horizon))
 
     async def _list(self, request: Request) -> bytes:

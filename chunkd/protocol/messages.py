@@ -157,7 +157,8 @@ class RenewRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class DeleteRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Delete the chunks whose every acknowledgement had `seen < horizon`."""
+    """Delete the chunks whose every acknowledgement had `seen < horizon`. A request without ids only sends the
+    horizon, which lets the daemon forget old acknowledgements."""
 
     ids: ChunkIds
     horizon: Revision

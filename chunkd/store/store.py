@@ -377,7 +377,6 @@ class Store:
             except OSError as error:
                 raise self.health.classify_error(error, f"deleting chunk {name[1].hex()}") from error
             self._clear_fault(name)
-            self.seen.drop(name)
             return True
 
     def report(self, name: Name) -> Verdict:

@@ -99,15 +99,14 @@ class Daemon:
     def delete(self, ids: Sequence[bytes], horizon: int, disk_id: bytes) -> list[bool]:
         """Delete the chunks whose every acknowledgement was below the horizon."""
         self._check_writable(disk_id)
+        self.seen.note_horizon(1, horizon)
         return [self._delete(chunk_id, horizon) for chunk_id in ids]
 
     def _delete(self, chunk_id: bytes, horizon: int) -> bool:
-        name = (1, chunk_id)
-        if self.seen.of(name) >= horizon:
+        if self.seen.of((1, chunk_id)) >= horizon:
             return False
         existed = self.disk.replicas.pop(chunk_id, None) is not None
         self._clear_fault(chunk_id)
-        self.seen.drop(name)
         if existed:
             self._on_deleted(self.disk, chunk_id)
         return True

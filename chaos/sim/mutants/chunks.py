@@ -32,7 +32,7 @@ def _(*_: Any) -> int:
 @_chunk_mutant("forgets at a restart", Seen, "of", "garbage collection")
 def _(_: Any, self: Seen, name: Name) -> int:
     """a daemon that has restarted deletes before it has received the present revision"""
-    return self._names.get(name, 0)
+    return self._shard(name).of(name[1][:8])
 
 
 @_chunk_mutant("accepts old acknowledgements", references, "_acknowledged", "garbage collection")

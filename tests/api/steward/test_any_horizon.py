@@ -41,13 +41,13 @@ class Disk:
 
     def delete(self, horizon: int) -> bool:
         """As `chunkd.store.store.Store.delete`; False also if the daemon refuses."""
+        self.seen.note_horizon(1, horizon)
         try:
             if self.seen.of(NAME) >= horizon:
                 return False
         except Unavailable:
             return False
         self.has_chunk = False
-        self.seen.drop(NAME)
         return True
 
 

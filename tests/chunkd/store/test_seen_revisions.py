@@ -1,7 +1,10 @@
 """The upper bound of `seen` per chunk, which garbage collection must not overtake."""
 
+from random import Random
+
 import pytest
 
+from chunkd.store import seen_revisions
 from chunkd.store.seen_revisions import Seen
 from cluster.errors import Refused, Unavailable
 
@@ -42,17 +45,38 @@ def test_a_lower_seen_and_a_second_current_revision_change_nothing() -> None:
     assert seen.of(B) == 100
 
 
-def test_over_its_limit_it_never_reports_too_low_a_revision() -> None:
-    seen = Seen(b"boot", names_max=10)
-    seen.set_current_revision(1, b"boot", 1)
-    for number in range(50):
-        seen.note((1, number.to_bytes(32)), number)
-    assert all(seen.of((1, number.to_bytes(32))) >= number for number in range(50))
-
-
-def test_a_deleted_chunk_falls_back_to_the_current_revision_of_the_start() -> None:
+def started():
     seen = Seen(b"boot")
-    seen.set_current_revision(1, b"boot", 7)
+    seen.set_current_revision(1, b"boot", 1)
+    return seen
+
+
+def test_over_its_limit_it_forgets_only_the_oldest_puts(monkeypatch):
+    monkeypatch.setattr(seen_revisions, "ENTRIES_MAX", 10)
+    seen, names = started(), [(1, number.to_bytes(8) + bytes(24)) for number in range(50)]
+    for number, name in enumerate(names):
+        seen.note(name, number)
+    assert [seen.of(name) for name in names] == [39] * 40 + [*range(40, 50)]
+    assert (seen.count(), seen.of(A)) == (10, 1)
+
+
+def test_entries_below_the_previous_horizon_are_replaced_by_a_floor():
+    seen = started()
     seen.note(A, 9)
-    seen.drop(A)
-    assert seen.of(A) == 7
+    seen.note(B, 10)
+    for horizon, entries in ((10, 2), (10, 2), (20, 1), (5, 1), (21, 0)):
+        seen.note_horizon(1, horizon)
+        assert (seen.count(), seen.of(A), seen.of(B)) == (entries, 9, 10)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_bound_is_never_too_low_and_is_exact_above_the_horizon(seed):
+    """Ids of two different bytes have equal prefixes, and prefixes that span two entries."""
+    random, seen, highest = Random(seed), started(), {}
+    for now in range(100, 1000):
+        chunk_id, revision = bytes(random.choices(b"ab", k=32)), now - random.randrange(100)
+        seen.note((1, chunk_id), revision)
+        highest[chunk_id[:8]] = max(revision, highest.get(chunk_id[:8], 0))
+        seen.note_horizon(1, now - 50 - random.randrange(20))
+        for prefix in (chunk_id[:8], random.choice([*highest])):
+            assert highest[prefix] <= seen.of((1, prefix + bytes(24))) <= max(highest[prefix], now - 51)
