@@ -30,6 +30,7 @@ from chaos.bench import (
     overload,
     snapshots,
     stalls,
+    upkeep,
 )
 from chaos.bench.machine_limits import python_text
 from chaos.bench.scaling import Row, Scaling
@@ -242,6 +243,24 @@ def measure_stalls(
     trio.run(stalls.run, folder, scenarios or list(stalls.SCENARIOS), sizes, done)
 
 
+@click.command("upkeep")
+@click.argument("phases", nargs=-1, type=click.Choice(upkeep.PHASES))
+@click.option("--objects", type=click.IntRange(min=100), default=10_000, show_default=True, help="Objects to store.")
+@_benchmark
+def measure_upkeep(phases: tuple[str, ...], objects: int, folder: Path, json_file: Path | None) -> None:
+    """Measure what small objects cost on the disks, and how fast they are repaired and freed.
+
+    16 clients store objects of 5 to 200 KiB. The phases follow (default: all): `repair` replaces a disk by an empty
+    one, `free` deletes nine of ten objects, and `syncs` counts the syncs of the chunk daemons, which needs strace.
+    """
+    phases = phases or upkeep.PHASES
+    if "syncs" in phases and shutil.which("strace") is None:
+        raise click.ClickException("strace is not installed")
+    report = trio.run(upkeep.run, folder, phases, objects, say)
+    print_json(report)
+    _save(report, json_file)
+
+
 @click.command("encryption")
 @click.option("--rounds", type=_COUNT, default=5, show_default=True, help="Turns of each bucket in each workload.")
 @click.option("--seconds", type=_SECONDS, default=1.0, show_default=True, help="Length of a turn.")
@@ -422,6 +441,7 @@ COMMANDS: tuple[click.Command, ...] = (
     scaling,
     measure_disks,
     measure_stalls,
+    measure_upkeep,
     measure_coding,
     measure_edge,
     measure_encryption,

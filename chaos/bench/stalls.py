@@ -6,15 +6,12 @@ work to its end is evaluated.
 """
 
 import gc
-import shutil
 import signal
-import subprocess
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from dataclasses import dataclass
-from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -24,25 +21,20 @@ import msgspec
 import trio
 
 from api.admin.action import connected
-from api.data.nodes import Nodes
 from chaos.bench.bulk_load import BulkLoad
 from chaos.bench.large_database import SnapshotReader, leader_slot
 from chaos.bench.machine_limits import slowest_sync_s
-from chaos.bench.throughput import SMALL_BYTES, Figure, Target, content, for_each, getter, putter, send
-from chaos.harness.local_cluster import LocalCluster
+from chaos.bench.replicas import POLL_S, count_replicas, replace_disk, store_objects, wait_for_replicas
+from chaos.bench.throughput import SMALL_BYTES, Figure, Target, for_each, getter, putter, send
 from chaos.harness.processes import Roles
-from cluster.config import CHUNK_DAEMON, FILE_NAME
 from cluster.limits import CHUNK_BYTES, MIB
 from cluster.local.create import STEWARD_NAME, Shape
-from cluster.local.supervisor import role_command
 from metaraft.protocol.queries.chunks import GetSpace
 
 CLIENTS = 16
 
 HORIZON_S = 1.0
 """`timings.horizon_s` during garbage collection. The collector waits about as long before it deletes chunks."""
-
-POLL_S = 0.1
 
 WORK_S_MAX = 900.0
 """Work that takes longer has failed (chosen)."""
@@ -187,15 +179,15 @@ async def _garbage(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
     async with roles.running(), connected(roles.config) as (_, nodes):
         roles.kill(STEWARD_NAME, signal.SIGSTOP)
         with closing(Target(roles.access(), s3=True)) as target:
-            paths = await _store(target, nodes, sizes.garbage_objects, 2 * roles.config.limits.inline_bytes)
+            paths = await store_objects(target, nodes, [2 * roles.config.limits.inline_bytes] * sizes.garbage_objects)
             await for_each(target, paths, lambda connection, path: send(connection, "DELETE", path))
 
         async def collect() -> Work:
-            replicas = await _replicas(nodes)
+            replicas = await count_replicas(nodes)
             _require_untouched(replicas, len(paths) * roles.config.copies)
             began = trio.current_time()
             roles.kill(STEWARD_NAME, signal.SIGCONT)
-            await _wait_for_replicas(nodes, 0)
+            await wait_for_replicas(nodes, 0)
             return Work(began, trio.current_time(), replicas, "replicas deleted")
 
         yield collect
@@ -231,65 +223,30 @@ async def _repair(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
         roles.kill(STEWARD_NAME, signal.SIGSTOP)
         async with connected(roles.config) as (_, nodes):
             with closing(Target(roles.access(), s3=True)) as target:
-                await _store(target, nodes, chunks, CHUNK_BYTES)
-        await _replace_disk(roles)
+                await store_objects(target, nodes, [CHUNK_BYTES] * chunks)
+        await replace_disk(roles)
         async with connected(roles.config) as (meta, nodes):
             complete = chunks * roles.config.copies
 
             async def has_begun() -> bool:
                 progress = (await meta.read(GetSpace(), deadline=trio.current_time() + 30)).space.repair
                 is_restoring = progress is not None and progress.step == "restoring"
-                return is_restoring or await _replicas(nodes) > complete - chunks
+                return is_restoring or await count_replicas(nodes) > complete - chunks
 
             async def restore() -> Work:
-                _require_untouched(await _replicas(nodes), complete - chunks)
+                _require_untouched(await count_replicas(nodes), complete - chunks)
                 began = trio.current_time()
                 roles.kill(STEWARD_NAME, signal.SIGCONT)
                 while not await has_begun():
                     began = trio.current_time()
                     await trio.sleep(POLL_S)
-                await _wait_for_replicas(nodes, complete)
+                await wait_for_replicas(nodes, complete)
                 return Work(began, trio.current_time(), chunks * CHUNK_BYTES // MIB, "MiB copied")
 
             yield restore
 
 
 SCENARIOS: dict[str, Scenario] = {"idle": _idle, "garbage": _garbage, "snapshot": _snapshot, "repair": _repair}
-
-
-async def _store(target: Target, nodes: Nodes, count: int, size: int) -> list[str]:
-    """Store objects of one chunk each, and wait until all daemons have them. Returns their paths."""
-    paths = [target.path(target.new_key("chunked")) for _ in range(count)]
-    await for_each(target, paths, lambda connection, path: send(connection, "PUT", path, content(size)))
-    with trio.move_on_after(60):
-        await _wait_for_replicas(nodes, count * len(nodes.status()))
-        return paths
-    raise RuntimeError(f"{count} chunks have only {await _replicas(nodes)} replicas")
-
-
-async def _replace_disk(roles: Roles) -> None:
-    """Give the first daemon an empty disk, as docs/disks.md describes."""
-    node = roles.config.chunkd[0]
-    directory = roles.config.path(node.directory)
-    await trio.to_thread.run_sync(roles.stop, node.name)
-    await trio.to_thread.run_sync(shutil.rmtree, directory)
-    directory.mkdir()
-    prepare = role_command(CHUNK_DAEMON, roles.folder / FILE_NAME, node.name, "--prepare")
-    await trio.run_process(prepare, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    roles.start(node.name, wait=False)
-    await trio.to_thread.run_sync(roles.wait_ready, node.name)
-    replace = partial(LocalCluster(roles.folder).command, "node", "replace", node.name, "--dir", str(roles.folder))
-    await trio.to_thread.run_sync(replace)
-
-
-async def _replicas(nodes: Nodes) -> int:
-    """The chunk files that all daemons have now."""
-    return sum([(await node.status(deadline=trio.current_time() + 30)).chunks for node in nodes.up()])
-
-
-async def _wait_for_replicas(nodes: Nodes, count: int) -> None:
-    while await _replicas(nodes) != count:  # noqa: ASYNC110 - other processes change it
-        await trio.sleep(POLL_S)
 
 
 def _require_untouched(replicas: int, expected: int) -> None:

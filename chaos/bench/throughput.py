@@ -204,7 +204,7 @@ class Streamed:
 
 def content(size: int) -> bytes | Streamed:
     """Content that no other object has. Up to 1 MiB it is in one piece, which an S3 signature covers."""
-    return os.urandom(16) + _pool(size)[16:] if size <= MIB else Streamed(size)
+    return os.urandom(16) + _pool(MIB)[16:size] if size <= MIB else Streamed(size)
 
 
 async def send(connection: Connection, method: str, path: str, body: bytes | Streamed = b"") -> Response:

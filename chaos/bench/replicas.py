@@ -1,0 +1,53 @@
+"""Stores, counts and loses the replicas of a cluster in which each disk has every chunk."""
+
+import shutil
+import subprocess
+from collections.abc import Sequence
+from functools import partial
+
+import trio
+
+from api.data.nodes import Nodes
+from chaos.bench.throughput import Target, content, for_each, send
+from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.processes import Roles
+from cluster.config import CHUNK_DAEMON, FILE_NAME
+from cluster.local.supervisor import role_command
+
+POLL_S = 0.1
+
+
+async def store_objects(target: Target, nodes: Nodes, sizes: Sequence[int]) -> list[str]:
+    """Store objects of one chunk each, and wait until all daemons have them. Returns their paths."""
+    paths = {target.path(target.new_key("chunked")): size for size in sizes}
+    await for_each(target, paths, lambda connection, path: send(connection, "PUT", path, content(paths[path])))
+    with trio.move_on_after(60):
+        await wait_for_replicas(nodes, len(paths) * len(nodes.status()))
+        return list(paths)
+    raise RuntimeError(f"{len(paths)} chunks have only {await count_replicas(nodes)} replicas")
+
+
+async def replace_disk(roles: Roles) -> None:
+    """Give the first daemon an empty disk, as docs/disks.md describes."""
+    node = roles.config.chunkd[0]
+    directory = roles.config.path(node.directory)
+    await trio.to_thread.run_sync(roles.stop, node.name)
+    await trio.to_thread.run_sync(shutil.rmtree, directory)
+    directory.mkdir()
+    prepare = role_command(CHUNK_DAEMON, roles.folder / FILE_NAME, node.name, "--prepare")
+    await trio.run_process(prepare, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    roles.start(node.name, wait=False)
+    await trio.to_thread.run_sync(roles.wait_ready, node.name)
+    replace = partial(LocalCluster(roles.folder).command, "node", "replace", node.name, "--dir", str(roles.folder))
+    await trio.to_thread.run_sync(replace)
+
+
+async def count_replicas(nodes: Nodes) -> int:
+    """The number of replicas that all daemons have now."""
+    return sum([(await node.status(deadline=trio.current_time() + 30)).chunks for node in nodes.up()])
+
+
+async def wait_for_replicas(nodes: Nodes, count: int) -> None:
+    """Wait until the daemons have exactly `count` replicas."""
+    while await count_replicas(nodes) != count:  # noqa: ASYNC110 - other processes change it
+        await trio.sleep(POLL_S)

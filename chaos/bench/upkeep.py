@@ -1,0 +1,149 @@
+"""What small objects cost on three disks, and whether repair and garbage collection keep pace with the clients.
+
+The steward is paused while its work is prepared. Each time runs from the moment when the steward continues, so it
+includes the steward's waits. Syncs are counted in a second cluster, because tracing would slow the first one.
+"""
+
+import signal
+from collections.abc import Callable, Collection, Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from random import Random
+from typing import Self
+
+import msgspec
+import trio
+
+from api.admin.action import connected
+from chaos.bench.replicas import replace_disk, store_objects, wait_for_replicas
+from chaos.bench.stalls import HORIZON_S, WORK_S_MAX
+from chaos.bench.throughput import Target, duration_s, fetch, for_each, send
+from chaos.harness.processes import Roles
+from cluster.limits import KIB
+from cluster.local.create import STEWARD_NAME
+
+PHASES = ("repair", "free", "syncs")
+
+_RETURNED_SHARE = 0.8
+_TRACED_OBJECTS_MAX = 5000
+_SPACE_POLL_S = 0.5
+
+
+class Pace(msgspec.Struct):
+    """The time of some work. `times_fill` is its rate over the rate at which the clients stored the same objects."""
+
+    seconds: float
+    times_fill: float
+
+    @classmethod
+    def of(cls, seconds: float, fill_s: float) -> Self:
+        """The pace of work on objects that were stored in `fill_s`."""
+        return cls(round(seconds, 2), round(fill_s / seconds, 2))
+
+
+class Report(msgspec.Struct, omit_defaults=True):
+    """`files_per_object` counts the files of all disks. `space_ratio` is the space on the fullest disk over the size of
+    the objects. `deletion` ends when the daemons have deleted all garbage, and `space_back` when the file system has
+    regained 80 % of the space."""
+
+    objects: int
+    fill_s: float
+    files_per_object: float
+    space_ratio: float
+    repair: Pace | None = None
+    deletion: Pace | None = None
+    space_back: Pace | None = None
+    syncs_per_replica: float | None = None
+
+
+async def run(folder: Path, phases: Collection[str], objects: int, say: Callable[[str], None]) -> Report:
+    """Measure these `PHASES` on new clusters in `folder`. Raises RuntimeError, trio.TooSlowError."""
+    sizes = Random(0).choices(range(5 * KIB, 200 * KIB + 1), k=objects)
+    roles = Roles(folder / "a")
+    timings = msgspec.structs.replace(roles.config.timings, horizon_s=HORIZON_S, trash_s=0)
+    roles.configure(msgspec.structs.replace(roles.config, timings=timings))
+    async with roles.running():
+        say(f"storing {objects:,} objects")
+        stored, fill_s = await _fill(roles, sizes)
+        disks = await trio.to_thread.run_sync(_file_sizes, roles)
+        files, space = sum(map(len, disks)) / objects, max(map(sum, disks)) / sum(sizes)
+        report = Report(objects, round(fill_s, 2), round(files, 4), round(space, 3))
+        if "repair" in phases:
+            say("replacing a disk")
+            report.repair = Pace.of(await _repair(roles, objects), fill_s)
+        if "free" in phases:
+            say("deleting nine of ten objects")
+            report.deletion, report.space_back = await _free(roles, stored, fill_s)
+    if "syncs" in phases:
+        say("counting syncs")
+        report.syncs_per_replica = round(await _syncs_per_replica(folder, sizes[:_TRACED_OBJECTS_MAX]), 3)
+    return report
+
+
+async def _fill(roles: Roles, sizes: Sequence[int]) -> tuple[dict[str, int], float]:
+    """Store objects. Returns their sizes by path, and the time until all replicas existed."""
+    async with connected(roles.config) as (_, nodes):
+        with closing(Target(roles.access(), s3=True)) as target:
+            began = trio.current_time()
+            paths = await store_objects(target, nodes, sizes)
+            return dict(zip(paths, sizes, strict=True)), trio.current_time() - began
+
+
+async def _repair(roles: Roles, objects: int) -> float:
+    roles.kill(STEWARD_NAME, signal.SIGSTOP)
+    await replace_disk(roles)
+    return await _continue_steward(roles, objects)
+
+
+async def _free(roles: Roles, stored: dict[str, int], fill_s: float) -> tuple[Pace, Pace]:
+    """Delete nine of ten objects, and read the others when the space is back."""
+
+    async def used_bytes() -> int:
+        return sum(map(sum, await trio.to_thread.run_sync(_file_sizes, roles)))
+
+    kept, goal_bytes = list(stored)[::10], (1 - _RETURNED_SHARE) * await used_bytes()
+    roles.kill(STEWARD_NAME, signal.SIGSTOP)
+    with closing(Target(roles.access(), s3=True)) as target:
+        await for_each(target, stored.keys() - kept, lambda connection, path: send(connection, "DELETE", path))
+        deletion_s = await _continue_steward(roles, len(kept))
+        deleted_at = trio.current_time()
+        with trio.fail_after(WORK_S_MAX):
+            while await used_bytes() > goal_bytes:  # noqa: ASYNC110 - other processes change it
+                await trio.sleep(_SPACE_POLL_S)
+        space_s = deletion_s + trio.current_time() - deleted_at
+        await for_each(target, kept, lambda connection, path: fetch(connection, "GET", path, stored[path]))
+    return Pace.of(deletion_s, fill_s * (1 - len(kept) / len(stored))), Pace.of(space_s, fill_s * _RETURNED_SHARE)
+
+
+async def _continue_steward(roles: Roles, objects: int) -> float:
+    """Return the time until the disks have the replicas of exactly this number of objects."""
+    async with connected(roles.config) as (_, nodes):
+        roles.kill(STEWARD_NAME, signal.SIGCONT)
+        with trio.fail_after(WORK_S_MAX):
+            return await duration_s(wait_for_replicas(nodes, objects * roles.config.copies))
+
+
+async def _syncs_per_replica(folder: Path, sizes: Sequence[int]) -> float:
+    traces = {node.name: folder / f"{node.name}.trace" for node in Roles(folder / "b").config.chunkd}
+    tracing = ["strace", "-D", "-f", "--seccomp-bpf", "--trace=fsync,fdatasync", "-o"]
+    roles = Roles(folder / "b", wrap={name: [*tracing, str(trace)] for name, trace in traces.items()})
+
+    def syncs() -> int:
+        return sum(trace.read_bytes().count(b"sync(") for trace in traces.values())
+
+    async with roles.running():
+        before = syncs()
+        await _fill(roles, sizes)
+        return (syncs() - before) / (len(sizes) * roles.config.copies)
+
+
+def _file_sizes(roles: Roles) -> list[list[int]]:
+    """For each disk, the space that each of its files takes."""
+    disks: list[list[int]] = []
+    for node in roles.config.chunkd:
+        disks.append([])
+        for parent, _, names in roles.config.path(node.directory).walk():
+            for name in names:
+                with suppress(FileNotFoundError):  # the daemon has just removed it
+                    disks[-1].append(512 * (parent / name).stat().st_blocks)
+    return disks
