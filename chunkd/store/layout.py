@@ -4,6 +4,8 @@
     capacity                the most bytes that chunk files may take, as a decimal number; no limit if 0 or missing
     temp/                   files being written; emptied at every start
     space-N/00 ... ff/      chunk files of space N, named by the chunk id's 64 hex digits
+    packs/                  small chunks, in `NUMBER-SALT.pack` with `.index` and `.log` (`chunkd.store.pack_format`)
+    packs/table             where each packed chunk is; may be lost
     quarantine/             corrupt replicas, `N-ID`; readable block by block until a good one replaces them
     mirrors/                mirrors of the metadata, which members write (`cluster.mirror_folders`)
     scrub                   how far the verification of all replicas has come; may be lost
@@ -24,12 +26,14 @@ from pathlib import Path
 import msgspec
 
 from chunkd.protocol.chunk_format import ID_BYTES
+from chunkd.store.pack_format import PackId
 from chunkd.store.seen_revisions import Name
 from cluster.disk import Disk, write_all
 from cluster.errors import UNDECODABLE, Refused
 
 FORMAT = 1
-"""Version of the layout; disks of other versions are refused."""
+PACKS_FORMAT = 2
+"""Versions of the layout. A disk gets the second before its first pack, so programs without packs refuse it."""
 
 SPACE_MAX = 4095
 """Largest space number; each space has 256 folders."""
@@ -65,6 +69,8 @@ class Layout:
         self.quarantine = root / "quarantine"
         self.capacity = root / "capacity"
         self.trash = root / "trash"
+        self.packs = root / "packs"
+        self.table = self.packs / "table"
         self._spaces: dict[int, Path] = {}
 
     def space(self, space: int) -> Path:
@@ -78,6 +84,10 @@ class Layout:
     def chunk(self, name: Name) -> Path:
         """Path of a chunk's file. Raises Refused (BadSpace, BadChunkId)."""
         return _chunk_path(self.space(name[0]), name[1])
+
+    def pack(self, pack: PackId, suffix: str = ".pack") -> Path:
+        """Path of a pack, of its `.index` or of its `.log`."""
+        return self.packs / f"{pack}{suffix}"
 
     def quarantined(self, name: Name) -> Path:
         """Path of a corrupt replica. Raises Refused (BadChunkId)."""
@@ -172,17 +182,22 @@ def require_empty(directory: Path, disk: Disk | None = None) -> None:
 
 def write_format(disk: Disk, layout: Layout, cluster_id: str, disk_id: str, node: str = "") -> None:
     """Replace the format file atomically, and make everything on the disk durable with it."""
-    facts = FolderFormat(format=FORMAT, cluster_id=cluster_id, disk_id=disk_id, node=node)
-    text = msgspec.json.encode(facts) + b"\n"
-    fresh = layout.temp / "format"
+    version = PACKS_FORMAT if disk.exists(layout.packs) else FORMAT
+    facts = FolderFormat(format=version, cluster_id=cluster_id, disk_id=disk_id, node=node)
+    replace_file(disk, layout, layout.format, msgspec.json.encode(facts) + b"\n")
+    disk.sync_filesystem(layout.root)
+
+
+def replace_file(disk: Disk, layout: Layout, path: Path, content: bytes) -> None:
+    """Replace a file atomically. The change is durable once the file's folder is synced."""
+    fresh = layout.temp / path.name
     fd = disk.create(fresh)
     try:
-        write_all(disk, fd, text, 0)
+        write_all(disk, fd, content, 0)
         disk.fdatasync(fd)
     finally:
         disk.close(fd)
-    disk.rename(fresh, layout.format)
-    disk.sync_filesystem(layout.root)
+    disk.rename(fresh, path)
 
 
 def check(directory: Path, cluster_id: str, disk_id: str, node: str = "") -> str:
@@ -212,8 +227,8 @@ def read_format(directory: Path) -> FolderFormat:
         found = msgspec.json.decode(text, type=FolderFormat)
     except UNDECODABLE as error:
         raise Refused("BadFormat", f"{directory}/format cannot be read: {error}") from error
-    if found.format != FORMAT:
-        raise Refused("BadFormat", f"{directory} has format {found.format}; this version reads {FORMAT}")
+    if found.format not in (FORMAT, PACKS_FORMAT):
+        raise Refused("BadFormat", f"{directory} has format {found.format}; this version reads up to {PACKS_FORMAT}")
     return found
 
 
@@ -230,7 +245,7 @@ def chunk_ids(disk: Disk, layout: Layout, space: int, first_byte: int) -> list[b
 
 
 def chunk_names(disk: Disk, layout: Layout) -> Iterator[Name]:
-    """All chunks of a disk."""
+    """All chunks of a disk that are files."""
     for space in spaces(disk, layout):
         found = set(disk.names(layout.space(space)))
         for first_byte, prefix in enumerate(_PREFIXES):

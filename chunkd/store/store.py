@@ -35,7 +35,7 @@ from chunkd.store.seen_revisions import Name, Seen
 from chunkd.store.trash import Trash
 from chunkd.store.writer import ChunkWriter
 from cluster.disk import Disk, lock_folder
-from cluster.errors import Corrupt, Refused, Unavailable
+from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.limits import CHUNK_BYTES, Limits, Timings
 
 OPENED_MAX = 4096
@@ -146,6 +146,17 @@ class Store:
                 self.finish(writer, seen)
             finally:
                 self.discard(writer)
+
+    def put_many(self, chunks: Sequence[tuple[Name, memoryview, bytes]], seen: int) -> list[TrilithError | None]:
+        """Put chunks, each given by name, bytes and hash list. Returns for each None, or the error of `put`."""
+        results: list[TrilithError | None] = []
+        for chunk in chunks:
+            try:
+                self.put(*chunk, seen)
+                results.append(None)
+            except TrilithError as error:
+                results.append(error)
+        return results
 
     def finish(self, writer: ChunkWriter, seen: int) -> None:
         """Make a completely written chunk durable under its name and acknowledge it for `seen`. Raises Unavailable.

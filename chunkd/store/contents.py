@@ -1,0 +1,115 @@
+"""The replicas in the folder of a disk, in files and in packs, for programs other than the disk's daemon."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+from chunkd.protocol.chunk_format import DATA_OFFSET
+from chunkd.store.capacity import file_size
+from chunkd.store.layout import Layout, chunk_names, make_space, parse_flat, replace_file
+from chunkd.store.pack_format import Fate, PackId, encode_mark, is_intact
+from chunkd.store.pack_reader import PackFile, pack_ids, read_contents, read_marks
+from chunkd.store.seen_revisions import Name
+from cluster.disk import Disk
+
+type State = Literal["live", "trashed", "quarantined"]
+
+
+class Replica(NamedTuple):
+    """A stored chunk. Its header begins at `start` of the file `path`, and its `length` bytes begin at `offset`."""
+
+    name: Name
+    state: State
+    path: Path
+    start: int
+    offset: int
+    length: int
+
+    @property
+    def is_packed(self) -> bool:
+        return self.path.suffix == ".pack"
+
+
+def replicas(directory: Path, disk: Disk | None = None) -> Iterator[Replica]:
+    """All replicas of a disk; changes nothing. A chunk may occur several times. Raises OSError.
+
+    Beside a running daemon, the result may lack a chunk that is being moved.
+    """
+    disk, layout = disk or Disk(), Layout(directory)
+    for name in chunk_names(disk, layout):
+        yield _file(name, "live", layout.chunk(name))
+    yield from _flat_files(disk, layout.quarantine, "quarantined")
+    yield from _trashed_files(disk, layout)
+    yield from _packed(disk, layout)
+
+
+def live_names(directory: Path, disk: Disk | None = None) -> Iterator[Name]:
+    """The names of the live `replicas`, without the cost of a `stat` for each file."""
+    disk, layout = disk or Disk(), Layout(directory)
+    yield from chunk_names(disk, layout)
+    yield from (one.name for one in _packed(disk, layout) if one.state == "live")
+
+
+def restore_trash(directory: Path, disk: Disk | None = None) -> int:
+    """Restore the deleted chunks, except those that exist again, and return their number. Raises OSError.
+
+    The caller holds the folder's lock, and syncs the file system afterwards. An interrupted call may be repeated.
+    """
+    disk, layout = disk or Disk(), Layout(directory)
+    files = list(_trashed_files(disk, layout))
+    wanted = {one.name for one in files} | {one.name for one in _packed(disk, layout) if one.state == "trashed"}
+    wanted.difference_update(live_names(directory, disk))
+    count = len(wanted)
+    for file in files:
+        if file.name in wanted:
+            wanted.remove(file.name)
+            make_space(disk, layout, file.name[0])
+            disk.rename(file.path, layout.chunk(file.name))
+    if disk.exists(layout.table):  # the saved table lacks the deleted chunks
+        disk.unlink(layout.table)
+        disk.sync_directory(layout.packs)
+    for pack in pack_ids(disk, layout):
+        _restore_records(disk, layout, pack, wanted)
+    return count - len(wanted)
+
+
+def _restore_records(disk: Disk, layout: Layout, pack: PackId, wanted: set[Name]) -> None:
+    """Remove the marks of intact records from a pack's log, and their names from `wanted`."""
+    marks, restored = read_marks(disk, layout, pack), set()
+    with PackFile(disk, layout.pack(pack)) as file:
+        for record in sorted(mark.record for mark in marks):
+            if record.name in wanted and is_intact(pack, record, file.read(record.offset, record.size)):
+                wanted.remove(record.name)
+                restored.add(record)
+    if restored:
+        kept = b"".join(encode_mark(pack, mark) for mark in marks if mark.record not in restored)
+        replace_file(disk, layout, layout.pack(pack, ".log"), kept)
+
+
+def _file(name: Name, state: State, path: Path) -> Replica:
+    return Replica(name, state, path, 0, DATA_OFFSET, max(0, file_size(path) - DATA_OFFSET))
+
+
+def _flat_files(disk: Disk, folder: Path, state: State) -> Iterator[Replica]:
+    with suppress(FileNotFoundError, NotADirectoryError):
+        for text in disk.names(folder):
+            if name := parse_flat(text):
+                yield _file(name, state, folder / text)
+
+
+def _trashed_files(disk: Disk, layout: Layout) -> Iterator[Replica]:
+    with suppress(FileNotFoundError):
+        for hour in disk.names(layout.trash):
+            yield from _flat_files(disk, layout.trash / hour, "trashed")
+
+
+def _packed(disk: Disk, layout: Layout) -> Iterator[Replica]:
+    states: dict[Fate | None, State] = {None: "live", Fate.TRASHED: "trashed", Fate.CORRUPT: "quarantined"}
+    for pack in pack_ids(disk, layout):
+        path = layout.pack(pack)
+        with suppress(FileNotFoundError):  # compacted meanwhile
+            fates = {mark.record: mark.fate for mark in read_marks(disk, layout, pack)}
+            for record in read_contents(disk, layout, pack, path.stat().st_size).records:
+                if state := states.get(fates.get(record)):
+                    yield Replica(record.name, state, path, record.offset, record.end - record.length, record.length)

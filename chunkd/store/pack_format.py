@@ -1,0 +1,177 @@
+"""The bytes of a pack, of its index and of its log. Pure; `docs/internals/packs.md` describes the design.
+
+All numbers are little endian. Every checksum is a CRC32C that also covers the random salt in the pack's name.
+
+* A record is `marker, space u16, chunk id, length u32, batch u32, checksum`, the hash list, and the chunk's bytes.
+  `batch` is the offset of the first record that was written with it. The checksum also covers the record's offset, so
+  a pack that is stored inside an object is never mistaken for records.
+* An index is the pack's size as u64, `space u16, chunk id, offset u32, length u32` for each record, and a checksum.
+* A log is a sequence of marks. A mark is an entry as in the index, `fate u16, hour u32`, and a checksum.
+"""
+
+import re
+import struct
+from collections.abc import Iterator
+from enum import IntEnum
+from typing import NamedTuple
+
+from awscrt.checksums import crc32c
+
+from chunkd.protocol.chunk_format import HASH_BYTES, block_count, first_wrong, invalid
+from chunkd.store.seen_revisions import Name
+from cluster.disk import Bytes
+from cluster.limits import KIB
+
+PACKED_BYTES_MAX = 256 * KIB
+"""Larger chunks are files."""
+
+PAGE_BYTES = 4096
+"""Each batch ends on such a boundary, so a torn write cannot damage an earlier batch."""
+
+MARKER = b"TRIREC"
+
+_HEAD = struct.Struct("<6sH32sII")
+_ENTRY = struct.Struct("<H32sII")
+_MARK = struct.Struct("<H32sIIHI")
+_SIZE = struct.Struct("<Q")
+_CRC_BYTES = 4
+_STEM = re.compile(r"([0-9a-f]{8})-([0-9a-f]{16})")
+
+HEAD_BYTES = _HEAD.size + _CRC_BYTES
+ENTRY_BYTES = _ENTRY.size
+MARK_BYTES = _MARK.size + _CRC_BYTES
+
+
+class PackId(NamedTuple):
+    """The name of a pack. A later pack has a higher number."""
+
+    number: int
+    salt: bytes
+
+    def __str__(self) -> str:
+        return f"{self.number:08x}-{self.salt.hex()}"
+
+
+class Record(NamedTuple):
+    """The place of a chunk of `length` bytes. Records sort in the order in which they were written."""
+
+    pack: int
+    offset: int
+    length: int
+    name: Name
+
+    @property
+    def size(self) -> int:
+        """The bytes of the whole record."""
+        return record_bytes(self.length)
+
+    @property
+    def end(self) -> int:
+        return self.offset + record_bytes(self.length)
+
+
+class Fate(IntEnum):
+    """What has happened to a record."""
+
+    TRASHED = 1
+    DROPPED = 2  # deleted without a time in the trash, or replaced by another record
+    CORRUPT = 3
+
+
+class Mark(NamedTuple):
+    """An entry of a pack's log. `hour` is counted from 1970."""
+
+    record: Record
+    fate: Fate
+    hour: int
+
+
+def parse_pack_id(stem: str) -> PackId | None:
+    """The pack of a file name without its suffix; None for a foreign name."""
+    found = _STEM.fullmatch(stem)
+    return PackId(int(found[1], 16), bytes.fromhex(found[2])) if found else None
+
+
+def record_bytes(length: int) -> int:
+    """The size of the record for a chunk of `length` bytes."""
+    return HEAD_BYTES + block_count(length) * HASH_BYTES + length
+
+
+def encode_head(pack: PackId, record: Record, batch: int) -> bytes:
+    """The bytes of a record before its hash list."""
+    head = _HEAD.pack(MARKER, *record.name, record.length, batch)
+    return head + _checksum(pack, head + _SIZE.pack(record.offset))
+
+
+def decode_head(pack: PackId, offset: int, data: Bytes) -> tuple[Record, int] | None:
+    """The record and its batch, if the `data` from this offset of the pack begins with a valid head."""
+    if len(data) < HEAD_BYTES:
+        return None
+    _, space, chunk_id, length, batch = _HEAD.unpack_from(data)
+    record = Record(pack.number, offset, length, (space, chunk_id))
+    is_valid = 0 < length <= PACKED_BYTES_MAX and encode_head(pack, record, batch) == data[:HEAD_BYTES]
+    return (record, batch) if is_valid else None
+
+
+def split_record(record: Record, data: Bytes) -> tuple[bytes, memoryview]:
+    """The hash list and the chunk's bytes in the `data` of a record, both unverified."""
+    size = record.size
+    return bytes(data[HEAD_BYTES : size - record.length]), memoryview(data)[size - record.length : size]
+
+
+def is_intact(pack: PackId, record: Record, data: Bytes) -> bool:
+    """Whether every byte in the `data` of a record is valid."""
+    head = decode_head(pack, record.offset, data)
+    hashes, content = split_record(record, data)
+    return (
+        head is not None
+        and head[0] == record
+        and invalid(record.name[1], len(content), hashes) is None
+        and first_wrong(content, hashes, 0) is None
+    )
+
+
+def encode_entry(record: Record) -> bytes:
+    """A record's entry in the index."""
+    return _ENTRY.pack(*record.name, record.offset, record.length)
+
+
+def decode_entries(pack: PackId, entries: bytes) -> list[Record]:
+    """The records of consecutive entries."""
+    return [
+        Record(pack.number, offset, length, (space, chunk_id))
+        for space, chunk_id, offset, length in _ENTRY.iter_unpack(entries)
+    ]
+
+
+def encode_index(pack: PackId, pack_bytes: int, entries: bytes) -> bytes:
+    """The index of a pack of this size."""
+    body = _SIZE.pack(pack_bytes) + entries
+    return body + _checksum(pack, body)
+
+
+def decode_index(pack: PackId, data: bytes) -> tuple[int, list[Record]] | None:
+    """The pack's size and its records; None if the index is damaged."""
+    body = data[:-_CRC_BYTES]
+    if len(body) % ENTRY_BYTES != _SIZE.size or _checksum(pack, body) != data[-_CRC_BYTES:]:
+        return None
+    return _SIZE.unpack_from(body)[0], decode_entries(pack, body[_SIZE.size :])
+
+
+def encode_mark(pack: PackId, mark: Mark) -> bytes:
+    """A mark as the log stores it."""
+    body = _MARK.pack(*mark.record.name, mark.record.offset, mark.record.length, mark.fate, mark.hour)
+    return body + _checksum(pack, body)
+
+
+def decode_marks(pack: PackId, data: bytes) -> Iterator[Mark]:
+    """The marks of a log, without the damaged ones."""
+    for start in range(0, len(data) - MARK_BYTES + 1, MARK_BYTES):
+        body = data[start : start + _MARK.size]
+        space, chunk_id, offset, length, fate, hour = _MARK.unpack(body)
+        if data.startswith(_checksum(pack, body), start + _MARK.size) and fate in Fate:
+            yield Mark(Record(pack.number, offset, length, (space, chunk_id)), Fate(fate), hour)
+
+
+def _checksum(pack: PackId, data: bytes) -> bytes:
+    return int.to_bytes(crc32c(pack.salt + data), _CRC_BYTES, "little")

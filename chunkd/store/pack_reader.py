@@ -1,0 +1,134 @@
+"""Reads the files of packs, and changes nothing.
+
+The pack is the truth. Without a valid index its records are found by a scan, which continues behind damage. Sectors
+that cannot be read count as zeros, so they cost only the records that lie in them.
+"""
+
+import errno
+import mmap
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from chunkd.store import pack_format
+from chunkd.store.health import OUT_OF_RESOURCES
+from chunkd.store.layout import Layout
+from chunkd.store.pack_format import MARKER, PACKED_BYTES_MAX, PAGE_BYTES, Mark, PackId, Record
+from cluster.disk import Disk
+from cluster.limits import MIB
+
+SCAN_BYTES = 2 * MIB
+"""A scan reads this much at once (chosen)."""
+
+
+@dataclass
+class PackContents:
+    """The records of a pack in their order. Only a scan finds `corrupt` records and `has_unreadable` sectors."""
+
+    records: list[Record]
+    was_scanned: bool = False
+    corrupt: list[Record] = field(default_factory=list)
+    has_unreadable: bool = False
+
+
+class PackFile:
+    """A pack, an index or a log that is open for reading. `direct` reads past the page cache where that is possible."""
+
+    def __init__(self, disk: Disk, path: Path, *, direct: bool = False) -> None:
+        self._disk = disk
+        self._direct = direct
+        self.fd = disk.open_readonly(path)
+        self.has_unreadable = False
+
+    def __enter__(self) -> "PackFile":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._disk.close(self.fd)
+
+    def read(self, offset: int, length: int) -> memoryview:
+        """A range, which is shorter at the end of the file. Raises OSError only for a lack of memory."""
+        if self._direct:
+            with suppress(OSError):
+                return self._read_direct(offset, length)
+            self._disk.drop_cache(self.fd)
+        view = memoryview(bytearray(length))
+        with suppress(OSError):
+            return view[: self._disk.read_into(self.fd, view, offset)]
+        for start in range(-(offset % PAGE_BYTES), length, PAGE_BYTES):
+            try:
+                self._disk.read_into(self.fd, view[max(0, start) : start + PAGE_BYTES], offset + max(0, start))
+            except OSError as error:
+                if error.errno == errno.ENOMEM:
+                    raise
+                self.has_unreadable = True
+        return view
+
+    def _read_direct(self, offset: int, length: int) -> memoryview:
+        before = offset % PAGE_BYTES
+        pages = -(-(before + length) // PAGE_BYTES)
+        aligned = memoryview(mmap.mmap(-1, pages * PAGE_BYTES, mmap.MAP_PRIVATE))
+        try:
+            self._disk.bypass_cache(self.fd, True)
+            return aligned[: self._disk.read_into(self.fd, aligned, offset - before)][before : before + length]
+        finally:
+            self._disk.bypass_cache(self.fd, False)
+
+
+def pack_ids(disk: Disk, layout: Layout, suffix: str = ".pack") -> list[PackId]:
+    """The packs that have a file with this suffix, oldest first."""
+    try:
+        stems = [text.removesuffix(suffix) for text in disk.names(layout.packs) if text.endswith(suffix)]
+    except FileNotFoundError:
+        return []
+    return sorted(filter(None, map(pack_format.parse_pack_id, stems)))
+
+
+def read_contents(disk: Disk, layout: Layout, pack: PackId, size: int) -> PackContents:
+    """The records that begin in a pack of `size` bytes. Raises OSError if a scan cannot open the pack."""
+    index = pack_format.decode_index(pack, _read_whole(disk, layout.pack(pack, ".index")))
+    if index is not None and index[0] >= size:
+        records = [record for record in index[1] if record.offset < size]
+        return PackContents(records, corrupt=[record for record in records[-1:] if record.end > size])
+    # After a failed sync, the page cache may have bytes that the disk lacks.
+    with PackFile(disk, layout.pack(pack), direct=True) as file:
+        found = list(_scan(file, pack, size))
+    # A crash can tear only the last batch, which was not acknowledged then.
+    torn = found[-1][1] if found and not file.has_unreadable else None
+    return PackContents(
+        [record for record, batch, is_intact in found if is_intact or batch != torn],
+        was_scanned=True,
+        corrupt=[record for record, batch, is_intact in found if not is_intact and batch != torn],
+        has_unreadable=file.has_unreadable,
+    )
+
+
+def read_marks(disk: Disk, layout: Layout, pack: PackId, start: int = 0) -> list[Mark]:
+    """The marks in a pack's log, from the offset `start` on."""
+    return list(pack_format.decode_marks(pack, _read_whole(disk, layout.pack(pack, ".log"), start)))
+
+
+def _read_whole(disk: Disk, path: Path, start: int = 0) -> bytes:
+    """An index or a log. Both may be lost, so a file that cannot be opened counts as empty."""
+    try:
+        with PackFile(disk, path) as file:
+            return bytes(file.read(start, max(0, disk.size(file.fd) - start)))
+    except OSError as error:
+        if error.errno in OUT_OF_RESOURCES:
+            raise
+        return b""
+
+
+def _scan(file: PackFile, pack: PackId, size: int) -> Iterator[tuple[Record, int, bool]]:
+    """Each record with a valid head, its batch, and whether it is intact."""
+    start = 0
+    while start < size:
+        window = bytes(file.read(start, min(size - start, SCAN_BYTES + pack_format.record_bytes(PACKED_BYTES_MAX))))
+        view, done = memoryview(window), 0
+        while 0 <= (at := window.find(MARKER, done)) < SCAN_BYTES:
+            done = at + 1
+            if head := pack_format.decode_head(pack, start + at, view[at:]):
+                yield *head, pack_format.is_intact(pack, head[0], view[at:])
+                done = at + head[0].size
+        start += max(done, SCAN_BYTES)
