@@ -71,7 +71,7 @@ class Replications:
         """Some of the versions whose last attempt ended in an error, each with its target."""
         failures = []
         for link, _ in (await self._find(bucket, call)).links:
-            page = await read(self._meta, ListBacklog(link.link_id), call)
+            page = await read(self._meta, ListBacklog(link.link_id, epoch=0), call)
             failures += [(link.target, one) for one in page.waiting if one.error][:FAILURES_MAX]
         return failures
 

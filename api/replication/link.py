@@ -1,6 +1,6 @@
-"""Works off the backlog of one link: keys in parallel, and the versions of each key in order.
+"""Works off one steward's slices of a link's backlog: keys in parallel, and the versions of each key in order.
 
-After an error the target is probed. If it cannot be used, the whole link waits, and no version counts as failed.
+After an error the target is probed. If it cannot be used, all these keys wait, and no version counts as failed.
 Otherwise only that key is held back, and is retried with backoff.
 
 While existing versions are copied, the keys that clients change have passes and connections of their own.
@@ -24,6 +24,7 @@ from api.replication.source import Cluster
 from api.replication.target import PARALLEL, Remote
 from api.replication.transfer import Transfer
 from api.replication.verifier import Verifier
+from api.workers.throttle import SLEEP_PER_STEP
 from api.workers.worker import note_error
 from cluster.backoff import Backoff
 from cluster.errors import Corrupt, Refused, TrilithError
@@ -55,6 +56,9 @@ _FRESH_S = 5.0
 _RECHECK_S = 2.0
 """How long a steward that stops waits to report a request that may be late."""
 
+_OVERTAKEN = ("NoSuchVersion", "NoSuchBucket", "NoSuchTarget", "LinkChanged", "NoSlices")
+"""Something was deleted or changed during a step, or the feature level was raised."""
+
 _log = get_logger("steward")
 
 
@@ -66,7 +70,7 @@ class LinkSender:
         self._cluster = cluster
         self._link = link
         self._open_remote = open_remote
-        self._error = link.error
+        self._error = link.obstacles.of(cluster.share)
         self._is_usable = False
         self._routes: tuple[Route, ...] = ()
         self._level = 0
@@ -115,14 +119,16 @@ class LinkSender:
         if link.asked > self._asked:
             # The failure of a key that must not be uploaded yet stands.
             self._asked, self._has_failed_since = link.asked, not self._retries.hasten(trio.current_time())
-        if link.asked and (not link.failed or self._has_failed_since or not self._is_usable):
-            await self._cluster.meta.commit(NoteLinkChecked(link.link_id, link.asked, epoch=self._cluster.epoch))
+        still_fails = (link.failed > 0 and self._has_failed_since) or not self._is_usable
+        if link.asked and (still_fails or (not link.failed and self._cluster.share.slices & ~link.answered)):
+            checked = NoteLinkChecked(link.link_id, link.asked, epoch=self._cluster.epoch, still_fails=still_fails)
+            await self._cluster.meta.commit(checked)
 
     async def _check(self, link: Link) -> None:
         """A target that was restored or set up anew works, but lacks the replica that it got last."""
         if is_usable := await self._probe():
             await self._read_settings(self._open_remote(), self._checked_turn)
-            if await self._has_lost(link):
+            if self._cluster.tends(link) and await self._has_lost(link):
                 await self._cluster.meta.commit(NoteLinkChecked(link.link_id, has_lost=True, epoch=self._cluster.epoch))
         self._is_usable = is_usable and not self._error
         self._checked_at, self._failed_checks = trio.current_time(), 0 if is_usable else self._failed_checks + 1
@@ -156,7 +162,7 @@ class LinkSender:
         if is_repairing and not self._is_repairing:
             self._retries.clear()
         self._is_repairing = is_repairing
-        if link.is_verifying and self._is_usable:
+        if link.is_verifying and self._is_usable and self._cluster.tends(link):
             await Verifier(self._cluster, self._open_remote(), link, self._probe).run()
 
     # ---- the backlog
@@ -168,22 +174,25 @@ class LinkSender:
             return
         if express and (self._level < VERIFYING_LEVEL or not (link.copying or link.scan)):
             return
-        start, with_others = "", trio.current_time() >= self._retries.others_at
+        share, start, with_others = self._cluster.share, "", trio.current_time() >= self._retries.others_at
         while self._is_usable:
             remote, began = self._open_remote(), trio.current_time()
-            page = (await self._cluster.meta.read(ListBacklog(link.link_id, start, express=express))).waiting
-            if not page:
+            found = await self._cluster.meta.read(ListBacklog(link.link_id, start, express=express, epoch=share.epoch))
+            if not (page := found.waiting) and not found.skipped:
                 break
+            start = (found.skipped or page[-1].key) + "\x01"
+            if not page:  # the backlogs of other stewards must not occupy the leader
+                await trio.sleep(SLEEP_PER_STEP * (trio.current_time() - began) / share.fraction)
+                continue
             await self._read_settings(remote, max(self._checked_turn, *(waiting.turn for waiting in page)))
             if any(waiting.error for waiting in page):  # a backlog of failed keys must not occupy the leader
-                await trio.sleep(trio.current_time() - began)
+                await trio.sleep((trio.current_time() - began) / share.fraction)
             for waiting in page:
                 if express and waiting.key in self._queued:
                     self._queued.remove(waiting.key)
                     self._busy.pop(waiting.key).cancel()
                 if self._is_due(waiting, with_others):
                     await self._start_key(nursery, remote, waiting, express)
-            start = page[-1].key + "\x01"
 
     def _is_due(self, waiting: Waiting, with_others: bool) -> bool:
         is_free = self._is_usable and waiting.key not in self._busy
@@ -225,7 +234,8 @@ class LinkSender:
     async def _send_versions(self, remote: Remote, waiting: Waiting, express: bool) -> None:
         try:
             while self._is_usable and await self._send(remote, waiting, express):
-                page = (await self._cluster.meta.read(ListBacklog(self._link.link_id, waiting.key, 1, express))).waiting
+                query = ListBacklog(self._link.link_id, waiting.key, 1, express, epoch=0)
+                page = (await self._cluster.meta.read(query)).waiting
                 if not page or page[0].key != waiting.key:
                     break
                 waiting = page[0]
@@ -312,7 +322,7 @@ class LinkSender:
             await self._cluster.meta.commit(RecheckKey(self._link.link_id, key))
 
     def _log_failure(self, error: TrilithError) -> None:
-        if error.code not in ("NoSuchVersion", "NoSuchBucket", "NoSuchTarget", "LinkChanged"):  # deleted or changed
+        if error.code not in _OVERTAKEN:
             _log.warning("replication_interrupted", bucket=self._link.bucket, code=error.code, reason=error.message)
             note_error(error, f"bucket {self._link.bucket}")
 

@@ -10,21 +10,30 @@ from cluster.limits import Timings
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.model import Which
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
-from metaraft.protocol.replication import Ancestor
+from metaraft.protocol.replication import Ancestor, Link
+from metaraft.protocol.slices import SLICES, Share
 
 _STEWARD = Principal("", "root", "steward")
 
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """This cluster, as the steward of one epoch sees it."""
+    """This cluster, as the steward of one share sees it."""
 
     cluster_id: str
     meta: MetaCalls
     reads: Reads
     timings: Timings
-    epoch: int
+    share: Share
     ancestors: tuple[Ancestor, ...] = ()
+
+    @property
+    def epoch(self) -> int:
+        return self.share.epoch
+
+    def tends(self, link: Link) -> bool:
+        """Whether this steward does the work of a link that concerns no single key, such as its verification."""
+        return self.share.has(link.link_id % SLICES)
 
     def new_call(self) -> Call:
         return Call(_STEWARD, self.meta.deadline(), "")

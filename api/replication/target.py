@@ -22,6 +22,7 @@ from api.events.senders import Destination
 from api.http.messages import Buffer
 from api.replication.client import TargetClient
 from api.s3.formats.replication import ACCEPTS_REPLICAS
+from api.workers.throttle import Pace
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import KIB, MIB
 from cluster.tasks import open_tasks
@@ -92,9 +93,11 @@ class _Client(TargetClient):
 
 
 class _Pipe:
-    """The body of a request: a task writes it, and the client's thread reads it."""
+    """The body of a request: a task writes it, and the client's thread reads it. The task has yet to write
+    `left_bytes`."""
 
-    def __init__(self) -> None:
+    def __init__(self, size: int) -> None:
+        self.left_bytes = size
         self.writer, self._reader = trio.open_memory_channel[bytes](1)
         self.error: TrilithError = Unavailable("Interrupted", "the request was cancelled")
 
@@ -122,9 +125,13 @@ class Remote:
     up.
 
     If the target throttles a request and names a time by Retry-After, all later requests wait for that time.
+
+    All stewards share the bandwidth through `pace`, and this steward sends a `fraction` of all keys.
     """
 
-    def __init__(self, target: Target, destination: Destination) -> None:
+    def __init__(
+        self, target: Target, destination: Destination, pace: Pace | None = None, fraction: float = 1.0
+    ) -> None:
         self.target = target
         self.window = trio.Semaphore(WINDOW)
         self.slots = trio.Semaphore(PARALLEL)
@@ -142,7 +149,18 @@ class Remote:
         self._destination = destination
         self._idle: list[tuple[float, _Client]] = []
         self._threads = trio.CapacityLimiter(math.inf)  # `slots` limits them, for each target alone
-        self._send_at = -math.inf
+        self._pace, self._fraction = pace or Pace(), fraction
+        self._in_flight: dict[trio.Event, _Pipe | None] = {}
+
+    def stop(self) -> None:
+        """Begin no more requests, and complete no more bodies. Their tasks wait until they are cancelled."""
+        self._resume_at = math.inf
+
+    async def wait_responses(self) -> None:
+        """After `stop`, wait for the requests that the target may still carry out. An incomplete body has no effect."""
+        for ended, pipe in list(self._in_flight.items()):
+            if pipe is None or pipe.left_bytes <= 0:
+                await ended.wait()
 
     def close(self) -> None:
         """Close the idle connections."""
@@ -183,15 +201,15 @@ class Remote:
             async with body as pieces:
                 whole = b"".join([bytes(piece) async for piece in pieces])
             return await self.run(lambda one: one.headers(method, path, body=lambda: io.BytesIO(whole), **options))
-        pipe = _Pipe()
+        pipe = _Pipe(size or 0)
         async with open_tasks() as nursery:
             nursery.start_soon(self._fill, pipe, body)
-            received = await self.run(lambda client: client.headers(method, path, body=lambda: pipe, **options))
+            received = await self.run(lambda client: client.headers(method, path, body=lambda: pipe, **options), pipe)
             nursery.cancel_scope.cancel()
         return received
 
-    async def run[T](self, call: Callable[[S3Client], T]) -> T:
-        """Call a function with a client, in a thread."""
+    async def run[T](self, call: Callable[[S3Client], T], pipe: _Pipe | None = None) -> T:
+        """Call a function with a client, in a thread. The function may send a body from `pipe`."""
         await self._wait_while_throttled()
         if self._idle and self._idle[-1][0] < trio.current_time() - _IDLE_S:
             self.close()
@@ -208,6 +226,7 @@ class Remote:
                 if client.abandoned.is_set():
                     client.close()
 
+        self._in_flight[ended := trio.Event()] = pipe
         try:
             result = await trio.to_thread.run_sync(in_thread, abandon_on_cancel=True, limiter=self._threads)
         except Refused:  # such as the 404 for each new key
@@ -222,6 +241,9 @@ class Remote:
             with suppress(Exception):  # the thread may be closing it too
                 client.close()
             raise
+        finally:
+            del self._in_flight[ended]
+            ended.set()
         self._idle.append((trio.current_time(), client))
         return result
 
@@ -231,7 +253,8 @@ class Remote:
 
     async def _fill(self, pipe: _Pipe, body: Body) -> None:
         rate = self.target.bytes_per_s or math.inf
-        step = int(min(PIECE_BYTES, max(KIB, rate / PARALLEL)))  # each connection sends about once a second
+        # Each connection sends about once a second.
+        step = int(min(PIECE_BYTES, max(KIB, rate * self._fraction / PARALLEL)))
         with pipe.writer:
             try:
                 async with body as pieces:
@@ -239,8 +262,12 @@ class Remote:
                         whole = bytes(piece)  # the reader takes back a piece that is held for long
                         for start in range(0, len(whole), step):
                             some = whole[start : start + step]
-                            self._send_at = max(self._send_at, trio.current_time()) + len(some) / rate
-                            await trio.sleep_until(self._send_at)
+                            if self.target.bytes_per_s:
+                                await self._pace.wait(len(some), rate)
+                                await trio.sleep(len(some) / rate)
+                            if self._resume_at == math.inf:
+                                await trio.sleep_forever()
+                            pipe.left_bytes -= len(some)
                             await pipe.writer.send(some)
             except TrilithError as error:
                 pipe.error = error

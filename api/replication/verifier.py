@@ -150,7 +150,7 @@ class Verifier:
         if version.encryption_mode == "kms" and route is not None and not route.kms and not replica.delivery.version_id:
             return _Finding("left_out", "SSE-KMS")
         if replica.delivery.state in ("pending", "failed"):
-            page = (await self._cluster.meta.read(ListBacklog(link.link_id, replica.key, 1))).waiting
+            page = (await self._cluster.meta.read(ListBacklog(link.link_id, replica.key, 1, epoch=0))).waiting
             if page and page[0].key == replica.key and version.delivery(link.link_id) is not None:
                 is_held = page[0].error.partition(":")[0] == "NewerReplica"  # the text begins with the error's code
                 return _Finding("newer") if is_held else _Finding("waiting", page[0].error)

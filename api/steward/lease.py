@@ -1,75 +1,147 @@
-"""The steward's lease. A process acquires the lease when it is free, and works until it loses the lease.
+"""The steward's lease and its share of the slices. A process works under each of them for as long as it holds them.
 
 No clock can prevent two processes from acting as the holder at the same time, and safety does not depend on one. The
-metadata refuses the commands of a replaced steward by their epoch (`metaraft.protocol.commands.steward.AcquireLease`).
+metadata refuses the commands of a replaced steward by their epoch (`metaraft.state.lease`, `metaraft.state.slices`).
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
 
 import trio
 
-from cluster.errors import Refused, TrilithError
+from api.workers.states import WorkerStates
+from api.workers.worker import Worker, run_workers
+from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.steward import AcquireLease
+from metaraft.protocol.commands.steward import AcquireLease, RenewShare
 from metaraft.protocol.model import STEWARD_LEASE_MS
+from metaraft.protocol.results import ShareGranted
+from metaraft.protocol.slices import NO_SHARE, Share
 
 RENEW_S = STEWARD_LEASE_MS / 1000 / 3
 """Two renewals may fail before the lease ends. A process that waits for the lease retries at the same interval."""
 
+type Work = Callable[[int], Awaitable[None]]
+type ShareWorkers = Callable[[Share], Sequence[Worker]]
+
 _log = get_logger("steward")
 
 
-class StewardLease:
-    """One process's claim to the lease, under its node's name."""
+@dataclass(frozen=True, slots=True)
+class _Run:
+    """The work under one epoch."""
 
-    def __init__(self, holder: str, meta: Metadata, timings: Timings) -> None:
+    epoch: int
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    must_stop: trio.Event = field(default_factory=trio.Event)
+
+
+class StewardLease:
+    """One process's claim to the lease and to a share, under its node's name. `states` lists the share's workers."""
+
+    def __init__(self, holder: str, meta: Metadata, timings: Timings, states: WorkerStates | None = None) -> None:
         self._holder = holder
         self._meta = MetaCalls(meta, timings)
         self._timings = timings
+        self._states = states
+        self._leading: _Run | None = None
+        self._sharing: _Run | None = None
+        self._share = NO_SHARE
+        self._has_stopped = trio.Event()
+        self._logged = ""
 
-    async def hold(self, work: Callable[[int], Awaitable[None]]) -> None:
-        """Acquire the lease and run `work(epoch)`, in a loop.
+    async def hold(self, work: Work, share_workers: ShareWorkers | None = None) -> None:
+        """Run `work(epoch)` while the process holds the lease, and the `share_workers` of each share that it gets,
+        until cancelled. Without `share_workers` it takes no share, like a steward of an earlier release.
 
         The work is cancelled when the lease is lost. If `work` notices the loss first, it returns.
         """
-        while True:
-            epoch = await self._acquire()
-            _log.info("lease_acquired", epoch=epoch)
+        async with trio.open_nursery() as nursery:
+            while True:
+                self._has_stopped, leading, sharing = trio.Event(), self._leading, self._sharing
+                try:
+                    granted = await self._renew(takes_share=share_workers is not None)
+                except TrilithError as error:
+                    self._log_failure(error.code, error.message)
+                    if not isinstance(error, Refused):
+                        await trio.sleep(self._timings.reconnect_s)
+                        continue
+                    granted = ShareGranted(0, NO_SHARE)
+                self._follow_lease(nursery, leading, granted.lease_epoch, work)
+                if share_workers is not None:
+                    self._follow_share(nursery, sharing, granted, share_workers)
+                with trio.move_on_after(RENEW_S):
+                    await self._has_stopped.wait()
+
+    async def _renew(self, *, takes_share: bool) -> ShareGranted:
+        epoch = 0 if self._leading is None else self._leading.epoch
+        if takes_share:
+            with suppress_refused("LevelTooLow"):
+                command = RenewShare(self._holder, epoch, self._share.epoch, self._sharing is not None)
+                granted = await self._meta.commit(command)
+                if not granted.lease_epoch:
+                    self._log_failure("StewardshipHeld", "another process holds the lease")
+                return granted
+        epoch = (await self._meta.commit(AcquireLease(self._holder, epoch))).epoch
+        return ShareGranted(epoch, Share(epoch))
+
+    def _log_failure(self, code: str, reason: str) -> None:
+        if code != self._logged and self._leading is None:
+            _log.info("lease_not_acquired", code=code, reason=reason)
+        elif code != self._logged:
+            _log.info("lease_not_renewed", code=code, reason=reason)
+        self._logged = code
+
+    # ---- the lease
+
+    def _follow_lease(self, nursery: trio.Nursery, run: _Run | None, epoch: int, work: Work) -> None:
+        """Start or end the work. `run` was in progress when the renewal began."""
+        if epoch:
+            self._logged = ""
+        if run is None and epoch:
+            self._leading = _Run(epoch)
+            nursery.start_soon(self._lead, self._leading, work)
+        elif run is not None and run.epoch != epoch:
+            run.scope.cancel()
+
+    async def _lead(self, run: _Run, work: Work) -> None:
+        _log.info("lease_acquired", epoch=run.epoch)
+        with run.scope:
+            await work(run.epoch)
+        _log.warning("lease_lost", epoch=run.epoch)
+        self._leading = None
+
+    # ---- the share
+
+    def _follow_share(self, nursery: trio.Nursery, run: _Run | None, granted: ShareGranted, make: ShareWorkers) -> None:
+        """Start or end the workers. `run` was in progress when the renewal began."""
+        self._share = share = granted.share
+        if run is None:
+            if share.slices:
+                _log.info("slices_acquired", slices=share.slices.bit_count(), epoch=share.epoch)
+                self._sharing = _Run(share.epoch)
+                nursery.start_soon(self._work_on_share, self._sharing, make(share))
+        elif run.epoch != share.epoch:
+            _log.warning("slices_lost", epoch=run.epoch)
+            run.scope.cancel()
+        elif granted.must_stop:
+            run.must_stop.set()
+
+    async def _work_on_share(self, run: _Run, workers: Sequence[Worker]) -> None:
+        async def stop_in_order() -> None:
+            await run.must_stop.wait()
+            for worker in workers:
+                await worker.finish()
+            run.scope.cancel()
+
+        with run.scope:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._renew, epoch, nursery.cancel_scope)
-                await work(epoch)
+                nursery.start_soon(stop_in_order)
+                await run_workers(workers, self._timings, self._states)
                 nursery.cancel_scope.cancel()
-            _log.warning("lease_lost", epoch=epoch)
-
-    async def _acquire(self) -> int:
-        logged = ""
-        while True:
-            try:
-                return await self._commit(0)
-            except TrilithError as error:
-                if error.code != logged:
-                    _log.info("lease_not_acquired", code=error.code, reason=error.message)
-                logged = error.code
-                await trio.sleep(RENEW_S if isinstance(error, Refused) else self._timings.reconnect_s)
-
-    async def _renew(self, epoch: int, work: trio.CancelScope) -> None:
-        logged, wait_s = "", RENEW_S
-        while True:
-            await trio.sleep(wait_s)
-            try:
-                await self._commit(epoch)
-                logged, wait_s = "", RENEW_S
-            except TrilithError as error:
-                if error.code != logged:
-                    _log.info("lease_not_renewed", code=error.code, reason=error.message)
-                if isinstance(error, Refused):
-                    work.cancel()
-                    return
-                logged, wait_s = error.code, self._timings.reconnect_s
-
-    async def _commit(self, epoch: int) -> int:
-        done = await self._meta.commit(AcquireLease(self._holder, epoch))
-        return done.epoch
+        self._sharing = None
+        if run.scope.cancel_called:
+            self._has_stopped.set()

@@ -1,4 +1,4 @@
-"""One steward process: its connections, and the workers that it runs while it holds the lease."""
+"""One steward process: its connections, the workers of its slices, and the workers of the lease."""
 
 import os
 import signal
@@ -50,6 +50,7 @@ from cluster.process import notify_ready
 from cluster.rpc.catch_up import catch_up
 from metaraft.direct.reader import DirectReader
 from metaraft.protocol.client import MetaClient, TimedMetadata
+from metaraft.protocol.slices import Share
 
 _log = get_logger("steward")
 
@@ -96,10 +97,10 @@ async def run_steward(
     replication = partial(replication_worker, config, meta, Reads(meta, reader, object_keys), keys.sealer)
     content = StoredContent(reader, writer, buffers, object_keys, config.timings)
     rewriting = partial(rewriting_worker, meta, nodes, content, config)
-    more: list[Callable[[int], Worker]] = [
-        lambda epoch: _pausable(replication(epoch), nodes),
-        lambda epoch: _pausable(rewriting(epoch), nodes),
-        partial(jobs_worker, config, meta, keys.sealer, reader.readability),
+    for_lease = [partial(jobs_worker, config, meta, keys.sealer, reader.readability)]
+    for_share: list[Callable[[Share], Worker]] = [
+        lambda share: _pausable(replication(share), nodes),
+        lambda share: _pausable(rewriting(share), nodes),
     ]
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
@@ -114,7 +115,7 @@ async def run_steward(
         backups = _pausable(ScheduledBackups(config, meta, nursery).worker(), nodes)
         nursery.start_soon(run_workers, [backups], config.timings, nodes.workers)
         task_status.started()
-        await maintain(config, node.name, meta, nodes, keys, more)
+        await maintain(config, node.name, meta, nodes, keys, for_lease=for_lease, for_share=for_share)
 
 
 async def maintain(
@@ -123,10 +124,12 @@ async def maintain(
     meta: TimedMetadata,
     nodes: Nodes,
     keys: KeyService | None = None,
-    more: Sequence[Callable[[int], Worker]] = (),
+    *,
+    for_lease: Sequence[Callable[[int], Worker]] = (),
+    for_share: Sequence[Callable[[Share], Worker]] = (),
 ) -> None:
-    """Run the workers of the steward `name` whenever it holds the lease, until cancelled. `more` makes further workers
-    for an epoch. The simulator has neither these nor `keys`."""
+    """Run the workers of the steward `name` whenever it holds the lease or slices, until cancelled. `for_lease` and
+    `for_share` make further workers. The simulator has neither these nor `keys`."""
     timings = config.timings
     nodes.polls.is_sparing = True
     horizon = Horizon(int(timings.horizon_s * 1000), int(full_s(timings) * 1000))
@@ -152,7 +155,7 @@ async def maintain(
             feed_trimming.worker(epoch),
             _pausable(SnapshotTending(meta, timings).worker(epoch), nodes),
             _pausable(garbage.worker(epoch), nodes),
-            *(worker(epoch) for worker in more),
+            *(worker(epoch) for worker in for_lease),
             *([] if keys is None else Rewrapping(meta, keys, timings).workers(epoch)),
         ]
         nodes.polls.is_sparing, nodes.workers.epoch = False, epoch
@@ -161,12 +164,15 @@ async def maintain(
         finally:
             nodes.polls.is_sparing, nodes.workers.epoch = True, 0
 
+    def share_workers(share: Share) -> list[Worker]:
+        return [worker(share) for worker in for_share]
+
     # Sampling also runs without the lease, so that a new steward need not wait for `horizon_s` to pass.
     sampling = Worker("horizon", partial(_sample, horizon, meta, nodes, timings), period_s(timings, nearly_full=True))
     async with trio.open_nursery() as nursery:
         await nursery.start(deliveries.run)
         nursery.start_soon(run_workers, [sampling], timings, nodes.workers)
-        await StewardLease(name, meta, timings).hold(work)
+        await StewardLease(name, meta, timings, nodes.workers).hold(work, share_workers)
 
 
 def _pausable(worker: Worker, nodes: Nodes) -> Worker:

@@ -1,6 +1,7 @@
 """Replicates buckets: runs a sender for each link, and the searches for existing versions.
 
-Each link has tasks of its own, so a target that is down or slow delays no other.
+Each link has tasks of its own, so a target that is down or slow delays no other. Each steward sends the keys of its
+slices. It hands slices over only when the target has responded to its requests, so that no request overtakes another.
 """
 
 from collections.abc import Collection
@@ -14,7 +15,7 @@ from api.events.targets import destination_of
 from api.operations.object_reads import Reads
 from api.operations.replication.states import read_links
 from api.replication.source import Cluster
-from api.workers.throttle import throttled
+from api.workers.throttle import SharedPace, throttled
 from api.workers.worker import Worker, note_error, note_round
 from cluster import import_lazily
 from cluster.config import Config
@@ -26,6 +27,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.replication import AdvanceLink
 from metaraft.protocol.replication import Link
+from metaraft.protocol.slices import Share
 from metaraft.protocol.targets import Target
 
 if TYPE_CHECKING:
@@ -41,6 +43,9 @@ POLL_S = 0.25
 IDLE_POLL_S = 0.5
 """The same while the cluster has no links. It bounds the delay of the first link."""
 
+QUIET_S = 10.0
+"""After this time without a change of any link, all stewards together poll only as often as one does (chosen)."""
+
 RETRY_S = 2.0
 """The pause after an error (chosen)."""
 
@@ -50,9 +55,10 @@ SLEEP_PER_STEP = 1.0
 _log = get_logger("steward")
 
 
-def replication_worker(config: Config, meta: Metadata, reads: Reads, sealer: Sealer, epoch: int) -> Worker:
-    cluster = Cluster(config.cluster_id, MetaCalls(meta, config.timings), reads, config.timings, epoch)
-    return Worker("replication", _Links(cluster, sealer).run, RETRY_S)
+def replication_worker(config: Config, meta: Metadata, reads: Reads, sealer: Sealer, share: Share) -> Worker:
+    cluster = Cluster(config.cluster_id, MetaCalls(meta, config.timings), reads, config.timings, share)
+    links = _Links(cluster, sealer)
+    return Worker("replication", links.run, RETRY_S, finish=links.finish)
 
 
 class _Links:
@@ -65,6 +71,8 @@ class _Links:
         self._polled = trio.Event()
         self._tasks: dict[int, tuple[Target, trio.CancelScope]] = {}
         self._remotes: dict[Target, remotes.Remote] = {}
+        self._changed_at = trio.current_time()
+        self._is_finishing = False
 
     async def run(self) -> float:
         """Work until the metadata fails. All transfers stop then, because another steward may take over."""
@@ -74,10 +82,21 @@ class _Links:
                 while True:
                     await self._poll(nursery)
                     note_round()
-                    await trio.sleep(POLL_S if self._links else IDLE_POLL_S)
+                    is_quiet = trio.current_time() > self._changed_at + QUIET_S
+                    pause_s = POLL_S if self._links else IDLE_POLL_S
+                    await trio.sleep(pause_s / self._cluster.share.fraction if is_quiet else pause_s)
         finally:
             self._tasks.clear()
             self._close_remotes(())
+
+    async def finish(self) -> None:
+        """Send nothing more, and wait for the outstanding responses, but no longer than a target may be silent."""
+        self._is_finishing, began = True, trio.current_time()
+        for remote in self._remotes.values():
+            remote.stop()
+        for remote in list(self._remotes.values()):
+            with trio.move_on_at(began + remotes.SILENCE_S):
+                await remote.wait_responses()
 
     async def _poll(self, nursery: trio.Nursery) -> None:
         """Start the senders of new links, and stop those whose link or target has changed."""
@@ -87,7 +106,8 @@ class _Links:
         wanted = {
             one.link_id: targets[one.target] for one in links.values() if not one.removed and one.target in targets
         }
-        self._links = links
+        if links != self._links:
+            self._links, self._changed_at = links, trio.current_time()
         for link_id, (target, scope) in list(self._tasks.items()):
             if wanted.get(link_id) != target:
                 scope.cancel()
@@ -114,7 +134,11 @@ class _Links:
     def _remote(self, target: Target) -> "remotes.Remote":
         """The links to one target share its connections and its bandwidth. Raises Refused (NoClusterKey)."""
         if target not in self._remotes:
-            self._remotes[target] = remotes.Remote(target, destination_of(target, self._sealer))
+            share = self._cluster.share
+            pace = SharedPace(self._cluster.meta, share, f"target {target.name} {target.bytes_per_s}")
+            self._remotes[target] = remotes.Remote(target, destination_of(target, self._sealer), pace, share.fraction)
+            if self._is_finishing:
+                self._remotes[target].stop()
         return self._remotes[target]
 
     def _close_remotes(self, but: Collection[Target]) -> None:
@@ -124,7 +148,8 @@ class _Links:
     async def _advance(self) -> None:
         """Search for existing versions, and delete the backlogs of removed links."""
         while True:
-            due = [link for link in self._links.values() if link.removed or link.scan is not None]
+            tended = filter(self._cluster.tends, self._links.values())
+            due = [link for link in tended if link.removed or link.scan is not None]
             for link in due:
                 try:
                     async with throttled(SLEEP_PER_STEP):

@@ -1,7 +1,7 @@
 """The one loop that repeats background work, and records how each step ends.
 
 A step may fail or be cancelled at any point, so it must be safe to repeat. A worker that has to continue under another
-steward stores its cursor and its progress in the metadata, through commands that carry the epoch of the lease.
+steward stores its cursor and its progress in the metadata, through commands that carry the epoch of its lease or share.
 
 The `note_` functions concern the step that the calling task belongs to, and do nothing outside a worker.
 """
@@ -32,6 +32,8 @@ class Worker:
 
     A step that raises TrilithError or OSError is retried after `timings.reconnect_s`. That backoff doubles up to
     `backoff_s_max`. The first step runs after `delay_s`. `log` replaces the steward's event `job_failed`.
+
+    Before a steward hands slices over, it waits for `finish`, and only then cancels the step.
     """
 
     name: str
@@ -39,6 +41,7 @@ class Worker:
     backoff_s_max: float
     delay_s: float = 0.0
     log: Callable[..., object] | None = None
+    finish: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
 
 
 @dataclass(slots=True)
@@ -54,7 +57,7 @@ _step = ContextVar[_Step | None]("step", default=None)
 
 async def run_workers(workers: Iterable[Worker], timings: Timings, states: WorkerStates | None = None) -> None:
     """Run workers concurrently until cancelled, and list them in `states` meanwhile. Returns when a step finds that
-    another steward holds the lease."""
+    its lease or share has ended."""
     states = states or WorkerStates()
     running = [(worker, states.add(worker.name)) for worker in workers]
     try:

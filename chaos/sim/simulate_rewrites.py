@@ -40,6 +40,7 @@ from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_lifecycle import Play, begin_fault, run_clients, simulate_with
 from cluster.limits import MIB
 from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.slices import Share
 
 OPERATIONS = 300
 """Operations of clients in one seed (chosen: some three simulated minutes)."""
@@ -134,14 +135,17 @@ class _Cluster:
                 return [
                     Worker("horizon", sample, 1.0),
                     BucketConversion(meta, nodes, TIMINGS, repair.check_soon).worker(epoch),
-                    rewriting_worker(meta, nodes, content, self._world.config, epoch),
                     GarbageCollector(meta, nodes, horizon, TIMINGS).worker(epoch),
                     SnapshotTending(meta, TIMINGS).worker(epoch),
                     orphans.worker(),
                     *repair.workers(epoch),
                 ]
 
-            await StewardLease(process.name, meta, TIMINGS).hold(lambda epoch: run_workers(workers(epoch), TIMINGS))
+            def share_workers(share: Share) -> list[Worker]:
+                return [rewriting_worker(meta, nodes, content, self._world.config, share)]
+
+            lease = StewardLease(process.name, meta, TIMINGS)
+            await lease.hold(lambda epoch: run_workers(workers(epoch), TIMINGS), share_workers)
 
     async def inject(self) -> None:
         """Inject faults until cancelled."""

@@ -16,8 +16,8 @@
 * The versions keep the old cluster's id in their origins, so their replicas are recognized. Each link is verified.
 * The registry of keys and the shared files are removed. The new hosts register their own keys.
 * The disks lose their addresses, so that the new cluster never connects to a host of the old one.
-* The slots belong to the new members. The steward's lease is removed, so that the next steward need not wait for the
-  lease to expire. The stored results of commands stay, so a client that repeats a command gets the original result.
+* The slots belong to the new members. The lease and the shares are removed, so that the next stewards need not wait for
+  them to expire. The stored results of commands stay, so a client that repeats a command gets the original result.
 """
 
 import contextlib
@@ -43,6 +43,7 @@ from metaraft.rows.node_keys import forget_hosts
 from metaraft.rows.pause import PAUSE_KEY
 from metaraft.rows.replication import add_ancestor, all_links, replace_verification
 from metaraft.rows.schema import LEASE_KEY, STATE_KEY, Kind, Rows, Space, State, disk_key, prefix, space_key, successor
+from metaraft.rows.slices import RESERVATIONS_KEY, SHARES_KEY
 from metaraft.storage.database import ORIGIN_INDEX, Origin
 from metaraft.storage.inspect import FORMAT_KEY, Format
 from metaraft.storage.member_folder import open_journal, prepare
@@ -93,8 +94,9 @@ def reset(rows: Rows) -> None:
     forget_hosts(rows)
     for disk in list(disks_of(rows)):
         rows.put(disk_key(disk.disk_id), encode_row(replace(disk, address="", down_since_ms=None)))
-    if rows.get(LEASE_KEY) is not None:
-        rows.delete(LEASE_KEY)
+    for key in (LEASE_KEY, SHARES_KEY, RESERVATIONS_KEY):
+        if rows.get(key) is not None:
+            rows.delete(key)
 
 
 def _reset_without_disks(rows: Rows) -> None:

@@ -20,6 +20,8 @@ class Effect(IntEnum):
 
 _ROUTINE = (
     steward.AcquireLease,
+    steward.RenewShare,
+    steward.ReserveTime,
     steward.Touch,
     steward.ReportRepair,
     steward.CountUnderReplicated,

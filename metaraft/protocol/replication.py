@@ -8,6 +8,8 @@ from typing import ClassVar, Literal
 
 import msgspec
 
+from metaraft.protocol.slices import Obstacles
+
 LINKS_MAX = 1000
 """Links of a cluster. One query returns them all, and each has its own metrics (chosen)."""
 
@@ -173,12 +175,13 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
     * `sent` and `sent_bytes` count the replicas that were made, and `unsendable` the versions that can have none.
     * `scan` is the key of the row at which the search for existing versions continues, or None if none is in progress.
       That search began at the revision `scan_began`.
-    * `error` says why the target cannot be used.
+    * `error` says why a steward cannot use the target. With `error_slices` it forms the `obstacles`.
     * A link is `removed` from the end of its rules until its backlog is deleted.
     * `settled` of the unsendable versions have been deleted or sent since.
     * It is `copying` from when existing versions enter its backlog until that is empty. New writes go first meanwhile.
     * `last_sent` has the key and the revision of the latest replica. A target that lacks it may have lost others too.
     * `asked` is the revision of a request to check the target and retry the failures, or 0 once that is done.
+      It is done for the slices `answered`.
     """
 
     link_id: int
@@ -200,8 +203,22 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
     last_sent: tuple[str, int | None] | None = None
     asked: int = 0
     verification: Verification | None = None
+    error_slices: dict[str, int] = {}
+    answered: int = 0
 
-    added: ClassVar = {"settled": 4, "copying": 4, "last_sent": 4, "asked": 4, "verification": 4}
+    added: ClassVar = {
+        "settled": 4,
+        "copying": 4,
+        "last_sent": 4,
+        "asked": 4,
+        "verification": 4,
+        "error_slices": 4,
+        "answered": 4,
+    }
+
+    @property
+    def obstacles(self) -> Obstacles:
+        return Obstacles(self.error, self.error_slices)
 
     @property
     def is_verifying(self) -> bool:

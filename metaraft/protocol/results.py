@@ -12,6 +12,7 @@ from metaraft.protocol.bucket_snapshots import Snapshot
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.jobs import JobDone
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Scheme, Upload, Versioning
+from metaraft.protocol.slices import Share
 
 
 class BucketDone(msgspec.Struct, frozen=True, tag="bucket_done"):
@@ -122,6 +123,21 @@ class LeaseGranted(msgspec.Struct, frozen=True, tag="steward_done"):
     epoch: int
 
 
+class ShareGranted(msgspec.Struct, frozen=True, tag="share_granted"):
+    """What a steward holds. `lease_epoch` is 0 if another steward holds the lease. With `must_stop` the share is not
+    fair, and changes once the steward has stopped its work."""
+
+    lease_epoch: int
+    share: Share
+    must_stop: bool = False
+
+
+class TimeReserved(msgspec.Struct, frozen=True, tag="time_reserved"):
+    """The reserved span begins after `wait_ms`."""
+
+    wait_ms: int
+
+
 class Failed(msgspec.Struct, frozen=True, tag="failed"):
     """A deterministic refusal by the state machine, with a code and a message as in `cluster.errors`.
 
@@ -185,6 +201,8 @@ type Result = (
     | Erased
     | GarbageMarked
     | LeaseGranted
+    | ShareGranted
+    | TimeReserved
     | JobDone
     | Failed
 )

@@ -4,6 +4,8 @@ Whatever compares stored parts with their bucket asks `goal_of`, so no worker un
 changes the goal of a version must start a conversion of that version (`metaraft.state.conversion`).
 """
 
+from typing import ClassVar
+
 import msgspec
 
 from metaraft.protocol.encryption import Encryption
@@ -22,6 +24,7 @@ from metaraft.protocol.model import (
     Version,
     scheme_for,
 )
+from metaraft.protocol.slices import Obstacles
 
 
 class Goal(msgspec.Struct, frozen=True, array_like=True):
@@ -95,8 +98,8 @@ class Queued(msgspec.Struct, frozen=True, array_like=True):
 class RewriteProgress(msgspec.Struct, frozen=True, array_like=True):
     """The exact sums over the queued versions of a bucket, and the work that was done since its goal last changed.
 
-    `failed` of the `left` versions have failed; `failure` names the latest of them and says why. `obstacle` says why no
-    version can be rewritten at present, or is empty.
+    `failed` of the `left` versions have failed; `failure` names the latest of them and says why. `obstacle` says why a
+    steward can rewrite no version at present, or is empty.
     """
 
     left: int = 0
@@ -107,6 +110,13 @@ class RewriteProgress(msgspec.Struct, frozen=True, array_like=True):
     done_bytes: int = 0
     failure: str = ""
     obstacle: str = ""
+    obstacle_slices: dict[str, int] = {}
+
+    added: ClassVar = {"obstacle_slices": 4}
+
+    @property
+    def obstacles(self) -> Obstacles:
+        return Obstacles(self.obstacle, self.obstacle_slices)
 
 
 def part_sizes(body: Body) -> tuple[tuple[int, int], ...]:

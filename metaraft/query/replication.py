@@ -14,10 +14,12 @@ from metaraft.protocol.queries.replication import (
     ListLinks,
 )
 from metaraft.protocol.replication import Link, Waiting
+from metaraft.protocol.slices import SKIPPED_MAX
 from metaraft.rows import replication as stored
 from metaraft.rows.lookups import feature_level
 from metaraft.rows.pause import is_paused
 from metaraft.rows.schema import Reader, successor, versions_key
+from metaraft.rows.slices import share_to_list
 
 
 def get_replication(rows: Reader, bucket: Bucket, _query: GetReplication, _rows_max: int) -> LinksFound:
@@ -43,21 +45,25 @@ def _dated(rows: Reader, space: int, links: Iterable[Link]) -> tuple[tuple[Link,
 
 def list_backlog(rows: Reader, space: int, query: ListBacklog, rows_max: int) -> BacklogFound:
     """A page of a backlog. Each key costs one seek, or two if it is express."""
-    link = stored.find_link(rows, space, query.link)
-    if link is None or link.removed:
+    link, share = stored.find_link(rows, space, query.link), share_to_list(rows, query.epoch)
+    if link is None or link.removed or not share.slices:
         return BacklogFound(())
     base = stored.backlog_key(space, link.link_id, b"e" if query.express else b"k")
     start = base + query.start.encode()[: KEY_BYTES_MAX + 1]
     found: list[Waiting] = []
+    skips = min(SKIPPED_MAX, rows_max)
     while len(found) < min(query.limit, rows_max, LIST_LIMIT_MAX) and (row := rows.first(start, successor(base))):
         key = row[0][len(base) :].partition(b"\x00")[0]
-        if query.express:
+        if not query.express and stored.is_unsearched(link, versions_key(space, link.bucket_id, key)):
+            break
+        if not share.has_key(link.bucket_id, key):
+            if not (skips := skips - 1):
+                return BacklogFound(tuple(found), key.decode())
+        elif query.express:
             waiting = stored.next_waiting(rows, space, link.link_id, key.decode())
             assert waiting is not None, "an express key has a version in the backlog"
-        elif stored.is_unsearched(link, versions_key(space, link.bucket_id, key)):
-            break
+            found.append(waiting)
         else:
-            waiting = stored.decode_waiting(row[1])
-        found.append(waiting)
+            found.append(stored.decode_waiting(row[1]))
         start = base + key + b"\x01"
     return BacklogFound(tuple(found))

@@ -1,7 +1,6 @@
 """Reads of the versions that wait for a rewrite, and of what a change of their bucket would rewrite. Pure reads."""
 
 from collections.abc import Iterator
-from itertools import islice
 
 import msgspec
 
@@ -19,12 +18,14 @@ from metaraft.protocol.queries.rewrites import (
 )
 from metaraft.protocol.results import Failed, refused
 from metaraft.protocol.rewrites import RewriteProgress, file_bytes, goal_of
+from metaraft.protocol.slices import SKIPPED_MAX
 from metaraft.query.key_ranges import scan_after
 from metaraft.rows.bucket_snapshots.versions import stored_version
 from metaraft.rows.lookups import decode_bucket, decode_version
 from metaraft.rows.rewrites import decode_queued, find_progress, find_version, heads_of
 from metaraft.rows.schema import (
     VERSION_HEAD_BYTES,
+    VERSION_TAIL_BYTES,
     Kind,
     Reader,
     bucket_key,
@@ -33,6 +34,7 @@ from metaraft.rows.schema import (
     space_key,
     successor,
 )
+from metaraft.rows.slices import share_to_list
 
 QUEUED_MAX = 100
 """Queued versions that one query reads (chosen)."""
@@ -60,15 +62,21 @@ def list_rewrites(rows: Reader, space: int, _query: ListRewrites, _rows_max: int
 def list_queued(rows: Reader, bucket: Bucket, query: ListQueued, rows_max: int) -> QueuedFound:
     """A page of queued versions, in the order of their keys."""
     limit = min(max(query.limit, 1), QUEUED_MAX, rows_max)
-    page = list(islice(scan_after(rows, bucket_key(bucket.space, bucket.bucket_id, Kind.REWRITE), query.cursor), limit))
-    found = []
-    for key, value in page:
-        row = stored_version(rows, key)
-        assert row is not None, "a version leaves the queue when it is removed for good"
-        version, queued = decode_version(row[1]), decode_queued(value)
-        if queued.goal == goal_of(bucket, version):
-            found.append(ListedQueued(object_key_of(key), version.revision, queued))
-    return QueuedFound(tuple(found), page[-1][0][VERSION_HEAD_BYTES:] if len(page) == limit else None)
+    if not (share := share_to_list(rows, query.epoch)).slices:
+        return QueuedFound((), None)
+    found, skips = [], min(SKIPPED_MAX, rows_max)
+    for key, value in scan_after(rows, bucket_key(bucket.space, bucket.bucket_id, Kind.REWRITE), query.cursor):
+        if share.has_key(bucket.bucket_id, key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]):
+            row, limit = stored_version(rows, key), limit - 1
+            assert row is not None, "a version leaves the queue when it is removed for good"
+            version, queued = decode_version(row[1]), decode_queued(value)
+            if queued.goal == goal_of(bucket, version):
+                found.append(ListedQueued(object_key_of(key), version.revision, queued))
+        else:
+            skips -= 1
+        if not (limit and skips):
+            return QueuedFound(tuple(found), key[VERSION_HEAD_BYTES:])
+    return QueuedFound(tuple(found), None)
 
 
 def get_queued(rows: Reader, bucket: Bucket, query: GetQueued, _rows_max: int) -> ObjectFound | Failed:

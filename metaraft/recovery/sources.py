@@ -46,6 +46,7 @@ _UPKEEP = (
     node_keys.SetSharedFiles,
     ReportKeyUse,
     steward.AcquireLease,
+    steward.RenewShare,
     steward.Touch,
 )
 """What an idle cluster commits, beside the commands of its steward."""

@@ -27,6 +27,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | NAMED_KEY | name, `0x00`; then key id, version | `NamedKey`; then the `KeyUse` of each version that has any |
 | SETTING | space, bucket id, name | a bucket's setting, as encoded by the API |
 | STEWARDSHIP | | `LeaseRow`: the steward's lease |
+| SHARES, RESERVATIONS | | the slices of each steward; until when the stewards have reserved each common rate |
 | MEMBERSHIP | | `Membership`. Missing in a store older than this row, until the membership changes |
 | UNDER_REPLICATED | space | `UnderReplicated`, from the replacement of a disk until all replicas are restored |
 | REPAIR | space | `RepairProgress`, as last reported by a steward |
@@ -169,6 +170,8 @@ class Kind(enum.IntEnum):
     ENDED_JOB = 0x73
     BACKUP = 0x74
     PAUSE = 0x75
+    SHARES = 0x76
+    RESERVATIONS = 0x77
     TWIN = 0x7C
     SIGN_OUT = 0x7D
 

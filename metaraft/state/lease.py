@@ -1,9 +1,12 @@
-"""The lease of the steward, the one process that does the background work, and the fencing of its commands. Pure.
+"""The lease of the one steward that does the undivided background work, and the fencing of its commands. Pure.
 
 Rules: one row has the holder of the lease and an **epoch**, which rises with each new holder. The holder renews the
 lease. If the lease is not renewed for `STEWARD_LEASE_MS` of state time, the next process that requests the lease gets
 it, with the next epoch. A command with an epoch other than the current epoch is refused before any other check. So a
 steward that was paused or partitioned has no effect after another steward has taken over.
+
+A steward of an earlier release takes no share (`metaraft.state.slices`), and would repair all chunks. So it neither
+gets nor keeps the lease while another steward has a share.
 
 Sources: for leases, Gray and Cheriton, 1989. For fencing by a rising number, Burrows, 'The Chubby lock service', 2.4,
 sequencers.
@@ -19,13 +22,16 @@ from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.results import Failed, LeaseGranted, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import LEASE_KEY, LeaseRow
+from metaraft.rows.slices import shares_of
 from metaraft.state.counters import Counters
 
 HOLDER_BYTES_MAX = 255
 """Limit of a holder's name in UTF-8 (chosen): far longer than the name of a node."""
 
 
-class _Fenced(Protocol):
+class WithEpoch(Protocol):
+    """A command of a steward."""
+
     @property
     def epoch(self) -> int: ...
 
@@ -34,29 +40,47 @@ _decode = msgspec.msgpack.Decoder(LeaseRow).decode
 
 
 def acquire_lease(counters: Counters, _space: int, command: AcquireLease) -> Result:
+    """Acquire the lease (epoch 0), or renew it (its epoch), for a steward without a share."""
+    if (failed := invalid_holder(command.holder)) is not None:
+        return failed
+    if _has_shares(counters):
+        message = f"{lease_of(counters).holder} has the latest lease; only a steward that knows level 4 gets the next"
+        return refused("StewardshipHeld", message)
+    return grant_lease(counters, command.holder, command.epoch)
+
+
+def grant_lease(counters: Counters, holder: str, epoch: int) -> LeaseGranted | Failed:
     """Acquire the lease (epoch 0), or renew it (its epoch)."""
-    size = len(command.holder.encode())
-    if not 0 < size <= HOLDER_BYTES_MAX:
-        return refused("BadCommand", f"a holder's name has 1 to {HOLDER_BYTES_MAX} bytes, this one {size}")
     now_ms = counters.state.state_time_ms
-    lease = _lease(counters)
-    if command.epoch == 0:
-        if lease.holder and now_ms - lease.renewed_ms < STEWARD_LEASE_MS:
+    lease = lease_of(counters)
+    if epoch == 0:
+        if lease.holder and is_current(counters, lease.renewed_ms):
             return _refuse_lease(lease, now_ms)
         epoch = lease.epoch + 1
-    elif (command.epoch, command.holder) == (lease.epoch, lease.holder):
-        epoch = lease.epoch
-    else:
+    elif (epoch, holder) != (lease.epoch, lease.holder):
         return _refuse_lease(lease, now_ms)
-    counters.rows.put(LEASE_KEY, encode_row(LeaseRow(epoch, command.holder, now_ms)))
+    counters.rows.put(LEASE_KEY, encode_row(LeaseRow(epoch, holder, now_ms)))
     return LeaseGranted(epoch)
 
 
-def fenced[C: _Fenced](apply: Callable[[Counters, int, C], Result]) -> Callable[[Counters, int, C], Result]:
+def invalid_holder(holder: str) -> Failed | None:
+    """The refusal of a name that no steward can have, or None."""
+    size = len(holder.encode())
+    if not 0 < size <= HOLDER_BYTES_MAX:
+        return refused("BadCommand", f"a holder's name has 1 to {HOLDER_BYTES_MAX} bytes, this one {size}")
+    return None
+
+
+def is_current(counters: Counters, renewed_ms: int) -> bool:
+    """Whether a lease or a share that was renewed at this time has not expired."""
+    return counters.state.state_time_ms - renewed_ms < STEWARD_LEASE_MS
+
+
+def fenced[C: WithEpoch](apply: Callable[[Counters, int, C], Result]) -> Callable[[Counters, int, C], Result]:
     """Wrap the function of a command, so that a command with an outdated epoch is refused (StaleSteward)."""
 
     def apply_fenced(counters: Counters, space: int, command: C) -> Result:
-        if command.epoch and command.epoch != (epoch := _lease(counters).epoch):
+        if command.epoch and command.epoch != (epoch := lease_of(counters).epoch):
             message = f"the command is of the steward of epoch {command.epoch}; the present epoch is {epoch}"
             return refused("StaleSteward", message)
         return apply(counters, space, command)
@@ -64,9 +88,13 @@ def fenced[C: _Fenced](apply: Callable[[Counters, int, C], Result]) -> Callable[
     return apply_fenced
 
 
-def _lease(counters: Counters) -> LeaseRow:
+def lease_of(counters: Counters) -> LeaseRow:
     row = counters.rows.get(LEASE_KEY)
     return LeaseRow() if row is None else _decode(row)
+
+
+def _has_shares(counters: Counters) -> bool:
+    return any(is_current(counters, one.renewed_ms) for one in shares_of(counters.rows).held)
 
 
 def _refuse_lease(lease: LeaseRow, now_ms: int) -> Failed:

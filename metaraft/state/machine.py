@@ -80,6 +80,7 @@ from metaraft.state.iam.changes import changed_subjects
 from metaraft.state.jobs import advance_job, rename_prefix, set_job_state, start_job
 from metaraft.state.lease import fenced
 from metaraft.state.node_keys import set_host_state, set_registry, set_shared_files
+from metaraft.state.slices import fenced_by_share, renew_share, reserve_time
 from metaraft.state.transactions import check_object, rename_object, transact
 
 RESULT_KEPT_MS = 60_000
@@ -195,14 +196,14 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.bucket_snapshots.EraseKey: _in_bucket(erase_key),
     commands.bucket_snapshots.TendSnapshots: fenced(_in_bucket(tend_snapshots)),
     commands.replication.SetReplication: _in_bucket(replication.set_replication),
-    commands.replication.AdvanceLink: fenced(replication.advance_link),
-    commands.replication.NoteDelivery: fenced(replication.note_delivery),
-    commands.replication.NoteDeliveries: fenced(replication.note_deliveries),
-    commands.replication.NoteLinkError: fenced(replication.note_link_error),
+    commands.replication.AdvanceLink: fenced_by_share(replication.advance_link),
+    commands.replication.NoteDelivery: fenced_by_share(replication.note_delivery),
+    commands.replication.NoteDeliveries: fenced_by_share(replication.note_deliveries),
+    commands.replication.NoteLinkError: fenced_by_share(replication.note_link_error),
     commands.replication.AskLinks: _in_bucket(replication.ask_links),
-    commands.replication.NoteLinkChecked: fenced(replication_verification.note_link_checked),
+    commands.replication.NoteLinkChecked: fenced_by_share(replication_verification.note_link_checked),
     commands.replication.VerifyLinks: _in_bucket(replication_verification.verify_links),
-    commands.replication.NoteVerified: fenced(replication_verification.note_verified),
+    commands.replication.NoteVerified: fenced_by_share(replication_verification.note_verified),
     commands.replication.RecheckKey: replication.recheck_key,
     commands.named_keys.AddNamedKey: named_keys.add_named_key,
     commands.named_keys.ChangeNamedKey: named_keys.change_named_key,
@@ -265,11 +266,13 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.chunks.Dereference: fenced(trash.dereference),
     commands.chunks.Convert: fenced(conversion.convert),
     commands.rewrites.EncryptExisting: _in_bucket(buckets.encrypt_existing),
-    commands.rewrites.StagePart: fenced(_in_bucket(rewrites.stage_part)),
-    commands.rewrites.Rewrite: fenced(_in_bucket(rewrites.rewrite)),
-    commands.rewrites.NoteRewriteError: fenced(_in_bucket(rewrites.note_rewrite_error)),
+    commands.rewrites.StagePart: fenced_by_share(_in_bucket(rewrites.stage_part)),
+    commands.rewrites.Rewrite: fenced_by_share(_in_bucket(rewrites.rewrite)),
+    commands.rewrites.NoteRewriteError: fenced_by_share(_in_bucket(rewrites.note_rewrite_error)),
     commands.chunks.MarkGarbage: fenced(chunks.mark_garbage),
     commands.steward.AcquireLease: lease.acquire_lease,
+    commands.steward.RenewShare: renew_share,
+    commands.steward.ReserveTime: fenced_by_share(reserve_time),
     commands.steward.RaiseLevel: _raise_level,
     commands.steward.ConfirmClock: _confirm_clock,
     commands.steward.Resume: _resume,

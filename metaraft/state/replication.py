@@ -49,6 +49,7 @@ from metaraft.state.replication_backlog import (
     with_delivery,
 )
 from metaraft.state.replication_resending import keep_order, send_anew
+from metaraft.state.slices import with_obstacle
 from metaraft.state.versions import Place, place_of, version_at
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
@@ -91,7 +92,7 @@ def ask_links(counters: Counters, bucket: Bucket, _command: AskLinks) -> Result:
     """Store the request in each link."""
     revision = counters.revise(bucket.space)
     for link in stored.links_of(counters.rows, bucket):
-        put_link(counters, bucket.space, replace(link, asked=revision))
+        put_link(counters, bucket.space, replace(link, asked=revision, answered=0))
     return Done(revision)
 
 
@@ -211,7 +212,8 @@ def _count_sent(counters: Counters, space: int, link: Link, key: str, version: V
 def note_link_error(counters: Counters, space: int, command: NoteLinkError) -> Result:
     """Store the error of a link, unless the link is gone."""
     if (link := stored.find_link(counters.rows, space, command.link)) is not None:
-        put_link(counters, space, replace(link, error=command.error[:MESSAGE_CHARACTERS_MAX]))
+        error, slices = with_obstacle(counters, link.obstacles, command.epoch, command.error[:MESSAGE_CHARACTERS_MAX])
+        put_link(counters, space, replace(link, error=error, error_slices=slices))
     return Done(counters.revise(space))
 
 

@@ -12,9 +12,11 @@ from metaraft.protocol.commands.replication import NoteLinkChecked, NoteVerified
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.replication import Delivery, Link, Position, Verification
 from metaraft.protocol.results import Failed, Result, refused
+from metaraft.protocol.slices import ALL_SLICES
 from metaraft.rows import replication as stored
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import REVISION_MAX
+from metaraft.rows.slices import slices_of
 from metaraft.state.counters import Counters
 from metaraft.state.replication_backlog import enqueue, link_of, note_copying, put_link, put_version
 from metaraft.state.replication_resending import send_anew
@@ -52,8 +54,11 @@ def note_link_checked(counters: Counters, space: int, command: NoteLinkChecked) 
     revision, link = counters.revise(space), stored.find_link(counters.rows, space, command.link)
     if link is None or link.removed:
         return Done(revision)
-    if link.asked == command.asked:
-        put_link(counters, space, link := replace(link, asked=0))
+    if 0 < link.asked == command.asked:
+        link = replace(link, answered=link.answered | slices_of(counters.rows, command.epoch))
+        if link.answered == ALL_SLICES or command.still_fails:
+            link = replace(link, asked=0, answered=0)
+        put_link(counters, space, link)
     if command.has_lost:
         if link.verification is not None and link.is_verifying:
             new = _from_start(counters, space, link.verification)

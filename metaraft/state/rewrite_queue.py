@@ -8,6 +8,7 @@ from metaraft.rows.encoding import encode_row
 from metaraft.rows.rewrites import find_progress, find_queued, progress_key, queued_key
 from metaraft.rows.schema import PartRows
 from metaraft.state.counters import Counters
+from metaraft.state.slices import with_obstacle
 from metaraft.state.trash import release_body
 
 
@@ -18,8 +19,8 @@ def set_queued(counters: Counters, bucket: Bucket, version_row: bytes, old: Queu
     else:
         counters.rows.put(queued_key(version_row), encode_row(new))
     progress = _added(_added(progress_of(counters, bucket), old, -1), new, 1)
-    failure, obstacle = progress.failure if progress.failed else "", progress.obstacle if progress.left else ""
-    put_progress(counters, bucket, replace(progress, failure=failure, obstacle=obstacle))
+    progress = replace(progress, failure=progress.failure if progress.failed else "")
+    put_progress(counters, bucket, progress if progress.left else obstructed(counters, progress, 0, ""))
 
 
 def _added(progress: RewriteProgress, queued: Queued | None, sign: int) -> RewriteProgress:
@@ -53,6 +54,12 @@ def progress_of(counters: Counters, bucket: Bucket) -> RewriteProgress:
     return find_progress(counters.rows, bucket) or RewriteProgress()
 
 
+def obstructed(counters: Counters, progress: RewriteProgress, epoch: int, obstacle: str) -> RewriteProgress:
+    """The sums with a new obstacle, or (empty) without one, for the slices of an epoch. The epoch 0 has all slices."""
+    summary, slices = with_obstacle(counters, progress.obstacles, epoch, obstacle)
+    return replace(progress, obstacle=summary, obstacle_slices=slices)
+
+
 def put_progress(counters: Counters, bucket: Bucket, progress: RewriteProgress) -> None:
     """Write the sums of a bucket. Empty sums have no row."""
     if progress != RewriteProgress():
@@ -63,4 +70,5 @@ def put_progress(counters: Counters, bucket: Bucket, progress: RewriteProgress) 
 
 def forget_done(counters: Counters, bucket: Bucket) -> None:
     """Forget the finished work of a bucket that gets another goal, or is deleted."""
-    put_progress(counters, bucket, replace(progress_of(counters, bucket), done=0, done_bytes=0, obstacle=""))
+    progress = replace(progress_of(counters, bucket), done=0, done_bytes=0)
+    put_progress(counters, bucket, obstructed(counters, progress, 0, ""))

@@ -42,7 +42,7 @@ from metaraft.state.objects import invalid_part, parts_of
 from metaraft.state.parts import PART_REFERENCES_MAX
 from metaraft.state.references import ChunkChange, check_copy, check_new, check_shared, write_references
 from metaraft.state.replication_backlog import note_changed
-from metaraft.state.rewrite_queue import progress_of, put_progress, release_draft, set_queued
+from metaraft.state.rewrite_queue import obstructed, progress_of, put_progress, release_draft, set_queued
 from metaraft.state.trash import add_trash, find_assembly, release_body
 from metaraft.state.uploads import NONCE_BYTES
 from metaraft.state.versions import Found
@@ -110,7 +110,7 @@ def stage_part(counters: Counters, bucket: Bucket, command: StagePart) -> Result
     staged_bytes = draft.staged_bytes + size - (0 if begun is None else _length(begun.chunks))
     draft = replace(draft, parts=done + (size == head.size), staged_bytes=staged_bytes)
     set_queued(counters, bucket, subject.found.row_key, subject.queued, replace(subject.queued, draft=draft))
-    put_progress(counters, bucket, replace(progress_of(counters, bucket), obstacle=""))
+    put_progress(counters, bucket, obstructed(counters, progress_of(counters, bucket), command.epoch, ""))
     return Done(revision)
 
 
@@ -203,10 +203,8 @@ def rewrite(counters: Counters, bucket: Bucket, command: Rewrite) -> Result:
     recount(counters, old, new)
     _trash(counters, subject, revision, *release_body(counters, space, old.body))
     set_queued(counters, bucket, row_key, queued, None)
-    sums = progress_of(counters, bucket)
-    put_progress(
-        counters, bucket, replace(sums, done=sums.done + 1, done_bytes=sums.done_bytes + old.size, obstacle="")
-    )
+    sums = obstructed(counters, progress_of(counters, bucket), command.epoch, "")
+    put_progress(counters, bucket, replace(sums, done=sums.done + 1, done_bytes=sums.done_bytes + old.size))
     return Done(revision)
 
 
@@ -249,13 +247,13 @@ def note_rewrite_error(counters: Counters, bucket: Bucket, command: NoteRewriteE
     message = command.message[:MESSAGE_CHARACTERS_MAX]
     if not command.key:
         sums = progress_of(counters, bucket)
-        put_progress(counters, bucket, replace(sums, obstacle=message if sums.left else ""))
+        put_progress(counters, bucket, obstructed(counters, sums, command.epoch, message if sums.left else ""))
         return Done(counters.revision(bucket.space))
     subject = _subject(counters, bucket, command.key, command.revision)
     if isinstance(subject, Failed):
         return subject
     failed = replace(subject.queued, error=command.code[:_CODE_CHARACTERS_MAX] or "Unknown")
     set_queued(counters, bucket, subject.found.row_key, subject.queued, failed)
-    sums = replace(progress_of(counters, bucket), failure=f"{command.key}: {message}", obstacle="")
-    put_progress(counters, bucket, sums)
+    sums = replace(progress_of(counters, bucket), failure=f"{command.key}: {message}")
+    put_progress(counters, bucket, obstructed(counters, sums, command.epoch, ""))
     return Done(counters.revision(bucket.space))

@@ -50,7 +50,7 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
 async def _report_link(survey: Survey, link: Link, since_ms: int | None, report: Report) -> None:
     state, key, error = link_state(link, since_ms), "", link.error
     if link.waiting and not error:  # the link counts only the versions that the target has refused
-        page = await survey.calls.read(ListBacklog(link.link_id, "", KEYS_EXAMINED))
+        page = await survey.calls.read(ListBacklog(link.link_id, "", KEYS_EXAMINED, epoch=0))
         key, error = next(((one.key, one.error) for one in page.waiting if one.error), ("", ""))
     severity: Severity = "advice" if error or state.left_out or state.is_in_doubt else "fact"
     if link.failed or state.differences:

@@ -1,5 +1,6 @@
 """The rewrites of existing objects in the status: how far they are, and what stops them."""
 
+import msgspec
 from msgspec.structs import asdict
 
 from api.http.counters import Row
@@ -39,7 +40,9 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
 async def read_rewrites(survey: Survey) -> list[RewriteFacts]:
     """The facts of each bucket that has versions to rewrite."""
     found = await survey.calls.read_or(ListRewrites(), RewritesFound({}))
-    return [RewriteFacts(bucket=name, **asdict(progress)) for name, progress in sorted(found.buckets.items())]
+    return [
+        msgspec.convert(asdict(one) | {"bucket": name}, RewriteFacts) for name, one in sorted(found.buckets.items())
+    ]
 
 
 def _describe(facts: RewriteFacts) -> str:

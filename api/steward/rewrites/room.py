@@ -22,12 +22,12 @@ GARBAGE_SHARE = 0.25
 
 
 class Room:
-    """The disks, as the rewrites of one steward see them."""
+    """The disks, as the rewrites of one steward see them. All stewards share the rate through `pace`."""
 
-    def __init__(self, nodes: Nodes, config: Config) -> None:
+    def __init__(self, nodes: Nodes, config: Config, pace: Pace) -> None:
         self._nodes = nodes
         self._config = config
-        self._pace = Pace()
+        self._pace = pace
 
     async def check(self, scheme: Scheme, content_bytes: int) -> None:
         """Raises Unavailable (DisksDown) if new files would lack redundancy because disks are down, and Refused

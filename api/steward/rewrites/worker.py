@@ -1,7 +1,7 @@
 """Works through the versions that wait for a rewrite. `metaraft.state.rewrites` has the rules.
 
 The queue is in the metadata, and a version leaves it with its swap. So another steward continues without a cursor.
-Buckets take turns, a page of versions each.
+Each steward rewrites the versions of its slices. Buckets take turns, a page of versions each.
 
 A version that cannot be rewritten, because a chunk is lost for example, is marked and retried ever more rarely. Any
 other error is an obstacle for the whole bucket, such as a key that cannot be reached. Both are stored for the operator.
@@ -17,7 +17,7 @@ from api.data.nodes import Nodes
 from api.steward.rewrites.content import Content
 from api.steward.rewrites.room import Room
 from api.steward.rewrites.version import Rewriter
-from api.workers.throttle import throttled
+from api.workers.throttle import SLEEP_PER_STEP, SharedPace, throttled
 from api.workers.worker import Worker
 from cluster.backoff import Backoff
 from cluster.config import Config
@@ -29,9 +29,10 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.rewrites import NoteRewriteError
 from metaraft.protocol.queries.rewrites import ListedQueued, ListQueued, ListRewrites
 from metaraft.protocol.rewrites import RewriteProgress
+from metaraft.protocol.slices import Share
 
 POLL_S = 2.0
-"""How often the steward looks for queued versions (chosen)."""
+"""How often a steward looks for queued versions (chosen). While there are none, the stewards take turns."""
 
 OBSTACLE_S_MAX = 30.0
 """The longest pause of a bucket after an obstacle (chosen)."""
@@ -47,7 +48,7 @@ LARGE_AT_ONCE = 2
 _OVERTAKEN = frozenset(
     {
         *("NoSuchBucket", "NoSuchUpload", "ObjectGone", "NotQueued", "DraftChanged"),
-        *("PutAgain", "NamedKeyChanged"),
+        *("PutAgain", "NamedKeyChanged", "NoSlices"),
     }
 )
 """Something has changed during the attempt. The next pass finds the version again if it is still queued."""
@@ -57,9 +58,10 @@ _OF_ONE_VERSION = frozenset({"NoCopyReached", "NoRoom", "NotDurable", "BadBody",
 _log = get_logger("steward")
 
 
-def rewriting_worker(meta: Metadata, nodes: Nodes, content: Content, config: Config, epoch: int) -> Worker:
-    rewriter = Rewriter(MetaCalls(meta, config.timings), content, Room(nodes, config), epoch)
-    return Worker("rewriting", _Rewriting(rewriter).step, OBSTACLE_S_MAX)
+def rewriting_worker(meta: Metadata, nodes: Nodes, content: Content, config: Config, share: Share) -> Worker:
+    calls = MetaCalls(meta, config.timings)
+    rewriter = Rewriter(calls, content, Room(nodes, config, SharedPace(calls, share, "rewrites")), share.epoch)
+    return Worker("rewriting", _Rewriting(rewriter, share).step, OBSTACLE_S_MAX)
 
 
 @dataclass(slots=True)
@@ -85,13 +87,15 @@ class _Pass:
     def __init__(self) -> None:
         self.cursor = b""
         self.with_failed = False
+        self.has_found = False
         self.obstacle: TrilithError | None = None
         self.after_obstacle = _Retry(OBSTACLE_S_MAX)
         self.failed = _Retry(FAILED_S_MAX)
 
 
 class _Rewriting:
-    def __init__(self, rewriter: Rewriter) -> None:
+    def __init__(self, rewriter: Rewriter, share: Share) -> None:
+        self._share = share
         self._rewriter = rewriter
         self._meta = rewriter.meta
         self._passes: dict[str, _Pass] = {}
@@ -109,6 +113,8 @@ class _Rewriting:
         for name, progress in buckets.items():
             with suppress_refused("NoSuchBucket"):
                 goes_on |= await self._turn(name, progress, self._passes[name])
+        if not buckets:
+            return POLL_S / self._share.fraction
         return 0.0 if goes_on or self._done > done else POLL_S
 
     async def _turn(self, bucket: str, progress: RewriteProgress, this: _Pass) -> bool:
@@ -116,11 +122,12 @@ class _Rewriting:
         if not this.after_obstacle.is_due:
             return False
         if not this.cursor:
-            this.with_failed = progress.failed > 0 and this.failed.is_due
+            this.with_failed, this.has_found = progress.failed > 0 and this.failed.is_due, False
             if progress.left == progress.failed and not this.with_failed:
                 return False
-        async with throttled():
-            page = await self._meta.read(ListQueued(bucket, this.cursor))
+        async with throttled(SLEEP_PER_STEP / self._share.fraction):  # all stewards together read as much as one
+            page = await self._meta.read(ListQueued(bucket, this.cursor, epoch=self._share.epoch))
+        this.has_found |= bool(page.versions)
         due = [one for one in page.versions if this.with_failed or not one.queued.error]
         this.obstacle = None
         await self._attempt_all(bucket, due, this)
@@ -128,8 +135,10 @@ class _Rewriting:
         if this.with_failed and not this.cursor:
             this.failed.postpone()
         if this.obstacle is None:
-            this.after_obstacle.failures = 0
-            if progress.obstacle and due:  # only a success would clear it otherwise
+            is_clear = bool(due) or not (this.cursor or this.has_found)
+            if is_clear:
+                this.after_obstacle.failures = 0
+            if is_clear and progress.obstacles.of(self._share) != "":  # only a success would clear it otherwise
                 await self._meta.commit(NoteRewriteError(bucket, "", 0, "", "", self._rewriter.epoch))
             return bool(this.cursor)
         await self._note_obstacle(bucket, progress, this.obstacle)
@@ -171,7 +180,7 @@ class _Rewriting:
     async def _note_obstacle(self, bucket: str, progress: RewriteProgress, error: TrilithError) -> None:
         if error.code == "StaleSteward":
             raise error
-        if error.message != progress.obstacle:
+        if error.message != progress.obstacles.of(self._share):
             _log.warning("rewriting_waits", bucket=bucket, code=error.code, reason=error.message)
             await self._note(bucket, "", 0, error)
 

@@ -9,7 +9,8 @@ refuses the command after `not_after_ms` of state time, and keeps its result for
 envelope is the feature level that the command needs.
 
 The field `epoch` of a command is the epoch of the steward's lease. The command is refused (StaleSteward) if another
-steward has acquired the lease since. The epoch 0 marks a command that does not come from a steward.
+steward has acquired the lease since. The epoch 0 marks a command that does not come from a steward. Work on
+slices carries the epoch of the steward's share instead (`metaraft.state.slices`).
 """
 
 from metaraft.protocol.commands.backups import BackupCommand

@@ -77,7 +77,7 @@ class NoteDeliveries(Command[Done], frozen=True, tag="note_deliveries"):
 
 
 class NoteLinkError(Command[Done], frozen=True, tag="note_link_error"):
-    """Record why a link's target cannot be used, or (empty) that it can. Refused: StaleSteward."""
+    """Record why a steward cannot use a link's target, or (empty) that it can. Refused: StaleSteward."""
 
     link: int
     error: str
@@ -111,13 +111,14 @@ class AskLinks(Command[Done], frozen=True, tag="ask_links"):
 
 
 class NoteLinkChecked(Command[Done], frozen=True, tag="note_link_checked"):
-    """Record that the request `asked` is done. If the target `has_lost` a replica, a verification begins. Refused:
-    StaleSteward."""
+    """Record that the request `asked` is done for the steward's slices, or for all slices if the link `still_fails`.
+    If the target `has_lost` a replica, a verification begins. Refused: StaleSteward."""
 
     link: int
     asked: int = 0
     has_lost: bool = False
     epoch: int = 0
+    still_fails: bool = False
 
     level_min, heavy, grows = 4, False, False
     changed_keys = ()

@@ -80,8 +80,8 @@ class Rewrite(Command[Done], frozen=True, tag="rewrite"):
 
 
 class NoteRewriteError(Command[Done], frozen=True, tag="note_rewrite_error"):
-    """Store why a version could not be rewritten; with an empty `key`, why no version of the bucket can. An empty
-    `message` then says that the obstacle has gone."""
+    """Store why a version could not be rewritten; with an empty `key`, why no version of the steward's slices
+    can. An empty `message` then says that the obstacle has gone."""
 
     bucket: str
     key: str

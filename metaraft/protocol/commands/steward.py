@@ -2,7 +2,7 @@
 
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.model import RepairProgress
-from metaraft.protocol.results import LeaseGranted
+from metaraft.protocol.results import LeaseGranted, ShareGranted, TimeReserved
 
 
 class AcquireLease(Command[LeaseGranted], frozen=True, tag="take_stewardship"):
@@ -17,6 +17,31 @@ class AcquireLease(Command[LeaseGranted], frozen=True, tag="take_stewardship"):
     epoch: int
 
     level_min, heavy, grows = 1, False, False
+
+
+class RenewShare(Command[ShareGranted], frozen=True, tag="renew_share"):
+    """Do what `AcquireLease` does with `lease_epoch`, and renew the share of `epoch`, or get a first one. The share
+    stays as it is while its steward `is_working`. Refused: BadCommand."""
+
+    holder: str
+    lease_epoch: int
+    epoch: int
+    is_working: bool
+
+    level_min, heavy, grows = 4, False, False
+    changed_keys = ()
+
+
+class ReserveTime(Command[TimeReserved], frozen=True, tag="reserve_time"):
+    """Reserve the next free span of time in which a steward alone may use the limit named `rate`. Refused: BadCommand,
+    StaleSteward."""
+
+    rate: str
+    span_ms: int
+    epoch: int = 0
+
+    level_min, heavy, grows = 4, False, False
+    changed_keys = ()
 
 
 class ReportRepair(Command[Done], frozen=True, tag="report_repair"):
@@ -74,4 +99,14 @@ class Touch(Command[Done], frozen=True, tag="touch"):
     level_min, heavy, grows = 1, False, False
 
 
-type StewardCommand = AcquireLease | ReportRepair | CountUnderReplicated | RaiseLevel | ConfirmClock | Resume | Touch
+type StewardCommand = (
+    AcquireLease
+    | RenewShare
+    | ReserveTime
+    | ReportRepair
+    | CountUnderReplicated
+    | RaiseLevel
+    | ConfirmClock
+    | Resume
+    | Touch
+)

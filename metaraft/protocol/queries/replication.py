@@ -25,9 +25,11 @@ class DifferencesFound(msgspec.Struct, frozen=True, tag="differences_found"):
 
 
 class BacklogFound(msgspec.Struct, frozen=True, tag="backlog_found"):
-    """The oldest waiting version of each key, in the order of the keys."""
+    """The oldest waiting version of each key, in the order of the keys. A page that has ended among the keys of other
+    slices names the last key that it has `skipped`."""
 
     waiting: tuple[Waiting, ...]
+    skipped: str = ""
 
 
 class GetReplication(Query[LinksFound], frozen=True, tag="get_replication"):
@@ -43,12 +45,14 @@ class ListLinks(Query[LinksFound], frozen=True, tag="list_links"):
 class ListBacklog(Query[BacklogFound], frozen=True, tag="list_backlog"):
     """Up to `limit` keys of a backlog, from the key `start` on. Keys that the search for existing versions has not
     passed are left out, because their older versions may still enter the backlog. With `express`, only the keys
-    that clients have changed while the link is copying, wherever the search is."""
+    that clients have changed while the link is copying, wherever the search is. The keys are in the slices of `epoch`;
+    0 stands for all slices."""
 
     link: int
     start: str = ""
     limit: int = 250
     express: bool = False
+    epoch: int | None = None
 
 
 class ListDifferences(Query[DifferencesFound], frozen=True, tag="list_differences"):

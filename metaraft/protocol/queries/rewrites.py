@@ -49,11 +49,13 @@ class ListRewrites(Query[RewritesFound], frozen=True, tag="list_rewrites"):
 
 
 class ListQueued(Query[QueuedFound], frozen=True, tag="list_queued"):
-    """One page of a bucket's queued versions, without those whose goal has changed. Refused: NoSuchBucket."""
+    """One page of a bucket's queued versions in the slices of `epoch` (0: all slices), without the versions whose goal
+    has changed. Refused: NoSuchBucket."""
 
     bucket: str
     cursor: bytes = b""
     limit: int = 100
+    epoch: int | None = None
 
 
 class GetQueued(Query[ObjectFound], frozen=True, tag="get_queued"):

@@ -75,6 +75,8 @@ Dereference           1  heavy  never      all
 Convert               2  heavy  never      all
 MarkGarbage           1  heavy  never      all
 AcquireLease          1  light  never      all
+RenewShare            4  light  never      none
+ReserveTime           4  light  never      none
 ReportRepair          2  light  never      all
 CountUnderReplicated  2  light  never      all
 RaiseLevel            1  light  never      all

@@ -263,8 +263,10 @@ FIELDS_OF_4 = {
     "SetRetention": ["sender_version"],
     "SetLegalHold": ["sender_version"],
     "NoteDeliveries": ["notes", "epoch"],
+    "RenewShare": ["holder", "lease_epoch", "epoch", "is_working"],
+    "ReserveTime": ["rate", "span_ms", "epoch"],
     "AskLinks": ["bucket"],
-    "NoteLinkChecked": ["link", "asked", "has_lost", "epoch"],
+    "NoteLinkChecked": ["link", "asked", "has_lost", "epoch", "still_fails"],
     "VerifyLinks": ["bucket", "target", "reads", "repairs", "overwrites", "cancels"],
     "NoteVerified": [
         "link",

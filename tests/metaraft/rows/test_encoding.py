@@ -55,12 +55,13 @@ from metaraft.rows.bucket_snapshots.timeline import Timeline
 from metaraft.rows.bucket_snapshots.versions import Former, Heads
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Assembly, Conversion, LeaseRow, Name, Space, State, Trash
+from metaraft.rows.slices import Shares
 from tests.metaraft.structs import drawn, structs_in
 
 STORED = (
     *(BackupRecord, Change, Edge, Feed, ChangedFeeds, Subscription),
     *(Link, Rules, Waiting, Ancestor, Difference),
-    *(Queued, RewriteProgress),
+    *(Queued, RewriteProgress, Shares),
     *(Former, Heads, Snapshot, Timeline),
     *(State, Space, Name, Bucket, Disk, Result, LeaseRow, Membership, UnderReplicated, RepairProgress, Usage),
     *(User, AccessKey, Group, Role, ManagedPolicy, InstanceProfile, AccountCounts, str, int),
@@ -84,6 +85,7 @@ Stripe=3 Target=13 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
 Former=3 Heads=2 Snapshot=5 Schedule=2 Scheduled=3 Era=2 Timeline=7 SnapshotAdded=1 Erased=2
 BucketJob=16 JobDone=1 Scope=8 Point=3 Starter=3 Counts=8 Skip=3
 Queued=4 Goal=2 Draft=5 RewriteProgress=8
+Shares=2 HeldShare=3 Share=2 ShareGranted=3 TimeReserved=1
 Encryption=7 WrappedKey=4 BucketEncryption=4
 StorageClass=3 DefinedClass=4
 BackupRecord=7 BackupRun=10 BackupProgress=4 BackupSchedule=2
@@ -138,7 +140,7 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
             return encode(released_fields(value))
         case Membership(assignments, index):
             return encode([{slot: released_fields(one) for slot, one in assignments.items()}, index])
-        case Link():
+        case Link() | RewriteProgress():
             return encode(released_fields(value))
         case Rules(document, targets, routes):
             return encode([document, targets, [*map(released_fields, routes)]])

@@ -73,4 +73,4 @@ def done(metadata, *commands):
 
 
 def queued(metadata):
-    return [one.key for one in metadata.ask(ListQueued("b")).versions]
+    return [one.key for one in metadata.ask(ListQueued("b", epoch=0)).versions]

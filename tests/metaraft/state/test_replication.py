@@ -47,7 +47,7 @@ class Replicated(Metadata):
         return self.ask(ListLinks()).links[-1][0]
 
     def heads(self, *, express=False):
-        return self.ask(ListBacklog(self.link.link_id, express=express)).waiting
+        return self.ask(ListBacklog(self.link.link_id, express=express, epoch=0)).waiting
 
     def note(self, waiting, state="completed", error=""):
         delivery = Delivery(self.link.link_id, state, "id" if state == "completed" else "")

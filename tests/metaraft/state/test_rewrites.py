@@ -18,7 +18,7 @@ from metaraft.protocol.commands.named_keys import AddNamedKey
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetTags
 from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.rewrites import EncryptExisting, NoteRewriteError
-from metaraft.protocol.commands.steward import AcquireLease
+from metaraft.protocol.commands.steward import RenewShare
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.locks import UNTIL_MS_MAX, BucketLock, Lock, Retention
 from metaraft.protocol.model import Inline, Part, Parts, Replicated
@@ -224,7 +224,7 @@ def test_a_draft_that_would_not_survive_a_zone_any_more_is_discarded(metadata):
 def test_a_replaced_steward_changes_nothing(metadata):
     put_large(metadata, "k", [ref("x")])
     change(metadata, SetScheme("b", CODED))
-    epoch = metadata.do(AcquireLease("steward", 0)).epoch
+    epoch = metadata.do(RenewShare("steward", 0, 0, is_working=False)).share.epoch
     for command in (stage(metadata, [ref("x")]), NoteRewriteError("b", "", 0, "Code", "why"), swap(metadata)):
         assert metadata.code(replace(command, epoch=epoch + 1)) == "StaleSteward"
         done(metadata, replace(command, epoch=epoch))
@@ -299,7 +299,7 @@ async def test_a_locked_version_is_not_put_under_a_key_in_vault(lock):
 
     without_content = Rewriter(SimpleNamespace(read=read), None, None, 0)
     with pytest.raises(Refused, match="stays plain while it is locked"):
-        await without_content.rewrite("b", metadata.ask(ListQueued("b")).versions[-1])
+        await without_content.rewrite("b", metadata.ask(ListQueued("b", epoch=0)).versions[-1])
     far, near = (replace(ENCRYPTION, key=key) for key in (wrapped(1, "far", OTHER_ID), wrapped()))
     body = Inline(b"atad", b"seal")
     assert metadata.code(swap(metadata, far, body)) == "ObjectLocked"

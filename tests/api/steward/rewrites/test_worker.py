@@ -26,6 +26,7 @@ from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.model import Coded, Replicated
 from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.slices import Share
 from metaraft.rows.rewrites import heads_of
 from metaraft.rows.schema import Kind
 from tests.api.steward.local_steward import delete, once, replicas, rows, steward, stop_daemon
@@ -56,9 +57,7 @@ class Bucket:
 
     async def rewrite(self):
         """Work as a new steward until nothing more can be done at once."""
-        step = worker.rewriting_worker(
-            self.o.meta, self.o.disks.nodes, self.content, self.config, self.collector.epoch
-        ).step
+        step = worker.rewriting_worker(self.o.meta, self.o.disks.nodes, self.content, self.config, Share(0)).step
         while not await step():
             pass
         assert compare(self.o.meta.state.rows) == WrongCounters()

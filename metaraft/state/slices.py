@@ -1,0 +1,122 @@
+"""Divides the slices among the stewards, fences their commands, and lets them keep to common rates. Pure.
+
+Rules:
+* One row has all shares, and no two shares have a slice in common. A steward renews its share and the lease of
+  `metaraft.state.lease` with one command. A share that was not renewed for `STEWARD_LEASE_MS` ends with the next
+  renewal of another steward.
+* A share that is renewed changes only when its steward has stopped its work. So a hand-over never lets two stewards
+  work on one key.
+* Each change gives the share a new epoch. A command with a former epoch has no effect, however late it arrives.
+* The fair shares differ by one slice at most. A steward with too few slices waits until enough are free, so that it
+  interrupts its work only once.
+* A steward that holds the lease without a share may still work on all slices, as it did below level 4. No slice is
+  given out until that steward has stopped, or its lease has expired.
+"""
+
+from collections.abc import Callable, Sequence
+
+import msgspec
+
+from metaraft.protocol.commands.steward import RenewShare, ReserveTime
+from metaraft.protocol.results import LeaseGranted, Result, ShareGranted, TimeReserved, refused
+from metaraft.protocol.slices import ALL_SLICES, NO_SHARE, SLICES, SLICES_LEVEL, HeldShare, Obstacles, Share
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.slices import LEASE_EPOCH_MAX, RESERVATIONS_KEY, SHARES_KEY, Shares, shares_of, slices_of
+from metaraft.state.counters import Counters
+from metaraft.state.lease import WithEpoch, fenced, grant_lease, invalid_holder, is_current, lease_of
+
+_RATE_CHARACTERS_MAX = 255
+_RESERVED_MS_MAX = 1 << 40
+"""Over thirty years. The limit keeps the sum of reservations within the integers of a row."""
+
+_decode_reservations = msgspec.msgpack.Decoder(dict[str, int]).decode
+
+
+def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
+    """Acquire or renew the lease and a share."""
+    if (failed := invalid_holder(command.holder)) is not None:
+        return failed
+    granted = grant_lease(counters, command.holder, command.lease_epoch)
+    lease_epoch = granted.epoch if isinstance(granted, LeaseGranted) else 0
+    if command.is_working and 0 < command.epoch == lease_epoch:  # the level was raised during its work
+        return ShareGranted(lease_epoch, Share(lease_epoch), must_stop=True)
+    shares, now_ms = shares_of(counters.rows), counters.state.state_time_ms
+    held = {one.holder: one for one in shares.held if _is_named(one, command) or is_current(counters, one.renewed_ms)}
+    own, epoch = held.get(command.holder), shares.epoch
+    if own is not None and not _is_named(own, command):  # a late command, or another process of the same name
+        return ShareGranted(lease_epoch, NO_SHARE)
+    share = Share(epoch + 1, 0) if own is None else own.share
+    held[command.holder] = own = HeldShare(command.holder, share, now_ms)
+    fair = share.slices if _awaits_lease_holder(counters, [*held]) else _fair_slices([*held.values()], own)
+    if (fair or share.slices) and _may_change(command):
+        share = Share(epoch + 1, fair)
+        held[command.holder] = HeldShare(command.holder, share, now_ms)
+    counters.rows.put(SHARES_KEY, encode_row(Shares(tuple(held.values()), max(epoch, share.epoch))))
+    return ShareGranted(lease_epoch, share, must_stop=fair != share.slices)
+
+
+def fenced_by_share[C: WithEpoch](apply: Callable[[Counters, int, C], Result]) -> Callable[[Counters, int, C], Result]:
+    """As `fenced`, for work on slices. The epoch of the lease gets NoSlices, because StaleSteward would also end the
+    other workers of a steward of an earlier release."""
+    by_lease = fenced(apply)
+
+    def apply_fenced(counters: Counters, space: int, command: C) -> Result:
+        if counters.state.level < SLICES_LEVEL:
+            return by_lease(counters, space, command)
+        if not command.epoch or (command.epoch > LEASE_EPOCH_MAX and slices_of(counters.rows, command.epoch)):
+            return apply(counters, space, command)
+        if command.epoch == lease_of(counters).epoch:
+            return refused("NoSlices", "from level 4 on this work needs slices, and the steward holds none")
+        return refused("StaleSteward", f"no steward holds slices in the epoch {command.epoch}")
+
+    return apply_fenced
+
+
+def reserve_time(counters: Counters, _space: int, command: ReserveTime) -> Result:
+    """Append a span to the reservations of a rate. The row has the end of the last span of each rate that is in use."""
+    now_ms, row = counters.state.state_time_ms, counters.rows.get(RESERVATIONS_KEY)
+    ends = {} if row is None else {rate: end for rate, end in _decode_reservations(row).items() if end > now_ms}
+    wait_ms = ends.get(command.rate, now_ms) - now_ms
+    if len(command.rate) > _RATE_CHARACTERS_MAX or not 0 < command.span_ms <= _RESERVED_MS_MAX - wait_ms:
+        return refused("BadCommand", "the name of the rate is too long, or the span is out of range")
+    counters.rows.put(RESERVATIONS_KEY, encode_row(ends | {command.rate: now_ms + wait_ms + command.span_ms}))
+    return TimeReserved(wait_ms)
+
+
+def with_obstacle(counters: Counters, obstacles: Obstacles, epoch: int, text: str) -> Obstacles:
+    """Replace the obstacle of the slices of an epoch, or (empty `text`) remove it. Other slices keep theirs."""
+    if not text and not obstacles.summary:
+        return obstacles
+    own = slices_of(counters.rows, epoch)
+    slices = {other: some & ~own for other, some in obstacles.by_text.items() if some & ~own}
+    if text:
+        slices[text] = slices.get(text, 0) | own
+    if not slices or slices == {text: ALL_SLICES}:
+        return Obstacles(text, {})
+    first = next(iter(slices))
+    names = [one.holder for one in shares_of(counters.rows).held if one.share.slices & slices[first]]
+    return Obstacles(f"{first} (on {', '.join(names)})" if names else first, slices)
+
+
+def _is_named(one: HeldShare, command: RenewShare) -> bool:
+    return (one.holder, one.share.epoch) == (command.holder, command.epoch)
+
+
+def _may_change(command: RenewShare) -> bool:
+    return not command.is_working
+
+
+def _awaits_lease_holder(counters: Counters, stewards: Sequence[str]) -> bool:
+    lease = lease_of(counters)
+    return lease.holder not in ("", *stewards) and is_current(counters, lease.renewed_ms)
+
+
+def _fair_slices(held: Sequence[HeldShare], own: HeldShare) -> int:
+    """The slices that a steward should hold next. It keeps as many of its present slices as it may."""
+    count = SLICES // len(held) + (held.index(own) < SLICES % len(held))
+    numbers = own.share.numbers + _free(held).numbers
+    return own.share.slices if len(numbers) < count else sum(1 << number for number in numbers[:count])
+
+
+def _free(held: Sequence[HeldShare]) -> Share:
+    return Share(0, ALL_SLICES - sum(one.share.slices for one in held))
