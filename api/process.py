@@ -114,7 +114,9 @@ async def run_api(
         services.start_soon(run_workers, [apps.key_uses.worker()], config.timings, apps.nodes.workers)
         for sampler in (apps.traffic, apps.events):
             services.start_soon(sampler.run)
-        services.start_soon(apps.request_limit.run, apps.read_revision, lambda: apps.object.port.in_flight)
+        services.start_soon(
+            apps.request_limit.run, apps.read_revision, lambda: apps.object.port.in_flight, lambda: apps.meta.patience_s
+        )
         services.start_soon(apps.operations.feeds.end_waits, stopping)
         async with trio.open_nursery() as serving:
             start = partial(serve, ids=apps.ids, stopping=stopping, graceful_s=graceful_s)

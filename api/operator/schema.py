@@ -57,7 +57,7 @@ class MemberFacts(msgspec.Struct):
     reaches the member; it is empty for a Unix socket. A member that is `joining` was added, and is not counted yet.
     `refusal` is the code, and `shortage` the description, of its own lack of room.
     `mirror` is null if the member is down, or of a release without mirrors. `is_foreign` means that another cluster
-    answers at its address.
+    answers at its address. `sync_s` is the usual duration of a sync of its disk.
     """
 
     name: str
@@ -85,6 +85,7 @@ class MemberFacts(msgspec.Struct):
     is_foreign: bool = False
     mirror: MirrorStatus | None = None
     shortage: str = ""
+    sync_s: float = 0.0
 
 
 class ChunkdFacts(msgspec.Struct):

@@ -34,8 +34,14 @@ class RequestLimit:
         self._lowest = min(REQUESTS_MIN, self._highest)
         self._slow_s = SLOW_SHARE * timings.metadata_deadline_s
 
-    async def run(self, read: Callable[[], Awaitable[object]], in_flight: Callable[[], int]) -> None:
-        """Adapt the limit until cancelled. `read` is a linearizable read; `in_flight` the requests in progress."""
+    async def run(
+        self,
+        read: Callable[[], Awaitable[object]],
+        in_flight: Callable[[], int],
+        patience_s: Callable[[], float] = lambda: 0.0,
+    ) -> None:
+        """Adapt the limit until cancelled. `read` is a linearizable read; `in_flight` the requests in progress.
+        `patience_s` is the delay that slow disks explain, and which fewer requests would not shorten."""
         while True:
             await trio.sleep(PROBE_S)
             began = trio.current_time()
@@ -43,7 +49,7 @@ class RequestLimit:
                 await read()
             except TrilithError:
                 continue
-            self.adapt(trio.current_time() - began, in_flight())
+            self.adapt(trio.current_time() - began - patience_s(), in_flight())
 
     def adapt(self, read_s: float, in_flight: int) -> None:
         """Adapt the limit after a read that took `read_s`."""

@@ -189,6 +189,16 @@ class Channel:
         session.queue.flush()
         return True
 
+    @property
+    def is_sending(self) -> bool:
+        """Whether frames wait for the connection."""
+        return self._session is not None and not self._session.queue.is_empty
+
+    def post_unless_sending(self, method: int, body: bytes) -> None:
+        """Send a short one-way message. Another thread may call this while it keeps the event loop blocked."""
+        if self._session is not None:
+            self._session.queue.send_if_empty(encode(Kind.ONE_WAY, method, 0, body))
+
     async def _attempt(self) -> str:
         """Connect once and run the connection until it ends; returns the reason."""
         try:

@@ -28,6 +28,7 @@ class SendQueue:
         self.broken: trio.BrokenResourceError | None = None
         """Why the connection can no longer be used."""
         self._space_freed = trio.lowlevel.ParkingLot()
+        self._token = trio.lowlevel.current_trio_token()
 
     def put(self, frame: bytes) -> int:
         """Queue a frame; the caller then calls `flush` or `wake`. Returns a ticket for `withdraw`."""
@@ -52,6 +53,18 @@ class SendQueue:
         """Send now what can be sent without waiting; the writer task sends the rest. Never raises."""
         if not self._send_nowait():
             self.wake()
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the kernel has taken all frames."""
+        return not self.bytes and not self._connection.unsent and not self._space_freed
+
+    def send_if_empty(self, frame: bytes) -> None:
+        """Send a frame unless others wait. Another thread may call this while it keeps the event loop blocked."""
+        if self.is_empty:
+            self.put(frame)
+            if not self._send_nowait():
+                self._token.run_sync_soon(self.wake)
 
     def _send_nowait(self) -> bool:
         """Send one batch unless a send is in progress. True: nothing is left for the writer task."""

@@ -157,6 +157,11 @@ class MetaClient:
         return self._known.state_time_ms(trio.current_time())
 
     @property
+    def patience_s(self) -> float:
+        """The time that calls get beyond their deadlines, because the members' disks are slow."""
+        return self._known.patience_s(trio.current_time())
+
+    @property
     def access_revision(self) -> int:
         """The highest access revision that a read returned. 0 means unknown: access rules must not be cached then.
 
@@ -223,10 +228,12 @@ class MetaClient:
         if (channel := self._channels.get(slot)) is not None:
             with suppress(TrilithError, *UNDECODABLE):  # another member is asked later
                 body = await channel.call(Method.MEMBERS, b"", deadline=trio.current_time() + self.status_timeout_s)
-                await self.learn(decode_members(body).applied)
+                response = decode_members(body)
+                self._known.note_slow_sync(response.slow_sync_s, trio.current_time())
+                await self.learn(response.applied)
 
     async def _follow_membership(self) -> None:
-        """Ask the members in turn for the membership."""
+        """Ask the members in turn for the membership, and for their slow syncs."""
         for number in itertools.count():
             await trio.sleep(MEMBERSHIP_POLL_S)
             if up := [slot for slot, channel in sorted(self._channels.items()) if channel.connected]:

@@ -176,7 +176,7 @@ class MembersResponse(msgspec.Struct, frozen=True, array_like=True):
 
     `applied` is the membership at the applied index, and `in_force` the membership at the end of the log. Only the
     leader fills `lacking`: for each other slot that responded recently, the number of entries that the slot lags
-    behind.
+    behind. `slow_sync_s` is the longest recent sync of any member, if one was slow.
     """
 
     slot: int
@@ -186,6 +186,7 @@ class MembersResponse(msgspec.Struct, frozen=True, array_like=True):
     in_force: Membership
     committed: bool
     lacking: dict[int, int] = {}
+    slow_sync_s: float = 0.0
 
 
 class Introduction(msgspec.Struct, frozen=True, array_like=True):
@@ -283,6 +284,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     """None from a release without mirrors."""
     shortage: str | None = None
     """Why this member itself has no room, with the remedy; empty if it has. None from an earlier release."""
+    sync_s: float = 0.0
+    """How long a sync of its disk usually takes; 0: not known."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -10,7 +10,8 @@ outcome. `metaraft.protocol.client` runs it over connections, the simulator in v
         result = call.answered(body, now)            # None: continue
 
 Rules:
-* A commit is retried only with the same key and `not_after`, so it is applied once however often it is sent.
+* A commit is retried only with the same key, and only while its result is kept. So it is applied once.
+* While members report slow syncs, each attempt, the deadline and `not_after` are extended by the **patience**.
 * A commit ends with its result, with a refusal, with Unavailable if it was certainly not applied, or else with
   OutcomeUnknown. A failed read may always be retried.
 * A call that runs out of time ends with Overloaded if a leader has answered another call meanwhile, and during the last
@@ -58,6 +59,15 @@ BACKOFF_MIN_S, BACKOFF_MAX_S = 0.02, 0.25
 
 NOT_AFTER_MARGIN_MS = 1000
 """Added to `not_after`, because the actual state time may be ahead of the state time that the client saw last."""
+
+SYNCS_PER_REQUEST = 12
+"""A request may wait for this many syncs in a row: it has some calls, and each queues behind other batches (chosen)."""
+
+PATIENCE_S_MAX = 25.0
+"""Far below the minute for which a result outlives `not_after`, and below the timeouts of common S3 clients."""
+
+PATIENCE_KEPT_S = 10.0
+"""How long the report of a slow sync counts. A client asks each member again within this time."""
 
 _RETRYABLE = frozenset(
     {"NotLeader", "NotConnected", "LeadershipLost", "ShuttingDown", "MemberFailed", "DeadlineExceeded"}
@@ -111,6 +121,7 @@ class Members:
         self._picked = 0
         self._seen_ms = 0
         self._seen_at = 0.0
+        self._patience_s = self._patience_until = 0.0
 
     def set_slots(self, slots: Sequence[int]) -> None:
         """Members were added or removed."""
@@ -127,6 +138,16 @@ class Members:
     def saw(self, state_time_ms: int, now: float) -> None:
         """Note the state time that a member has sent."""
         self._seen_ms, self._seen_at = max(self._seen_ms, state_time_ms), now
+
+    def note_slow_sync(self, sync_s: float, now: float) -> None:
+        """A member has reported the longest recent sync."""
+        patience_s = min(SYNCS_PER_REQUEST * sync_s - ATTEMPT_S, PATIENCE_S_MAX)
+        if patience_s >= self.patience_s(now):
+            self._patience_s, self._patience_until = patience_s, now + PATIENCE_KEPT_S
+
+    def patience_s(self, now: float) -> float:
+        """The time that slow syncs add to a call."""
+        return self._patience_s if now < self._patience_until else 0.0
 
     def result(self, encoded: Buffer, access_revision: int, changed: Subjects) -> QueryResult:
         """The result of a query, which was read at this access revision. Raises Refused, Unavailable."""
@@ -175,6 +196,7 @@ class RetryState:
         """A commit was sent and got no response."""
         self._members = members
         self._deadline = deadline
+        self._patience_s = 0.0
         self._sent: Send | None = None
         self._excluded: set[int] = set()
         self._rounds = 0
@@ -186,19 +208,25 @@ class RetryState:
         assert self._sent is not None, "something was sent"
         return self._sent
 
+    def patience_s(self, now: float) -> float:
+        """The highest patience since the call began."""
+        self._patience_s = max(self._patience_s, self._members.patience_s(now))
+        return self._patience_s
+
     def next(self, method: Method, body: bytes, now: float) -> Send | Backoff:
         """Try the best member; after all were tried, back off. Raises the final error at the deadline."""
-        if now < self._deadline:
+        patience_s = self.patience_s(now)
+        if now < self._deadline + patience_s:
             if self._began == -math.inf:
                 self._began = now
             slot = self._members.pick(self._excluded)
             if slot is not None:
-                self._sent = Send(slot, method, body, min(self._deadline, now + ATTEMPT_S))
+                self._sent = Send(slot, method, body, min(self._deadline, now + ATTEMPT_S) + patience_s)
                 return self._sent
             self._excluded.clear()
             delay = self._members.backoff(self._rounds)
             self._rounds += 1
-            if now + delay < self._deadline:
+            if now + delay < self._deadline + patience_s:
                 return Backoff(delay)
         raise self._final(None, has_quorum=self._members.has_quorum(now, self._began)) from self._last
 
@@ -261,31 +289,29 @@ class Commit[R]:
         self._objects = objects
         self._access_subjects = access_subjects
         self._origin = origin
-        self._body: bytes | None = None
+        self._not_after_ms: int | None = None  # without the patience
 
     def next(self, now: float) -> Send | Backoff:
         """The next step. While the client knows no state time, it first requests the state time from any member. A
         member's state time is never ahead of the leader's by more than a pause."""
-        if self._body is None:
+        if self._not_after_ms is None:
             state_time_ms = self._members.state_time_ms(now)
             if not state_time_ms:
                 return self._retries.next(Method.STATUS, b"", now)
-            not_after_ms = state_time_ms + max(0, int((self._deadline - now) * 1000)) + NOT_AFTER_MARGIN_MS
-            self._body = encode(
-                Envelope(
-                    self._version,
-                    self._space,
-                    self._key,
-                    not_after_ms,
-                    self._command,
-                    self._buckets,
-                    self._access_revision,
-                    self._objects,
-                    self._access_subjects,
-                    self._origin,
-                )
-            )
-        return self._retries.next(Method.COMMIT, self._body, now)
+            self._not_after_ms = state_time_ms + max(0, int((self._deadline - now) * 1000)) + NOT_AFTER_MARGIN_MS
+        envelope = Envelope(
+            self._version,
+            self._space,
+            self._key,
+            self._not_after_ms + int(self._retries.patience_s(now) * 1000),
+            self._command,
+            self._buckets,
+            self._access_revision,
+            self._objects,
+            self._access_subjects,
+            self._origin,
+        )
+        return self._retries.next(Method.COMMIT, encode(envelope), now)
 
     def failed(self, error: TrilithError) -> None:
         if error.code == "UnknownVersion" or (error.code == "BadCommand" and self._version > 1):
@@ -312,7 +338,7 @@ class Commit[R]:
             raise _failure(result)
         if self._retries.may_have_happened:
             raise OutcomeUnknown("OutcomeUnknown", "an earlier attempt may have been applied; its result is gone")
-        self._body = None  # nothing was applied, and the state time is known now: retry with a new not_after
+        self._not_after_ms = None  # nothing was applied, and the state time is known now: retry with a new not_after
         return None
 
 

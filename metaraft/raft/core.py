@@ -37,13 +37,16 @@ from metaraft.raft.membership import (
     refusal,
     transfer_refusal,
 )
-from metaraft.raft.messages import Message
+from metaraft.raft.messages import Message, SlowSync
 from metaraft.raft.pysyncobj_adapter import clock
 from metaraft.raft.read_index import ReadRound, ReadRounds
 
 type State = Literal["follower", "candidate", "leader"]
 
 _STATES: dict[int, State] = {FOLLOWER: "follower", CANDIDATE: "candidate", LEADER: "leader"}
+
+HUNG_S = 10.0
+"""A disk hangs if one sync takes longer. Its member falls silent then, so that the others go on without it (chosen)."""
 
 
 class CoreStatus(msgspec.Struct, frozen=True):
@@ -127,6 +130,8 @@ class Core:
         self._log = journal
         self._reads = ReadRounds()
         self._safe_cut = 0
+        self._stepped_at = now
+        self._has_waited = False
 
     @property
     def status(self) -> CoreStatus:
@@ -164,6 +169,12 @@ class Core:
         """Send these slots only heartbeats, and all others their entries."""
         for slot, peer in self._member.peers.items():
             peer.is_paused = slot in slots
+
+    def note_slow_sync(self, waited_s: float) -> list[tuple[int, Message]]:
+        """A slow sync delays the next step. Returns the messages to send at once. Call it each heartbeat."""
+        member, self._has_waited = self._member, True
+        message = SlowSync(member.term, member.leader, int(waited_s * 1000))
+        return [(slot, message) for slot, peer in member.peers.items() if peer.connected and waited_s <= HUNG_S]
 
     def next_wakeup(self, now: float) -> float:
         """When to step at the latest if nothing arrives: `now` if at once, infinity if never."""
@@ -223,6 +234,9 @@ class Core:
             raise BrokenInvariant("a step started before all of the last one was synced")
         clock.now = now
         member, term, led = self._member, self._log.term, self._member.state == LEADER
+        if self._has_waited:
+            member.postpone_timers(now - self._stepped_at)
+        self._stepped_at, self._has_waited = now, False
         for slot, incarnation, message in inbox:
             member.receive(slot, incarnation, message)
         member.tick()

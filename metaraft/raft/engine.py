@@ -24,6 +24,7 @@ from metaraft.raft.messages import (
     PreVote,
     PreVoteResponse,
     RequestVote,
+    SlowSync,
     TimeoutNow,
     VoteResponse,
     requester_of,
@@ -86,6 +87,15 @@ class Member(Elector):
             self._request_votes_at = 0.0
 
     # ---- one step, in its order
+
+    def postpone_timers(self, seconds: float) -> None:
+        """This member has waited so long for its disk. It has asked nobody meanwhile, so nobody is late."""
+        self._SyncObj__raftElectionDeadline += seconds
+        self._transfer_until += seconds
+        for node in self._SyncObj__lastResponseTime:
+            self._SyncObj__lastResponseTime[node] += seconds
+        for peer in self.peers.values():
+            peer.responded_at += seconds
 
     def receive(self, slot: int, incarnation: str, message: Message) -> None:
         """Process one message. Ignored are those from a removed slot, a retired incarnation, or a slot that is neither
@@ -197,6 +207,26 @@ class Member(Elector):
                 self._on_timeout_now(node.id, message)
             case EntriesLost():
                 self._on_entries_lost(node.id, message)
+            case SlowSync():
+                self._on_slow_sync(node, message)
+
+    def _on_slow_sync(self, node: Node, message: SlowSync) -> None:
+        """Restart the timers that wait for the sender. The message confirms no entry and no read."""
+        if message.term < self.term:
+            return
+        if self.state != LEADER:
+            if message.leader in (None, node.id):  # the sender syncs a vote, or leads
+                self._pre_votes = None
+                self._SyncObj__raftElectionDeadline = clock.now + self._SyncObj__generateRaftTimeout()
+            if message.leader == self.leader == node.id:
+                self._leader_heard_at = clock.now
+            return
+        if node.id == self.transfer:
+            self._transfer_until = clock.now + self._timings.election_timeout_max_s
+        if message.leader == self.slot and self.membership.is_assigned(node.id, self.outbox.requester):
+            self.peers[node.id].responded_at = clock.now
+            if node.id in self._voters:
+                self._SyncObj__lastResponseTime[node] = clock.now
 
     def _on_append(self, node: Node, message: AppendEntries) -> None:
         if message.term < self.term:

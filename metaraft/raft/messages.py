@@ -95,7 +95,19 @@ class EntriesLost(msgspec.Struct, frozen=True, array_like=True, tag=8):
     index_term: int
 
 
-type Request = PreVote | RequestVote | AppendEntries | TimeoutNow | EntriesLost
+class SlowSync(msgspec.Struct, frozen=True, array_like=True, tag=9):
+    """To all members, each heartbeat: the sender is alive, and has waited this long for its disk. It promises nothing,
+    so `term` need not be synced. `leader` is the leader that the sender knows in that term."""
+
+    term: int
+    leader: int | None
+    waited_ms: int
+
+
+SLOW_SYNC_LEVEL = 4
+"""Older programs close the connection when they receive a `SlowSync`."""
+
+type Request = PreVote | RequestVote | AppendEntries | TimeoutNow | EntriesLost | SlowSync
 type Response = PreVoteResponse | VoteResponse | AppendResponse
 type Message = Request | Response
 

@@ -47,7 +47,7 @@ from metaraft.protocol.messages import (
 )
 from metaraft.raft.core import Core
 from metaraft.raft.log import LostEntries
-from metaraft.raft.messages import Message, decode_message, encode_message
+from metaraft.raft.messages import SLOW_SYNC_LEVEL, Message, SlowSync, decode_message, encode_message
 from metaraft.rows.schema import LEVEL
 from metaraft.server.direct_reads import DirectReads
 from metaraft.server.drive_space import DriveSpace
@@ -198,6 +198,8 @@ class Member:
             self.store,
             send=self._send,
             limits=config.limits,
+            timings=config.timings,
+            is_sending=lambda: any(channel.is_sending for channel in self._channels.values()),
             wall_ms=wall_ms,
             on_membership=self._membership_sync.redial,
             publish=self._direct.publish,
@@ -276,8 +278,13 @@ class Member:
     # ---- between members
 
     def _send(self, slot: int, message: Message) -> None:
-        if (channel := self._channels.get(slot)) is not None:
-            channel.post_nowait(Method.RAFT, encode_message(self.journal.incarnation, message))
+        if (channel := self._channels.get(slot)) is None:
+            return
+        body = encode_message(self.journal.incarnation, message)
+        if type(message) is not SlowSync:
+            channel.post_nowait(Method.RAFT, body)
+        elif self.store.level >= SLOW_SYNC_LEVEL:
+            channel.post_unless_sending(Method.RAFT, body)
 
     async def _call(self, slot: int, method: Method, body: bytes, deadline: float) -> bytes:
         if slot not in self._channels:
@@ -494,6 +501,7 @@ class Member:
                 drive=self._volume.drive,
                 is_learner=not status.membership.votes(self._node.slot, self.journal.incarnation),
                 membership_index=self.store.membership.index,
+                sync_s=self.ready_loop.usual_sync_s,
                 mirror=self.mirror.status(),
                 shortage=self._shortage(own),
             )

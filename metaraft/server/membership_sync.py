@@ -188,6 +188,7 @@ class MembershipSync:
                 in_force=status.membership,
                 committed=status.membership.index <= status.commit,
                 lacking=ready_loop.replication_lag(),
+                slow_sync_s=ready_loop.slow_sync_s,
             )
             reply.ok(encode(answer))
 

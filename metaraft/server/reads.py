@@ -19,6 +19,7 @@ import msgspec
 from cluster.errors import TrilithError, Unavailable
 from cluster.limits import Limits
 from metaraft.protocol.messages import IndexResponse, ReadResponse, encode
+from metaraft.protocol.retry import ATTEMPT_S
 from metaraft.query.dispatch import Answer
 from metaraft.server.proposals import Reply, not_leader, overloaded
 
@@ -115,7 +116,7 @@ class Reads:
                 read.reply.error(error)
                 continue
             if found.can_wait and now < read.deadline - HELD_MARGIN_S:
-                self._hold(read, applied)
+                self._hold(read._replace(deadline=min(read.deadline, now + ATTEMPT_S)), applied)
                 continue
             answer = msgspec.Raw(found.encoded)
             read.reply.ok(encode(ReadResponse(state_time_ms, answer, found.access_revision, found.access_changes)))

@@ -7,6 +7,7 @@
 * While its task sleeps, the task that received an event does the step itself, as far as that needs no wait: a change of
   tasks costs more than the step of a read. Steps never overlap, and their errors are raised by `run`.
 * The database has a task of its own, `metaraft.storage.applier`. A slow disk is waited for in threads.
+* During a slow sync the member tells the others that it is alive (`metaraft.storage.sync_watch`).
 * Messages and commands that do not fit in the preallocated space are refused, when no more can be allocated
   (`metaraft.journal.preallocation`).
 * A disk that fails ends the process: `run` raises DiskFailed (in exception groups).
@@ -16,18 +17,20 @@ The shape is that of etcd's raft (doc.go).
 
 import time
 from collections.abc import Callable, Iterable
+from functools import partial
+from math import inf
 
 import trio
 
-from cluster.limits import Limits
+from cluster.limits import Limits, Timings
 from cluster.log import get_logger
 from cluster.tasks import in_thread
 from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import accepted_when_full, journal_bytes
 from metaraft.journal.records import RECORD_BYTES
-from metaraft.raft.core import Core, CoreStatus, Ready
+from metaraft.raft.core import HUNG_S, Core, CoreStatus, Ready
 from metaraft.raft.membership import Change, Membership
-from metaraft.raft.messages import Message
+from metaraft.raft.messages import Message, SlowSync
 from metaraft.server.health_reports import HealthReports, no_room
 from metaraft.server.proposals import BATCH_BYTES_MIN, Reply, not_leader
 from metaraft.server.state_clock import StateClock, asleep_s
@@ -35,9 +38,13 @@ from metaraft.server.step import ENTRIES_IN_FLIGHT_MAX, SECOND_BATCH_MIN, Member
 from metaraft.storage.applier import Applier, Executed, failing_disk
 from metaraft.storage.database import Store
 from metaraft.storage.latency import LatencyEstimate
+from metaraft.storage.sync_watch import SyncWatch
 
 IDLE_S = 0.04
 """After this long without writes the journal gets the mark that confirms its last batch (at the latest after 50 ms)."""
+
+SLOW_SYNC_KEPT_S = 20.0
+"""How long a slow sync is remembered, because further ones are likely (chosen)."""
 
 _log = get_logger("driver")
 
@@ -90,12 +97,19 @@ class ReadyLoop:
         *,
         send: Callable[[int, Message], None],
         limits: Limits,
+        timings: Timings,
+        is_sending: Callable[[], bool] = lambda: False,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         on_membership: Callable[[Membership], None] = lambda _membership: None,
         publish: Callable[[CoreStatus, int, int], None] = lambda _status, _applied, _keys: None,
     ) -> None:
         """`on_membership` gets the slot assignments in force when they have changed. `publish` gets the status, the
-        applied index and `UnappliedKeys.keys` when one may have changed, before anything is sent."""
+        applied index and `UnappliedKeys.keys` when one may have changed, before anything is sent. `send` gets a
+        `SlowSync` from another thread if the event loop is blocked. That needs idle connections, so no sync blocks the
+        event loop while `is_sending`."""
+        self._watch = SyncWatch(timings.heartbeat_s, self._on_slow_sync)
+        self._is_sending = is_sending
+        self._slow_sync_s, self._slow_sync_until = 0.0, -inf
         self._logic = MemberLogic(core, journal, database, limits, StateClock(asleep_s), SECOND_BATCH_MIN)
         self.commits = self._logic.commits
         self.reads = self._logic.reads
@@ -108,6 +122,8 @@ class ReadyLoop:
             on_applied=self._on_applied,
             has_space=lambda: not self.commits.short and not database.preallocated.wanted,
             is_awaited=self._logic.is_awaited,
+            watched=partial(self._watch.call, stops_steps=False),
+            may_block=self._may_block,
         )
         self._core = core
         self._journal = journal
@@ -140,11 +156,42 @@ class ReadyLoop:
     def state_time_ms(self) -> int:
         return self._logic.state_time_ms(trio.current_time(), self._wall_ms())
 
+    # ---- slow syncs
+
+    @property
+    def usual_sync_s(self) -> float:
+        """How long this member's disk usually takes, for the journal or for the database."""
+        return max(self._latency.median_s, self.applier.latency.median_s)
+
+    @property
+    def slow_sync_s(self) -> float:
+        """The longest recent sync of any member; 0 if none was slow."""
+        return self._slow_sync_s if time.monotonic() < self._slow_sync_until else 0.0
+
+    def _remember_slow_sync(self, waited_s: float) -> None:
+        if self.slow_sync_s / 2 <= waited_s <= HUNG_S:
+            self._slow_sync_s = max(self.slow_sync_s, waited_s)
+            self._slow_sync_until = time.monotonic() + SLOW_SYNC_KEPT_S
+
+    def _on_slow_sync(self, waited_s: float, stops_steps: bool) -> None:
+        self._remember_slow_sync(waited_s)
+        for slot, message in self._core.note_slow_sync(waited_s) if stops_steps else ():
+            self._send(slot, message)
+
+    def _may_block(self) -> bool:
+        """Journal and database share a drive, so neither syncs on the event loop right after a stall of the other."""
+        return not (self._latency.has_stalled or self.applier.latency.has_stalled or self._is_sending())
+
+    def _sync(self) -> None:
+        self._watch.call(partial(self._latency.timed, self._journal.sync))
+
     # ---- events
 
     def receive(self, slot: int, incarnation: str, message: Message) -> None:
         """Queue a message; `step_nowait` must follow."""
         self._inbox.append((slot, incarnation, message))
+        if type(message) is SlowSync:
+            self._remember_slow_sync(message.waited_ms / 1000)
 
     def peer_changed(self, slot: int, connected: bool) -> None:
         """The connection to a member was established or lost."""
@@ -229,6 +276,7 @@ class ReadyLoop:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run until cancelled. Raises (in groups) DiskFailed, BrokenInvariant."""
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._watch.run)
             nursery.start_soon(self.applier.run)
             nursery.start_soon(self._answer_reads)
             task_status.started()
@@ -264,16 +312,16 @@ class ReadyLoop:
 
     async def _finish_step(self, ready: Ready) -> None:
         if not self._finish_step_nowait(ready):
-            await in_thread(self._latency.timed, self._journal.sync)
+            await in_thread(self._sync)
             self._after_sync(ready)
 
     def _finish_step_nowait(self, ready: Ready) -> bool:
         """False: the step needs a sync, and the disk is too slow for the event loop."""
         if ready.sync:
             self._marked_at = trio.current_time() + IDLE_S
-            if not self._latency.quick:
+            if not (self._latency.quick and self._may_block()):
                 return False
-            self._latency.timed(self._journal.sync)
+            self._sync()
         self._after_sync(ready)
         return True
 
@@ -286,7 +334,7 @@ class ReadyLoop:
     async def _with_space(self, inbox: list[tuple[int, str, Message]]) -> list[tuple[int, str, Message]]:
         """The messages that there is space for. If there is too little for all, waiting commands are refused."""
         while not self._has_space(need := self._needed(inbox)):
-            if not await in_thread(self._preallocate, need):
+            if not await in_thread(self._watch.call, partial(self._preallocate, need)):
                 break
             # There is space for what waited before; more commands may wait by now.
         else:
@@ -330,11 +378,11 @@ class ReadyLoop:
 
     async def _tend_journal(self) -> None:
         if self._marked_at <= trio.current_time():
-            self._marked_at = float("inf")
-            await in_thread(self._journal.mark_idle)
+            self._marked_at = inf
+            await in_thread(self._watch.call, self._journal.mark_idle)
         if self._cut_below > self._cut_done:
             below = self._cut_below
-            if await in_thread(self._journal.cut, below, 1):
+            if await in_thread(self._watch.call, partial(self._journal.cut, below, 1)):
                 self._wake.ring()  # one segment per step: freeing many takes a disk long, and messages wait
             else:
                 self._cut_done = below

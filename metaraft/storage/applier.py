@@ -15,6 +15,7 @@
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from enum import Enum, auto
+from functools import partial
 from typing import Protocol
 
 import lmdb
@@ -140,10 +141,15 @@ class Applier:
         linger_s: float = LINGER_S,
         has_space: Callable[[], bool] = lambda: True,
         is_awaited: Callable[[int], bool] = lambda _index: True,
+        watched: Callable[[Callable[[], None]], None] = lambda commit: commit(),
+        may_block: Callable[[], bool] = lambda: True,
     ) -> None:
         """`on_executed` gets the results of a slice, before its transaction ends; `on_applied` is called after that.
         `has_space`: whether there is much preallocated space; what an open transaction needs is not counted yet.
-        `is_awaited`: whether a client waits for an entry up to an index; if not, `on_executed` gets no results."""
+        `is_awaited`: whether a client waits for an entry up to an index; if not, `on_executed` gets no results.
+        `watched` runs each commit. `may_block`: whether a quick disk may be synced on the event loop."""
+        self._commit = partial(watched, database.commit)
+        self._may_block = may_block
         self._is_awaited = is_awaited
         self._has_space = has_space
         self._journal = journal
@@ -151,7 +157,7 @@ class Applier:
         self._on_executed = on_executed
         self._on_applied = on_applied
         self._linger_s = linger_s
-        self._latency = LatencyEstimate()
+        self.latency = LatencyEstimate()
         self._committed = trio.Event()
         self._hurried = trio.Event()
         self._hurry_to = 0
@@ -219,7 +225,7 @@ class Applier:
         entries, size = self._entries_after(self.applied)
         last, slices = entries[-1].index, 1
         work = _work_of(entries, size)
-        if work is _Work.HEAVY or not self._latency.quick:
+        if work is _Work.HEAVY or not (self.latency.quick and self._may_block()):
             on_loop = trio.lowlevel.current_trio_token().run_sync_soon
             await in_thread(self._apply_in_thread, entries, on_loop)
         else:
@@ -227,7 +233,7 @@ class Applier:
             if work is _Work.OBJECT_WRITES and self._may_stay_open():
                 last, slices = await self._execute_following(last, size)
             await trio.lowlevel.cancel_shielded_checkpoint()  # lets the responses be sent
-            self._latency.timed(self._database.commit, min(slices, _SHARES_MAX))
+            self.latency.timed(self._commit, min(slices, _SHARES_MAX))
         self.applied = last
         self._is_read = False
         self._entries_max = min(2 * self._entries_max, SLICE_ENTRIES_MAX)
@@ -268,7 +274,7 @@ class Applier:
     def _apply_in_thread(self, entries: Sequence[Entry], on_loop: Callable[..., None]) -> None:
         results = self._database.execute(entries)
         on_loop(self._executed, entries, results)
-        self._latency.timed(self._database.commit)
+        self.latency.timed(self._commit)
 
     def _executed(self, entries: Sequence[Entry], results: list[list[bytes]]) -> None:
         assert len(entries) == len(results), "each entry has its results"

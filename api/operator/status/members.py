@@ -12,6 +12,9 @@ from api.operator.status.report import Report, Survey
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus, Role
 
+SLOW_SYNC_S = 0.025
+"""An SSD syncs within a few milliseconds. Virtual disks often claim to spin, so only the measured time counts."""
+
 _LEVELS: tuple[Row[StatusFacts], ...] = (
     ("trilith_feature_level", "Feature level.", lambda facts: facts.level or None),
     ("trilith_feature_level_max", "Feature level that it can be raised to.", lambda facts: facts.level_max or None),
@@ -31,6 +34,7 @@ _RUNNING_MEMBERS: tuple[Row[MemberFacts], ...] = (
     ("trilith_member_applied_index", "Newest applied log index.", lambda member: member.applied),
     ("trilith_member_log_bytes", "Size of the log.", lambda member: member.log_bytes),
     ("trilith_member_free_bytes", "Free space on its disk.", lambda member: member.bytes_free),
+    ("trilith_member_sync_seconds", "Usual duration of a sync of its disk.", lambda member: member.sync_s),
     ("trilith_member_rows", "Rows in the database.", lambda member: member.rows),
     (
         "trilith_member_clock_skew_seconds",
@@ -75,6 +79,9 @@ def _report_member(member: MemberFacts, report: Report, *, differs: bool, is_lea
         add(f"{name}: {member.error}", "member", "replace", name)
     elif member.refusal:
         add(f"{name}: {member.shortage or member.refusal}")
+    if member.sync_s > SLOW_SYNC_S:
+        slow = f"the disk of {name} needs {member.sync_s * 1000:.0f} ms for a sync, which can slow all writes"
+        report.add("advice", f"{slow}; a member needs an SSD", host=member.host, node=name)
     if is_learner and not member.joining:
         add(f"{name} does not vote yet; if the command that replaces or moves it has ended, run it again")
 

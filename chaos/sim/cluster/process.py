@@ -232,9 +232,16 @@ class Process(MemberProcess):
         if ready.sync:
             self.syncing = True
             self._mark_idle_at = self.world.now + IDLE_S
-            self.later(self.member.sync_s * (0.5 + self.world.random.random()), self._sync, ready)
+            sync_s, tick_s = self.member.sync_s * (0.5 + self.world.random.random()), self.cluster.timings.heartbeat_s
+            for tick in range(1, int(sync_s / tick_s)):
+                self.later((tick + 1) * tick_s, self._on_slow_sync, tick * tick_s)
+            self.later(sync_s, self._sync, ready)
         else:
             self._synced(ready)
+
+    def _on_slow_sync(self, waited_s: float) -> None:
+        for slot, message in self.core.note_slow_sync(waited_s):
+            self._send(slot, message)
 
     def _trace_change(self, before: CoreStatus, status: CoreStatus) -> None:
         if (before.state, before.term, before.leader) != (status.state, status.term, status.leader):

@@ -32,6 +32,7 @@ from metaraft.raft.messages import (
     PreVote,
     PreVoteResponse,
     RequestVote,
+    SlowSync,
     VoteResponse,
 )
 from metaraft.server.ready_loop import ReadyLoop
@@ -125,10 +126,14 @@ class World:
         self.database = database
         self.sent = 0
         self.early = 0
+        self.slow_syncs = threading.Semaphore(0)
         self.heard = trio.Event()
 
     def answer(self, slot: int, message: Message) -> None:
         """The response of slot 2 or 3 to a message."""
+        if isinstance(message, SlowSync):  # it promises nothing, and has no response
+            self.slow_syncs.release()
+            return
         early = self.journal.dirty
         assert isinstance(message, AppendEntries) or not early, "no promise leaves before the journal is synced"
         self.early += early
@@ -189,6 +194,7 @@ async def leading(folder: Path) -> AsyncIterator[World]:
         database,
         send=lambda *said: world.answer(*said),  # noqa: PLW0108 - the world is made below
         limits=Limits(),
+        timings=QUICK,
         wall_ms=lambda: WALL_MS,
     )
     world = World(loop, journal, database)

@@ -1,0 +1,64 @@
+"""Simulates members whose syncs take longer than an election timeout."""
+
+from structlog.testing import capture_logs
+
+from chaos.sim.cluster.cluster import LEADER_S, Cluster
+from chaos.sim.cluster.transcript import Transcript
+from chaos.sim.cluster.world import START_S, World
+from chaos.sim.oracle.invariants import Violation
+from chaos.sim.simulate import Outcome
+from metaraft.raft.core import HUNG_S
+
+SYNCS = 8
+"""The length of the slow phase, in syncs."""
+
+ELECTION_SYNCS_MAX = 30
+"""Time limit for an election, in syncs. It allows for several split votes."""
+
+
+def simulate_slow_syncs(seed: int) -> Outcome:
+    """A slow disk causes no election, slow members can elect a leader, and a leader whose disk hangs is replaced."""
+    world = World(seed, Transcript())
+    cluster, broken = Cluster(world, world.random.choice((3, 5)), scripted=True), ""
+    try:
+        with capture_logs():
+            _slow_down(cluster, world.random.choice((0.7, 3.0)))
+            cluster.heal()
+            world.run(LEADER_S)
+            _hang(cluster)
+            cluster.heal_and_check()
+    except Violation as violation:
+        broken = str(violation)
+    return Outcome(seed, len(cluster.slots), world.now - START_S, world.events, dict(cluster.checker.counts), broken)
+
+
+def _leader(cluster: Cluster) -> int:
+    cluster.wait(LEADER_S, lambda: cluster.leader() is not None)
+    if (leader := cluster.leader()) is None:
+        raise Violation("liveness", "members with quick disks have no leader")
+    return leader
+
+
+def _slow_down(cluster: Cluster, sync_s: float) -> None:
+    leader, committed = _leader(cluster), len(cluster.checker.committed)
+    for slot in cluster.world.random.choice(([leader], sorted(set(cluster.slots) - {leader}), cluster.slots)):
+        cluster.members[slot].sync_s = sync_s
+    if cluster.wait(SYNCS * sync_s, lambda: cluster.leader() != leader):
+        raise Violation("liveness", f"syncs of {sync_s} s have deposed the leader")
+    if len(cluster.checker.committed) <= committed + 1:
+        raise Violation("liveness", f"syncs of {sync_s} s have stopped the commits")
+    cluster.members[leader].paused = True
+    if not cluster.wait(ELECTION_SYNCS_MAX * sync_s, lambda: _has_other_leader(cluster, leader)):
+        raise Violation("liveness", f"members with syncs of {sync_s} s elect no leader")
+
+
+def _hang(cluster: Cluster) -> None:
+    leader = _leader(cluster)
+    cluster.members[leader].sync_s = 4 * HUNG_S
+    if not cluster.wait(HUNG_S + LEADER_S, lambda: _has_other_leader(cluster, leader)):
+        raise Violation("liveness", "a leader whose disk hangs stays in office")
+    cluster.members[leader].crash()
+
+
+def _has_other_leader(cluster: Cluster, former: int) -> bool:
+    return any(one.logic.status.may_read for one in cluster.running() if one.slot != former)
