@@ -28,6 +28,12 @@ UPLOAD_PARTS_MAX = 10_000
 BROKER_WAIT_S = 10.0
 """How long Kafka, NATS or an AMQP broker may take to accept a connection or a message, before it is tried again."""
 
+HOST_APIS_MAX = 64
+"""API processes of one host (chosen)."""
+
+HOST_DISKS_MAX = 64
+"""Disks with which a host joins. Its ports then leave room for five members and an invitation."""
+
 NODE_KEYS_MAX = 2000
 """Keys in the registry: one for each process and each host. The registry must fit into one command of 1 MiB."""
 

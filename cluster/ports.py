@@ -25,8 +25,11 @@ _LOWEST = 10_240
 _TRIES = 2_000
 
 HOST_PORT = 9010
-HOST_PORTS = 20
-"""Nodes of a cluster on several hosts listen on the ports from 9010 to 9029, so that firewalls can be set up."""
+HOST_PORTS = 70
+"""Nodes of a cluster on several hosts listen on the ports from 9010 to 9079, so that firewalls can be set up."""
+
+INVITATION_PORT = 9029
+"""No node takes this port. Hosts that join by a shared secret have no other way to find their invitation."""
 
 
 def parse_listen(text: str) -> tuple[str, int]:
@@ -183,12 +186,12 @@ def free_ports(count: int) -> list[int]:
     raise Refused("NoFreePorts", f"fewer than {count} free ports were found from {candidates[0]} to {candidates[-1]}")
 
 
-def host_ports(host: str, count: int, reserved: Collection[int] = ()) -> list[int]:
+def host_ports(host: str, count: int, reserved: Collection[int] = (), *, invites: bool = False) -> list[int]:
     """The first free ports from `HOST_PORT` on at an address of this host, other than the `reserved` ones. Raises
     Refused (BadAddress, NoFreePorts)."""
     found: list[int] = []
     for port in range(HOST_PORT, HOST_PORT + HOST_PORTS):
-        if port in reserved:
+        if port in reserved or (port == INVITATION_PORT and not invites):
             continue
         error = _bind_error(host, port)
         if error is None:

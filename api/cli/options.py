@@ -15,6 +15,7 @@ from api.client.http import Client
 from api.client.names import Name, parse, with_key, without_scheme
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
+from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
 from cluster.text import parse_seconds, parse_size
 
 if TYPE_CHECKING:
@@ -182,6 +183,13 @@ def client_of(directory: str | None, endpoint: str | None) -> Client:
     return Client(find(directory, endpoint))
 
 
+apis_option = click.option(
+    "--apis",
+    type=click.IntRange(1, HOST_APIS_MAX),
+    help="API processes of this host, sharing the ports (default: one for two cores, up to 16).",
+)
+
+
 def shape_options[**P, R](
     chunkds: str = "Disks in the cluster's folder (default 3).", *, has_own_listen: bool = False
 ) -> Callable[[Callable[P, R]], Callable[P, R]]:
@@ -190,12 +198,8 @@ def shape_options[**P, R](
     renamed: dict[str, Any] = {} if has_own_listen else {"cls": Renamed, "formerly": "--listen"}
     options = (
         click.option("--members", type=click.Choice(["1", "3", "5"]), help="Metadata members (default 3)."),
-        click.option("--chunkds", type=click.IntRange(1, 64), help=chunkds),
-        click.option(
-            "--apis",
-            type=click.IntRange(1, 64),
-            help="API processes, sharing the ports (default: one for two cores, up to 4).",
-        ),
+        click.option("--chunkds", type=click.IntRange(1, HOST_DISKS_MAX), help=chunkds),
+        apis_option,
         click.option(
             "--transport",
             type=click.Choice(["unix", "tcp"]),
@@ -222,7 +226,8 @@ def shape_options[**P, R](
 
 def shape_of(given: dict[str, Any], **defaults: int) -> "Shape":
     """The shape given by the options, for this machine."""
-    from cluster.local.create import Shape, default_apis  # imported late: most commands do not need it
+    from cluster.local.api_processes import default_apis  # imported late: most commands do not need these
+    from cluster.local.create import Shape
 
     values = {"apis": default_apis()} | defaults | {name: value for name, value in given.items() if value is not None}
     if "members" in values:

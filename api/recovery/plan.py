@@ -14,7 +14,8 @@ from cluster.config import ApiConfig, Identity
 from cluster.errors import Corrupt, Refused
 from cluster.identity import speaks_tcp
 from cluster.local.address import likely_address
-from cluster.local.create import Shape, default_apis
+from cluster.local.api_processes import default_apis
+from cluster.local.create import Shape
 from cluster.local.hints import program
 from cluster.local.hosts import is_this_host
 from cluster.local.restored import ASIDE, find_restored

@@ -20,7 +20,7 @@ from chaos.bench.throughput import Figure, Target, getter, putter, send_json, ti
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.namespaces import connected_hosts, entered
 from chunkd.protocol.failure_detector import DOWN_S
-from cluster.local.create import default_apis
+from cluster.local.api_processes import default_apis
 
 SCHEMES: dict[str, dict[str, object]] = {"3 copies": {"copies": 3}, "4+2": {"coded": "4+2"}}
 CLIENTS = 4

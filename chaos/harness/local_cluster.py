@@ -22,7 +22,7 @@ from chaos.harness.members import RECOVERY_S_MAX
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
-from cluster.local.create import default_apis
+from cluster.local.api_processes import default_apis
 from cluster.local.sections import edit_config
 from cluster.process import read_pid
 

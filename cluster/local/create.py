@@ -50,6 +50,7 @@ from cluster.local.role_logs import reason_in
 from cluster.local.settings import SHARED
 from cluster.local.setup import Secrets, Setup, is_inside
 from cluster.local.supervisor import RUN_NAME, role_command
+from cluster.local.weights import FIRST_WEIGHT, drive_bytes, weight_for
 from cluster.ports import all_addresses, check_exposure, free_ports, host_ports, join_listen
 from cluster.process import end_with_parent
 
@@ -62,26 +63,6 @@ FOUNDING_LEVEL = 4
 _DRAFT_NAME = f".{FILE_NAME}.draft"
 _COPIES = 3
 _SOCKET_NAME_BYTES = 32  # for the longest node name and the suffix
-
-
-APIS_MAX = 4
-"""The upper limit of the default number of API processes in a new cluster (chosen)."""
-
-
-_CPU_QUOTA = Path("/sys/fs/cgroup/cpu.max")
-
-
-def default_apis() -> int:
-    """The default number of API processes: one for every two cores.
-
-    An API process uses at most one core, and the other processes together need as much again. A container's CPU quota
-    limits the number of cores (cgroups(7), cpu.max).
-    """
-    cores = float(os.process_cpu_count() or 1)
-    with suppress(OSError, ValueError):  # no quota
-        quota, period = map(int, _CPU_QUOTA.read_text().split())
-        cores = min(cores, quota / period)
-    return max(1, min(APIS_MAX, int(cores / 2)))
 
 
 @dataclass(frozen=True)
@@ -229,6 +210,7 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
         host = shape.address or "127.0.0.1"
         ports = host_ports(host, len(names)) if shape.address else free_ports(len(names))
         listens = {name: str(TcpAddress(host, port)) for name, port in zip(names, ports, strict=True)}
+    sizes = [drive_bytes(directory / folder) for folder in shape.disks or chunkds]
     return Config(
         format=FORMAT,
         cluster_id=cluster_id,
@@ -251,6 +233,7 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
                 listen=listens[name],
                 directory=shape.disks[number - 1] if shape.disks else name,
                 zone=shape.address or name.replace("chunk-", "zone-"),
+                weight=weight_for(sizes[number - 1], [(FIRST_WEIGHT, sizes[0])]),
             )
             for number, name in enumerate(chunkds, 1)
         ),

@@ -8,9 +8,11 @@ import pytest
 from api.server.sockets import bind
 from cluster.config import ApiConfig, TcpAddress, UnixAddress
 from cluster.errors import Refused
+from cluster.limits import HOST_DISKS_MAX
 from cluster.ports import (
     HOST_PORT,
     HOST_PORTS,
+    INVITATION_PORT,
     free_ports,
     host_ports,
     is_taken,
@@ -156,3 +158,8 @@ def test_nodes_of_a_host_get_free_ports_in_a_known_range() -> None:
         with pytest.raises(Refused) as refused:
             host_ports(host, count)
         assert refused.value.code == code
+
+
+def test_the_nodes_of_the_largest_host_leave_the_port_of_invitations_free() -> None:
+    taken = host_ports(own_address(7), HOST_DISKS_MAX + 2)
+    assert host_ports(own_address(7), 1, taken, invites=True) == [INVITATION_PORT]

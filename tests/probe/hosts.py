@@ -45,7 +45,9 @@ class Hosts:
         """Let hosts join at the same time."""
         started = [
             subprocess.Popen(
-                command_line(host, "join", token, str(self.folders[host])), stderr=subprocess.PIPE, text=True
+                command_line(host, "join", token, str(self.folders[host]), "--apis=1"),
+                stderr=subprocess.PIPE,
+                text=True,
             )
             for host in hosts
         ]
@@ -55,7 +57,7 @@ class Hosts:
 
     def interrupt(self, token: str, host: int) -> None:
         """Kill `join` and its commands while it replaces a member."""
-        line = command_line(host, "join", token, str(self.folders[host]))
+        line = command_line(host, "join", token, str(self.folders[host]), "--apis=1")
         with subprocess.Popen(line, stderr=subprocess.DEVNULL, start_new_session=True) as process:
             block_until(lambda: any(self.folders[host].glob("*.replacing")) or process.poll() is not None)
             assert process.poll() is None

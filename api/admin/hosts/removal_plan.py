@@ -10,7 +10,7 @@ from api.data.space import host_of_disk
 from cluster.config import TcpAddress
 from cluster.errors import Refused
 from cluster.node_keys.registry import Registry
-from cluster.ports import HOST_PORT, HOST_PORTS
+from cluster.ports import HOST_PORT, HOST_PORTS, INVITATION_PORT
 from cluster.text import plural
 from metaraft.protocol.model import Disk
 from metaraft.protocol.zones import ZONES_MIN, Zones
@@ -102,7 +102,9 @@ def _successors(
     ]
     taken = {disk.address for disk in in_use}
     for spare in sorted({*map(host_of_disk, working)} - {"", *(member.host for member in members)}, key=name_order):
-        possible = (TcpAddress(spare, port) for port in range(HOST_PORT, HOST_PORT + HOST_PORTS))
+        possible = (
+            TcpAddress(spare, port) for port in range(HOST_PORT, HOST_PORT + HOST_PORTS) if port != INVITATION_PORT
+        )
         places += [place for place in possible if str(place) not in taken][:1]
     counted = sum(not member.joining for member in members)
     found: dict[str, TcpAddress | None] = {}

@@ -20,6 +20,7 @@ from api.admin.action import Admin
 from api.admin.disks.add import apply_addition, plan_addition
 from api.admin.disks.movement import rebalancing
 from api.cli.disks.change import WEIGHT, warn
+from api.cli.disks.listing import listed
 from api.cli.disks.replace import pid_file, wait_started
 from api.cli.grammar import Renamed, variant
 from api.cli.local.new_node import add_node, claim_folder, has_disk, plan_node
@@ -32,6 +33,7 @@ from api.recovery.remains import Remains, find_sources
 from api.recovery.returning import is_old_disk, refuse_newer
 from chunkd.adopt import adopt
 from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.messages import NodeStatus
 from chunkd.store.layout import read_format
 from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, address
 from cluster.errors import Refused, Unavailable
@@ -41,6 +43,7 @@ from cluster.local.hosts import local_nodes_only
 from cluster.local.restored import find_restored
 from cluster.local.role_logs import last_reason
 from cluster.local.supervisor import PID_FILE, RUN_NAME, ask_to_start
+from cluster.local.weights import weight_for
 from cluster.ports import is_taken
 from cluster.process import read_pid
 from metaraft.protocol.client import MetaClient
@@ -59,7 +62,7 @@ discard_option = click.option(
 @click.argument("name", required=False)
 @click.option("--directory", help="Folder of its disk (default: NAME, beside cluster.toml).")
 @click.option("--zone", help="Its failure zone (default: that of this host; on a single machine, a new one).")
-@click.option("--weight", type=WEIGHT, default=100, help="Its share of the chunks (default 100).")
+@click.option("--weight", type=WEIGHT, help="Its share of the chunks (default: by its size).")
 @click.option(
     "--socket",
     "listen",
@@ -78,7 +81,7 @@ def add(
     name: str | None,
     directory: str | None,
     zone: str | None,
-    weight: int,
+    weight: int | None,
     listen: str | None,
     remote: str | None,
     discard_newer: bool,
@@ -94,7 +97,7 @@ def add(
         if name is None:
             raise click.UsageError("--remote needs the name of the disk")
         zone = zone or _zone_at(config, remote) or name
-        _register(config, ChunkdConfig(name=name, disk_id="", listen=remote, directory="", zone=zone, weight=weight))
+        _register(config, ChunkdConfig(name=name, disk_id="", listen=remote, directory="", zone=zone), weight)
     elif directory is None or _adopt_old(config, config.path(directory), plan=plan, discard_newer=discard_newer):
         add_daemon(config, name, listen, zone, directory=directory, weight=weight, plan=plan)
 
@@ -156,14 +159,14 @@ def add_daemon(
     zone: str | None,
     *,
     directory: str | None = None,
-    weight: int = 100,
+    weight: int | None = None,
     plan: bool = False,
     is_admitted: bool = False,
 ) -> None:
     """Add a chunk daemon on this host, as `trilith disk add` does. A disk that `is_admitted` by an invitation may still
     be registered for a lost host."""
     may_register = _may_register(config)
-    info = _read_space(config) if may_register else None
+    info, scale = _read_space(config) if may_register else (None, [])
     if info and (
         old := _returning(config, disks_in_use(info) if is_admitted else awaited_disks(info, config), directory)
     ):
@@ -175,7 +178,15 @@ def add_daemon(
         taken = None if info is None else _taken(info, name)
         zones = None if info is None else {disk.node: disk.zone for disk in disks_in_use(info)}
         node = plan_node(
-            config, name, directory=directory, zone=zone, weight=weight, listen=listen, taken=taken, zones=zones
+            config,
+            name,
+            directory=directory,
+            zone=zone,
+            weight=weight,
+            listen=listen,
+            taken=taken,
+            zones=zones,
+            scale=scale,
         )
         if info is None and may_register and has_disk(config, node):
             raise Refused(
@@ -203,13 +214,13 @@ def add_daemon(
             click.echo(
                 "then register it on a host with the keys of a member: "
                 f"trilith disk add --name {node.name} --remote {node.dial or node.listen} "
-                f"--zone {node.zone or node.host} --weight {node.weight}"
+                f"--zone {node.zone or node.host}{'' if weight is None else f' --weight {weight}'}"
             )
         return
     if read_pid(pid_file(config, node)) is None and not ask_to_start(Path(config.base, RUN_NAME), node.name):
         program = f"`python -P -m chunkd --config {config.base}/{FILE_NAME} --node {node.name}`"
         say(f"no supervisor runs here; start {program}")
-    _register(config, node)
+    _register(config, node, node.weight)
 
 
 def _zone_at(config: Config, remote: str) -> str | None:
@@ -217,7 +228,7 @@ def _zone_at(config: Config, remote: str) -> str | None:
     place = address(remote, config.base)
     if not isinstance(place, TcpAddress):
         return None
-    info = _read_space(config)
+    info, _ = _read_space(config)
     for disk in () if info is None else disks_in_use(info):
         other = address(disk.address, config.base) if disk.address else None
         if isinstance(other, TcpAddress) and other.host == place.host:
@@ -232,30 +243,35 @@ def _may_register(config: Config) -> bool:
     return not speaks_tcp(config) or any((folder / f"{name}.key").exists() for name in others)
 
 
-def _read_space(config: Config) -> SpaceInfo | None:
-    """Read the cluster's disks, or return None if the cluster is not running. Raises Refused (LevelTooLow),
-    Unavailable."""
+def _read_space(config: Config) -> tuple[SpaceInfo | None, list[tuple[int, int]]]:
+    """Read the cluster's disks and their `_scale`. None means that the cluster is not running. Raises Refused
+    (LevelTooLow), Unavailable."""
 
-    async def act(meta: MetaClient, nodes: Nodes) -> SpaceInfo:
+    async def act(meta: MetaClient, nodes: Nodes) -> tuple[SpaceInfo, list[tuple[int, int]]]:
         info = await nodes.space.read(since=trio.current_time())
         if max(member.level for member in await meta.status()) < _LEVEL:
             raise Refused(
                 "LevelTooLow", f"nodes can be added from feature level {_LEVEL} on; `trilith level --raise` raises it"
             )
-        return info
+        return info, _scale(info, nodes)
 
     is_supervised = read_pid(Path(config.base, RUN_NAME, PID_FILE)) is not None
     all_here = local_nodes_only(config).member == config.member
     listening = any(is_taken(address(member.listen, config.base)) for member in config.member)
     if all_here and not is_supervised and not listening:
-        return None  # the cluster is certainly down, so do not wait for timeouts
+        return None, []  # the cluster is certainly down, so do not wait for timeouts
     try:
         # Connect without the configured chunk daemons, because unfinished daemons must not be registered yet.
         return operate(msgspec.structs.replace(config, chunkd=()), act)
     except Unavailable:
         if is_supervised:
             raise
-        return None
+        return None, []
+
+
+def _scale(info: SpaceInfo, nodes: Nodes) -> list[tuple[int, int]]:
+    """The weight and the size of each disk that responds."""
+    return [(one.weight, one.bytes_total) for one in listed(info, nodes.status(), 0) if one.bytes_total]
 
 
 def _taken(info: SpaceInfo, name: str | None) -> list[str]:
@@ -299,12 +315,14 @@ def _disk(node: ChunkdConfig) -> Disk:
     )
 
 
-def _register(config: Config, node: ChunkdConfig) -> None:
-    """Wait until the daemon responds, and register its disk."""
+def _register(config: Config, node: ChunkdConfig, weight: int | None) -> None:
+    """Wait until the daemon responds, and register its disk. Without a `weight`, the disk gets one by its size."""
 
     async def act(admin: Admin) -> bytes:
-        disk = msgspec.structs.replace(_disk(node), disk_id=await _wait_for_disk(admin, node))
-        plan = plan_addition(config, (await admin.space()).disks, disk)
+        status, info = await _wait_for_disk(admin, node), await admin.space()
+        chosen = weight_for(status.bytes_total, _scale(info, admin.nodes)) if weight is None else weight
+        disk = msgspec.structs.replace(_disk(node), disk_id=status.disk_id, weight=chosen)
+        plan = plan_addition(config, info.disks, disk)
         warn(plan)
         await apply_addition(admin.meta, plan)
         return disk.disk_id
@@ -319,15 +337,15 @@ def _register(config: Config, node: ChunkdConfig) -> None:
     click.echo(f"{node.name} is part of the cluster, with disk {disk_id.hex()}")
 
 
-async def _wait_for_disk(admin: Admin, node: ChunkdConfig) -> bytes:
-    """The id of the daemon's disk, once it responds. Raises Unavailable (NotStarted)."""
+async def _wait_for_disk(admin: Admin, node: ChunkdConfig) -> NodeStatus:
+    """The status of the daemon, once it responds. Raises Unavailable (NotStarted)."""
     client = ChunkClient(node, admin.config, operator_identity(admin.config))
-    found: bytes | None = None
+    found: NodeStatus | None = None
     async with trio.open_nursery() as nursery:
         await nursery.start(client.run)
         await wait_started(client.wait_connected, pid_file(admin.config, node))
         with suppress(Unavailable):
-            found = (await client.status(deadline=admin.meta.deadline())).disk_id
+            found = await client.status(deadline=admin.meta.deadline())
         nursery.cancel_scope.cancel()
     if found is None:
         raise Unavailable(

@@ -10,9 +10,9 @@ Rules:
 """
 
 import re
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
-from itertools import count
+from itertools import count, islice
 from pathlib import Path
 
 import msgspec
@@ -20,7 +20,6 @@ import trio
 
 from api.admin.hosts.places import LostHost, MemberPlace, hosts_of_disks, member_to_move, read_members, weakened_by
 from api.cli.hosts.protocol import (
-    DISKS_MAX,
     PORTS,
     ROLES,
     ClusterOrigin,
@@ -42,7 +41,9 @@ from cluster.config import CHUNK_DAEMON, ApiConfig, Config, Identity, StewardCon
 from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.identity import certify, read_cluster_keys, read_credentials, read_public_key
+from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
 from cluster.local import public
+from cluster.local.api_processes import further_names
 from cluster.local.hosts import local_nodes_only
 from cluster.local.restored import find_restored
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
@@ -56,6 +57,9 @@ from metaraft.protocol.model import SpaceInfo
 _REACH_S = 5.0
 """Timeout of a connection to a joining host (chosen)."""
 
+_CONNECTIONS_PER_API = 8
+"""Connections that an API process may usually have to one chunk daemon: one for calls, some for transfers (chosen)."""
+
 _ZONE = re.compile(r"[!-~]{1,64}")
 
 
@@ -66,6 +70,7 @@ class Place(msgspec.Struct, frozen=True):
     keys: dict[str, str]
     number: int
     chunkds: tuple[str, ...]
+    further_apis: tuple[str, ...]
     returning: frozenset[str]
     members: tuple[str, ...]
     new_member: str = ""
@@ -203,7 +208,9 @@ class Invitation:
         free = (name for later in count(number) if (name := names_of(later)[0]) not in taken)
         kept = {} if self._lost else returning  # the names of a lost host are locked out
         names = tuple(kept.get(position) or next(free) for position in range(join.disks))
-        place = partial(Place, join.keys, number, names, frozenset(returning.values()))
+        place = partial(
+            Place, join.keys, number, names, self._further_apis(join, number), frozenset(returning.values())
+        )
         if self._lost is not None:
             return place(self._lost.members)
         reserved = {name: host for host, place in self._places.items() for name in place.members}
@@ -214,6 +221,15 @@ class Invitation:
             return place((), new_member=next_name(self._config, remembered(self._config), promised))
         return place(())
 
+    def _further_apis(self, join: Join, number: int) -> tuple[str, ...]:
+        """The host's API processes after its first, as far as each chunk daemon has connections for them."""
+        present = sum(entry.key.role == "api" for entry in own_gate(self._config).current().active)
+        room = max(1, self._config.limits.rpc_connections_max // _CONNECTIONS_PER_API - present)
+        if room < join.apis:
+            remedy = "raise limits.rpc_connections_max, and start it with `trilith up --apis`"
+            self._report(f"{join.address} gets {room} of {join.apis} API processes; for more, {remedy}")
+        return tuple(islice(further_names(names_of(number)[1]), min(room, join.apis) - 1))
+
     def _make_grant(self, join: Join, place: Place, members: Collection[MemberPlace]) -> Grant:
         """Blocking. Raises Refused (BadKeys, NoAuthority, NoKeys, NoClusterKey)."""
         config = self._config
@@ -221,6 +237,7 @@ class Invitation:
         names = names_of(place.number)
         roles = dict(zip(names[1:], ROLES[2:], strict=True)) | dict.fromkeys(place.chunkds, CHUNK_DAEMON)
         marked = [*roles]
+        roles |= dict.fromkeys(place.further_apis, "api")
         roles |= dict.fromkeys(filter(None, (*place.members, place.new_member)), ROLES[0])
         certificates = {
             name: certify(folder, name, role, read_public_key(join.keys[role].encode())) for name, role in roles.items()
@@ -229,7 +246,7 @@ class Invitation:
             write_file(folder / f"{name}.pem", certificates[name], 0o644)
         credentials = read_credentials(config.path(config.identity.credentials))
         return Grant(
-            config=dump(config_for(config, join.address, place.number, members)),
+            config=dump(config_for(config, join.address, place.number, members, place.further_apis)),
             authority=(folder / "ca.pem").read_text("ascii"),
             certificates={name: certificate.decode() for name, certificate in certificates.items()},
             credentials=msgspec.json.encode(credentials).decode(),
@@ -265,8 +282,10 @@ def _check(join: Join) -> None:
     address(f"tcp:{join.address}:0")
     if not _ZONE.fullmatch(join.address) or not _ZONE.fullmatch(join.zone):
         raise Refused("BadRequest", "the address and the name of a host have 1 to 64 letters, digits and signs")
-    if not 0 < join.disks <= DISKS_MAX or len(join.disk_ids) > join.disks:
-        raise Refused("BadRequest", f"a host joins with 1 to {DISKS_MAX} disks")
+    if not 0 < join.disks <= HOST_DISKS_MAX or len(join.disk_ids) > join.disks:
+        raise Refused("BadRequest", f"a host joins with 1 to {HOST_DISKS_MAX} disks")
+    if not 0 < join.apis <= HOST_APIS_MAX:
+        raise Refused("BadRequest", f"a host joins with 1 to {HOST_APIS_MAX} API processes")
     if len(join.ports) != (ports := PORTS + join.disks - 1) or not all(0 < port <= 65535 for port in join.ports):
         raise Refused("BadRequest", f"this host must offer {ports} ports, from 1 to 65535")
     if join.keys.keys() != {*ROLES}:
@@ -290,7 +309,9 @@ async def require_reachable(join: Join) -> None:
         await trio.aclose_forcefully(stream)
 
 
-def config_for(config: Config, host: str, number: int, members: Iterable[MemberPlace]) -> Config:
+def config_for(
+    config: Config, host: str, number: int, members: Iterable[MemberPlace], further_apis: Sequence[str] = ()
+) -> Config:
     """Build the configuration of a joining host: its own API and steward, and all members at their current addresses.
     Chunk daemons are left out, because the metadata has their addresses."""
     here = local_nodes_only(config).api or config.api
@@ -313,13 +334,14 @@ def config_for(config: Config, host: str, number: int, members: Iterable[MemberP
             for node in config.member
         ),
         chunkd=(),
-        api=(
+        api=tuple(
             ApiConfig(
-                name=api,
+                name=name,
                 object_listen=listen(pattern.object_listen),
                 operator_listen=listen(pattern.operator_listen),
                 insecure_listen=pattern.insecure_listen,
-            ),
+            )
+            for name in (api, *further_apis)
         ),
         steward=(StewardConfig(name=steward),),
         run="run",

@@ -157,7 +157,7 @@ def _only_one(run: Path) -> Iterator[None]:
 
 def _make_token(config: Config, host: str, hosts: int, expires: int) -> tuple[Token, ssl.SSLContext]:
     """Make a new token, and print the `trilith join` command that contains it."""
-    [port] = host_ports(host, 1)
+    [port] = host_ports(host, 1, invites=True)
     certificate, key = self_signed("invitation")
     secret = secrets.token_bytes(SECRET_BYTES)
     token = Token(host, port, fingerprint(certificate), secret, int(time.time()) + expires)

@@ -41,7 +41,7 @@ from api.cli.local.first_start import disk_option, public_endpoint
 from api.cli.local.up import start_detached
 from api.cli.metadata.member import replace_member
 from api.cli.metadata.voters import add_member
-from api.cli.options import directory_argument
+from api.cli.options import apis_option, directory_argument
 from api.cli.output import say
 from api.cli.session import operate
 from api.client.endpoint import directory_of
@@ -52,6 +52,7 @@ from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.identity import make_key, peer_role
+from cluster.local.api_processes import default_apis
 from cluster.local.create import ensure_private_folder, require_utf8_path
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import status
@@ -101,6 +102,7 @@ class State(msgspec.Struct, frozen=True):
 )
 @disk_option
 @click.option("--zone", cls=Renamed, formerly="--name", help="The failure zone of its disks (default: its address).")
+@apis_option
 @discard_option
 def join(
     token: str,
@@ -108,6 +110,7 @@ def join(
     address: str | None,
     disks: tuple[str, ...],
     zone: str | None,
+    apis: int | None,
     discard_newer: bool,
 ) -> None:
     """Make this host part of the cluster that printed TOKEN (`trilith host add`), with its files in DIRECTORY
@@ -119,7 +122,7 @@ def join(
     see command lines.
     """
     known = decode_token(sys.stdin.readline().strip() if token == _STDIN else token)
-    if not join_cluster(known, directory_of(directory), address, zone, disks, discard_newer=discard_newer):
+    if not join_cluster(known, directory_of(directory), address, zone, disks, apis=apis, discard_newer=discard_newer):
         sys.exit(CommandExit.INCOMPLETE)
 
 
@@ -130,6 +133,7 @@ def join_cluster(
     zone: str | None,
     disks: tuple[str, ...] = (),
     *,
+    apis: int | None = None,
     discard_newer: bool = False,
 ) -> bool:
     """Join the cluster as `trilith join` does, or resume an interrupted join. Returns whether all processes run."""
@@ -138,7 +142,8 @@ def join_cluster(
     refuse_unfinished_recovery(folder)
     state = _read_state(folder)
     if state is None or state.grant is None:
-        state = _ask(token, folder, _prepare(token, folder, state, disks, discard_newer=discard_newer), listen, zone)
+        state = _prepare(token, folder, state, disks, discard_newer=discard_newer)
+        state = _ask(token, folder, state, listen, zone, apis or default_apis())
     elif not {*map(os.path.realpath, disks)} <= {*map(os.path.realpath, state.disks)}:
         raise Refused("ShapeFixed", "this host began to join with other disks; leave out --disk to continue with those")
     assert state.grant is not None
@@ -225,7 +230,7 @@ def _store(folder: Path, state: State) -> State:
     return state
 
 
-def _ask(token: Token, folder: Path, state: State, listen: str | None, zone: str | None) -> State:
+def _ask(token: Token, folder: Path, state: State, listen: str | None, zone: str | None, apis: int) -> State:
     """Request a grant from the inviting host, and store it. Raises the errors of `connected` and
     `Connection.request`."""
     public = {role: key for role, (_, key) in state.keys.items()}
@@ -239,7 +244,7 @@ def _ask(token: Token, folder: Path, state: State, listen: str | None, zone: str
             disks = max(1, len(state.disks))
             ports = tuple(host_ports(address, PORTS + disks - 1))
             with listening(address, ports):  # the inviting host checks that it reaches these ports
-                grant = await connection.request(Join(address, zone or address, ports, public, disks, disk_ids))
+                grant = await connection.request(Join(address, zone or address, ports, public, disks, disk_ids, apis))
         if not isinstance(grant, Grant):
             raise Refused("BadResponse", "the inviting host sent something else; install the same version on both")
         old = filter(None, map(grant.restored.find, disk_ids) if grant.restored else ())

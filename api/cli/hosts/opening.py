@@ -84,7 +84,7 @@ def one_machine() -> Refused:
 def _add_addresses(config: Config, host: str) -> Config:
     require_reachable_name(host)
     nodes: list[MemberConfig | ChunkdConfig] = [*config.member, *config.chunkd]
-    ports = host_ports(host, len(nodes) + 1)  # the last one stays free for the invitation
+    ports = host_ports(host, len(nodes))
     operate_members(config, lambda operator: operator.client.require_level(RESIZE_LEVEL, "Opening to other hosts"))
     say(f"opening the cluster to other hosts, at {host}")
     if config.copies < 3:
@@ -96,7 +96,7 @@ def _add_addresses(config: Config, host: str) -> Config:
     make_ca(folder, config.cluster_id)
     for node in config.nodes:
         make_node_certificate(folder, node.name, role_of(node))
-    return set_dials(config.base, {node.name: TcpAddress(host, port) for node, port in zip(nodes, ports, strict=False)})
+    return set_dials(config.base, {node.name: TcpAddress(host, port) for node, port in zip(nodes, ports, strict=True)})
 
 
 def _wait_listening(config: Config, node: MemberConfig | ChunkdConfig) -> None:

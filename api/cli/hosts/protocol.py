@@ -16,7 +16,6 @@ import msgspec
 
 from cluster.errors import UNDECODABLE, Refused, WireError
 from cluster.local.restored import Restored
-from cluster.ports import HOST_PORTS
 
 PREFIX = "trilith1."
 """Begins each token, and names the version of this protocol."""
@@ -32,9 +31,6 @@ RESPONSE_BYTES_MAX = 1024 * 1024
 PORTS = 3
 """How many ports a host offers: one for its first disk, and two for members. With three members on one host, the loss
 of that host would cost a cluster of five members its majority. Each further disk adds a port."""
-
-DISKS_MAX = HOST_PORTS - PORTS
-"""The most disks that a host joins with. They leave one port for invitations."""
 
 ROLES = ("metaraft", "chunkd", "api", "api.steward")
 """Roles of the nodes of a host; one key is certified for each."""
@@ -59,7 +55,8 @@ class Join(msgspec.Struct, frozen=True, tag="join"):
 
     `address` is where the other nodes reach the host. `ports` has free ports for so many `disks`, on which the host
     listens during the request. `keys` has a public key (PEM) for each of `ROLES`. `disk_ids` has the id of each
-    disk that returns with its chunks, and an empty text for each new one.
+    disk that returns with its chunks, and an empty text for each new one. `apis` is the number of API processes
+    that the host wants.
     """
 
     address: str
@@ -68,6 +65,7 @@ class Join(msgspec.Struct, frozen=True, tag="join"):
     keys: dict[str, str]
     disks: int = 1
     disk_ids: tuple[str, ...] = ()
+    apis: int = 1
 
 
 class Joined(msgspec.Struct, frozen=True, tag="joined"):

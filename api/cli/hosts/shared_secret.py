@@ -18,11 +18,8 @@ from cryptography.x509.oid import NameOID
 from api.cli.hosts.exchange import fingerprint
 from api.cli.hosts.protocol import SECRET_BYTES, Token
 from cluster.errors import Refused
-from cluster.ports import HOST_PORT, HOST_PORTS
+from cluster.ports import INVITATION_PORT
 from cluster.text import decode_text
-
-PORT = HOST_PORT + HOST_PORTS - 1
-"""The port of such an invitation. It is fixed, because the new hosts have no other way to find it."""
 
 LENGTH_MIN = 32
 """The minimum length of a secret, in characters."""
@@ -56,4 +53,4 @@ def shared_token(secret: bytes, host: str) -> tuple[Token, bytes, bytes]:
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
     proof = hmac.digest(root, b"secret", "sha256")[:SECRET_BYTES]
-    return Token(host, PORT, fingerprint(certificate), proof, int(_END.timestamp())), certificate, private
+    return Token(host, INVITATION_PORT, fingerprint(certificate), proof, int(_END.timestamp())), certificate, private

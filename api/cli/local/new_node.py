@@ -23,6 +23,7 @@ from cluster.identity import make_node_certificate, speaks_tcp
 from cluster.local.create import socket_folder
 from cluster.local.hosts import local_nodes_only, moved_to
 from cluster.local.sections import add_section
+from cluster.local.weights import drive_bytes, weight_for
 from cluster.ports import free_ports, host_of, host_ports, is_taken
 
 _NAME = "chunk-"
@@ -34,15 +35,17 @@ def plan_node(
     *,
     directory: str | None = None,
     zone: str | None = None,
-    weight: int = 100,
+    weight: int | None = None,
     listen: str | None = None,
     taken: Collection[str] | None = None,
     zones: Mapping[str, str] | None = None,
+    scale: Sequence[tuple[int, int]] = (),
 ) -> ChunkdConfig:
     """Plan the section of a new chunk daemon on this host. By default it is set up like this host's other nodes.
 
     `taken` has the names that the metadata knows in addition to the configured ones. It is None if the metadata was not
-    read. `zones` has the zones in the metadata by node, which win over the configured ones.
+    read. `zones` has the zones in the metadata by node, which win over the configured ones. `scale` has the weight and
+    the size of the cluster's disks; without it, the disks of this host set the scale of the default weight.
 
     Raises Refused (NameTaken, BadConfig, NoFreePorts).
     """
@@ -54,6 +57,9 @@ def plan_node(
         raise Refused("NameTaken", f"the cluster has, or had, a node {name}; choose another name")
     local = local_nodes_only(config)
     neighbours = _neighbours(config)
+    if weight is None:
+        scale = scale or [(one.weight, drive_bytes(config.path(one.directory))) for one in local.chunkd]
+        weight = weight_for(drive_bytes(config.path(directory or name)), scale)
     node = ChunkdConfig(
         name=name,
         disk_id=secrets.token_hex(16),

@@ -37,6 +37,7 @@ from cluster.exit_codes import CommandExit
 from cluster.identity import file_version, read_credentials
 from cluster.limits import Timings
 from cluster.local.address import address_advice, apply_change, own_servers
+from cluster.local.api_processes import set_apis
 from cluster.local.create import STEWARD_NAME, Shape, create
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, read_endpoints
 from cluster.local.hints import program
@@ -279,7 +280,8 @@ def _supervisor_log(folder: Path) -> Iterator[None]:
 def _config(folder: Path, shape: dict[str, Any]) -> Config:
     """Load the configuration, or create it at the first start.
 
-    Ports and listen addresses may differ at each start, and chunk daemons may be added. The rest of the shape is fixed.
+    Ports, listen addresses and the number of API processes may differ at each start, and chunk daemons may be added.
+    The rest of the shape is fixed.
     """
     refuse_unfinished_recovery(folder)
     if not (folder / FILE_NAME).exists():
@@ -290,15 +292,16 @@ def _config(folder: Path, shape: dict[str, Any]) -> Config:
         from api.cli.local.member_dirs import spread_members  # the supervisor would keep megabytes of modules
 
         config = spread_members(config, shape["member_dir"])
-    counts = {"members": len(config.member), "apis": len(config.api)}
-    for name, count in counts.items():
-        made = len(config.first_incarnations) if name == "members" else count  # a service keeps its options
-        if shape[name] is not None and int(shape[name]) not in (count, made):
-            hint = "; `trilith member add` and `trilith member remove` change that" if name == "members" else ""
-            raise Refused("ShapeFixed", f"this cluster has --{name} {count}; {shape[name]} was asked for{hint}")
+    members = len(config.member)
+    first = len(config.first_incarnations)  # a service keeps the options of its first start
+    if shape["members"] is not None and int(shape["members"]) not in (members, first):
+        hint = "`trilith member add` and `trilith member remove` change that"
+        raise Refused("ShapeFixed", f"this cluster has --members {members}; {shape['members']} was asked for; {hint}")
     made_with = "unix" if config.member[0].listen.startswith("unix:") else "tcp"
     if shape["transport"] not in (None, made_with):
         raise Refused("ShapeFixed", f"this cluster was made with --transport {made_with}")
+    if shape["apis"] is not None:
+        config = set_apis(config, shape["apis"])
     apis = tuple(
         msgspec.structs.replace(
             api,

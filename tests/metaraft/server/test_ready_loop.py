@@ -342,6 +342,7 @@ async def test_a_step_in_the_task_of_a_connection_waits_only_for_a_quick_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, quick: bool
 ) -> None:
     monkeypatch.setattr(LatencyEstimate, "quick", quick)
+    monkeypatch.setattr(LatencyEstimate, "has_stalled", False)
     async with leading(tmp_path) as world:
         await asleep(world)
         last = world.journal.last_index
@@ -357,6 +358,7 @@ async def test_a_sync_that_fails_in_the_task_of_a_connection_ends_the_loop_and_i
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(LatencyEstimate, "quick", True)
+    monkeypatch.setattr(LatencyEstimate, "has_stalled", False)
     syncs = []
 
     def fail() -> None:
@@ -471,3 +473,17 @@ async def test_a_quick_disk_is_waited_for_on_the_event_loop_if_the_slice_is_shor
             applier.commit_to(index)
             await progress.until(applier, index)
         assert database.threads[-1] is not here
+
+
+@pytest.mark.parametrize("quick", [True, False])
+async def test_a_slow_sync_is_announced_while_it_lasts_even_if_it_blocks_the_event_loop(tmp_path, monkeypatch, quick):
+    def sync_after_announcements():
+        assert all(world.slow_syncs.acquire(timeout=PATIENCE_S) for _ in range(4))
+        sync()
+
+    monkeypatch.setattr(LatencyEstimate, "quick", quick)
+    async with leading(tmp_path) as world:
+        await asleep(world)
+        sync, world.journal.sync = world.journal.sync, sync_after_announcements
+        await answered(world.commit())
+        assert world.loop.slow_sync_s > 0

@@ -17,6 +17,7 @@ from api.cli.hosts.protocol import PORTS, ROLES, Grant, Join, Joined, Noted
 from cluster.config import FILE_NAME, Config, TcpAddress, dump, load
 from cluster.errors import Refused
 from cluster.identity import load_identity, make_ca, make_cluster_key, make_credentials, make_key, peer_role
+from cluster.limits import Limits
 from cluster.local import public
 from cluster.local.create import Shape, _plan
 from cluster.ports import host_ports
@@ -185,6 +186,20 @@ async def test_a_host_gets_a_name_and_a_certificate_for_each_disk(
         two = await world.invitation.respond(second)
     assert (one.chunkd, *one.further_chunkds, two.chunkd) == ("chunk-2", "chunk-3", "chunk-4", "chunk-5")
     assert peer_role(ssl.PEM_cert_to_DER_cert(one.certificates["chunk-4"])) == "chunkd"
+
+
+@pytest.mark.parametrize(("connections", "apis"), [(1024, ["api-2", "api-2-2", "api-2-3"]), (16, ["api-2", "api-2-2"])])
+async def test_a_host_gets_its_api_processes_as_far_as_the_daemons_have_connections(
+    config, tmp_path, monkeypatch, connections, apis
+):
+    world = World(msgspec.structs.replace(config, limits=Limits(rpc_connections_max=connections)), monkeypatch)
+    async with host() as (state, request):
+        grant = await world.invitation.respond(msgspec.structs.replace(request, apis=3))
+    joining._write_files(tmp_path / "second", state, grant)
+    made = load(tmp_path / "second" / FILE_NAME)
+    assert [api.name for api in made.api] == apis
+    assert load_identity(made, apis[-1]).server_context is not None
+    assert any("rpc_connections_max" in line for line in world.reports) == (len(apis) < 3)
 
 
 async def test_hosts_get_new_members_until_there_are_enough(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,12 +13,12 @@ from api.cli.hosts import host as autojoin
 from api.cli.hosts.exchange import InvitationServer, connected, make_context
 from api.cli.hosts.host import read_hosts, refuse_second_cluster
 from api.cli.hosts.protocol import Joined, Noted, Request, Response, Token
-from api.cli.hosts.shared_secret import PORT, read_secret, shared_token
+from api.cli.hosts.shared_secret import read_secret, shared_token
 from api.cli.main import main
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.node_keys.registry import KeyEntry, NodeKey, Registry
-from cluster.ports import HOST_PORT, require_reachable_name
+from cluster.ports import HOST_PORT, INVITATION_PORT, require_reachable_name
 from metaraft.protocol.model import Disk, SpaceInfo
 from tests.ports import own_address
 
@@ -28,7 +28,7 @@ SECRET = b"0123456789abcdef0123456789abcdef"
 def test_both_sides_derive_the_same_token() -> None:
     token, certificate, key = shared_token(SECRET, "host-1")
     assert (token, certificate, key) == shared_token(SECRET, "host-1")
-    assert (token.host, token.port) == ("host-1", PORT)
+    assert (token.host, token.port) == ("host-1", INVITATION_PORT)
     other, *_ = shared_token(SECRET[:-1] + b"0", "host-1")
     assert token.certificate != other.certificate
     assert token.secret != other.secret

@@ -13,10 +13,11 @@ from click.testing import CliRunner
 from api.cli import options
 from api.cli.local import foreground, up
 from api.cli.main import main
+from cluster import machine
 from cluster.config import ApiConfig, Config, MemberConfig, S3Config
 from cluster.errors import Refused
 from cluster.identity import make_cluster_key, make_credentials
-from cluster.local import create
+from cluster.limits import GIB
 from cluster.local.create import Shape
 
 
@@ -53,7 +54,7 @@ def test_the_detached_process_gets_the_same_options() -> None:
         (2, None, 1),
         (4, "max 100000", 2),
         (7, None, 3),
-        (64, None, 4),
+        (64, None, 16),
         (64, "100000 100000", 1),
         (64, "450000 100000", 2),
     ],
@@ -63,7 +64,8 @@ def test_a_new_cluster_has_api_processes_for_the_machine(
 ) -> None:
     if quota is not None:
         (tmp_path / "cpu.max").write_text(f"{quota}\n")
-    monkeypatch.setattr(create, "_CPU_QUOTA", tmp_path / "cpu.max")
+    monkeypatch.setattr(machine, "_CGROUP", tmp_path)
+    monkeypatch.setattr(machine, "memory_bytes", lambda: 256 * GIB)
     monkeypatch.setattr(os, "process_cpu_count", lambda: cores)
     assert options.shape_of({"members": "5", "port": 0, "listen": None}) == Shape(members=5, port=0, apis=apis)
     assert options.shape_of({"apis": 3}) == Shape(apis=3)

@@ -1,0 +1,23 @@
+"""The API processes of a host."""
+
+from cluster import machine
+from cluster.identity import load_identity
+from cluster.limits import GIB
+from cluster.local import create
+from cluster.local.api_processes import default_apis, set_apis
+
+
+def test_the_default_fits_the_memory_of_a_container(tmp_path, monkeypatch):
+    (tmp_path / "memory.max").write_text(f"{3 * GIB}\n")
+    monkeypatch.setattr(machine, "_CGROUP", tmp_path)
+    monkeypatch.setattr(machine, "cores", lambda: 32)
+    assert default_apis() == 1
+
+
+def test_processes_are_added_with_keys_and_removed_from_the_end(tmp_path, monkeypatch):
+    monkeypatch.setattr(create, "_prepare_all", lambda *_: None)
+    config = set_apis(create.create(tmp_path, create.Shape(transport="tcp", apis=2, port=9500)), 4)
+    assert [api.name for api in config.api] == ["api-1", "api-2", "api-1-2", "api-1-3"]
+    assert {api.object_listen for api in config.api} == {"127.0.0.1:9500"}
+    assert load_identity(config, "api-1-3").server_context is not None
+    assert [api.name for api in set_apis(config, 1).api] == ["api-1"]
