@@ -22,6 +22,7 @@ def simulate_slow_syncs(seed: int) -> Outcome:
     cluster, broken = Cluster(world, world.random.choice((3, 5)), scripted=True), ""
     try:
         with capture_logs():
+            _block(cluster)
             _slow_down(cluster, world.random.choice((0.7, 3.0)))
             cluster.heal()
             world.run(LEADER_S)
@@ -37,6 +38,19 @@ def _leader(cluster: Cluster) -> int:
     if (leader := cluster.leader()) is None:
         raise Violation("liveness", "members with quick disks have no leader")
     return leader
+
+
+def _block(cluster: Cluster) -> None:
+    """A sync blocks the leader's event loop, and only the thread of the watch runs."""
+    leader, tick_s = _leader(cluster), cluster.timings.heartbeat_s
+    [process] = [one for one in cluster.running() if one.slot == leader]
+    process.member.paused = True
+    for tick in range(int(2 * cluster.timings.leader_fallback_s / tick_s)):
+        process.announce_slow_sync(tick * tick_s)
+        cluster.world.run(tick_s)
+    process.member.resume()
+    if cluster.wait(1.0, lambda: cluster.leader() != leader):
+        raise Violation("liveness", "a sync on the event loop has deposed the leader")
 
 
 def _slow_down(cluster: Cluster, sync_s: float) -> None:

@@ -19,12 +19,14 @@ import msgspec
 from cluster.errors import TrilithError, Unavailable
 from cluster.limits import Limits
 from metaraft.protocol.messages import IndexResponse, ReadResponse, encode
-from metaraft.protocol.retry import ATTEMPT_S
 from metaraft.query.dispatch import Answer
 from metaraft.server.proposals import Reply, not_leader, overloaded
 
 SLICE_S = 0.004
 """How long answering may block the event loop at a time: far below a heartbeat (chosen)."""
+
+HELD_S_MAX = 3.0
+"""A read is not held longer, even if slow syncs have extended its deadline. Its client may have more to watch."""
 
 HELD_MARGIN_S = 0.4
 """A held read is answered this long before its deadline (chosen)."""
@@ -116,7 +118,7 @@ class Reads:
                 read.reply.error(error)
                 continue
             if found.can_wait and now < read.deadline - HELD_MARGIN_S:
-                self._hold(read._replace(deadline=min(read.deadline, now + ATTEMPT_S)), applied)
+                self._hold(read._replace(deadline=min(read.deadline, now + HELD_S_MAX)), applied)
                 continue
             answer = msgspec.Raw(found.encoded)
             read.reply.ok(encode(ReadResponse(state_time_ms, answer, found.access_revision, found.access_changes)))

@@ -219,7 +219,7 @@ async def _read_subjects(survey: Survey, reports: Mapping[str, Report]) -> dict[
         except TrilithError as error:
             causes[name] = f"{error.code}: {error.message}"
 
-    with trio.move_on_after(survey.config.timings.metadata_deadline_s):
+    with trio.move_on_after(survey.config.timings.metadata_deadline_s + survey.meta.patience_s):
         async with trio.open_nursery() as nursery:
             for name in OF_METADATA:
                 nursery.start_soon(read, name)

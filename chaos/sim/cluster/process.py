@@ -234,12 +234,13 @@ class Process(MemberProcess):
             self._mark_idle_at = self.world.now + IDLE_S
             sync_s, tick_s = self.member.sync_s * (0.5 + self.world.random.random()), self.cluster.timings.heartbeat_s
             for tick in range(1, int(sync_s / tick_s)):
-                self.later((tick + 1) * tick_s, self._on_slow_sync, tick * tick_s)
+                self.later((tick + 1) * tick_s, self.announce_slow_sync, tick * tick_s)
             self.later(sync_s, self._sync, ready)
         else:
             self._synced(ready)
 
-    def _on_slow_sync(self, waited_s: float) -> None:
+    def announce_slow_sync(self, waited_s: float) -> None:
+        """Tell the other members that this one waits for its disk."""
         for slot, message in self.core.note_slow_sync(waited_s):
             self._send(slot, message)
 

@@ -14,7 +14,7 @@ MEANINGS = """
 --admin-listen        | the address that the operator port binds        | autojoin backup edge init up
 --admin-port          | the number of the operator port                 | backup edge init recover up
 --all                 | all, not only the usual part                    | settings status target
---apis                | the number of API processes                     | backup init up
+--apis                | the number of API processes                     | backup init join up
 --bucket              | the bucket that it is limited to                | group key policy target user
 --bypass              | override governance retention                   | bucket lock rm
 --ca                  | the authorities of a target                     | notification target
