@@ -2,7 +2,7 @@
 
 Rules:
 * The disk keeps its id, by which the restored metadata refers to it; only its cluster id changes. From then on daemons
-  of the old cluster refuse the folder. The chunk files stay as they are.
+  of the old cluster refuse the folder. Its files and packs stay as they are.
 * A folder in use by a daemon is refused, and the folder stays locked until the disk has changed its cluster.
 * Deleted chunks that are still in the trash are restored first. The restored metadata is older than the disk, so it may
   refer to chunks that were deleted after the backup. Restored chunks that nothing refers to are later deleted again as
@@ -19,13 +19,14 @@ from pathlib import Path
 import msgspec
 
 from chunkd.store import layout as folder
+from chunkd.store.contents import live_names, restore_trash
 from chunkd.store.layout import Layout
 from cluster.disk import Disk, lock_folder
 from cluster.errors import Refused
 
 
 class Adopted(msgspec.Struct, frozen=True):
-    """A disk, its former cluster, the number of its chunk files, and how many of them came from its trash."""
+    """A disk, its former cluster, the number of its replicas, and how many of them came from its trash."""
 
     disk_id: str
     cluster_id: str
@@ -55,7 +56,7 @@ def adopt(directory: Path, cluster_id: str, disk: Disk | None = None) -> Adopted
         found = folder.read_format(directory)  # again, now that nobody else can change it
         taken_back = 0
         if found.cluster_id != cluster_id:
-            taken_back = _restore_deleted(disk, layout)
+            taken_back = restore_trash(directory, disk)
             disk.sync_filesystem(directory)
             folder.write_format(disk, layout, cluster_id, found.disk_id)
         return Adopted(found.disk_id, found.cluster_id, _count(disk, layout), taken_back)
@@ -63,21 +64,5 @@ def adopt(directory: Path, cluster_id: str, disk: Disk | None = None) -> Adopted
         disk.close(lock)
 
 
-def _restore_deleted(disk: Disk, layout: Layout) -> int:
-    """Restore deleted chunks, except those that exist again; returns their number."""
-    count = 0
-    for hour in disk.names(layout.trash):
-        if not disk.is_directory(layout.trash / hour):
-            continue
-        for text in disk.names(layout.trash / hour):
-            name = folder.parse_flat(text)
-            if name is None or disk.exists(layout.chunk(name)):
-                continue
-            folder.make_space(disk, layout, name[0])
-            disk.rename(layout.trash / hour / text, layout.chunk(name))
-            count += 1
-    return count
-
-
 def _count(disk: Disk, layout: Layout) -> int:
-    return sum(1 for _ in folder.chunk_names(disk, layout))
+    return sum(1 for _ in live_names(layout.root, disk))

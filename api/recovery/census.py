@@ -1,14 +1,15 @@
 """Counts the objects of a backup file that some disks can and cannot serve, while no daemon runs. Blocking.
 
-Rows and folders are compared one prefix of the chunk ids at a time, so only directories are read. The files that are
-missing go into a temporary database, so memory does not grow with their number.
+Rows and disks are compared one prefix of the chunk ids at a time. Only directories and the indexes of packs are read,
+and a pack itself if it has no index. The ids from packs and the missing chunks go into temporary files, so memory does
+not grow with their number.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 from enum import IntEnum
-from itertools import batched, groupby
+from itertools import batched, chain, groupby
 from pathlib import Path
 
 import lmdb
@@ -17,6 +18,9 @@ import msgspec
 from api.admin.check.consistency import NAMED_MAX
 from api.admin.check.trace import object_of, version_of
 from chunkd.store import layout
+from chunkd.store.contents import State, replicas_in_pack
+from chunkd.store.pack_reader import pack_ids
+from chunkd.store.seen_revisions import Name
 from cluster.disk import Disk
 from cluster.limits import Limits
 from metaraft.protocol.model import DEFAULT_SPACE, Coded, DeleteMarker, Scheme
@@ -72,7 +76,7 @@ def take_census(file: Path, disks: Mapping[str, Path], in_backup: Iterable[bytes
         closing(open_environment(work, Limits().map_bytes, create=True)) as env,
     ):
         census = Census(_count_objects(rows := LmdbReader(txn)))
-        census.unknown_files = _note_missing(rows, disks, env)
+        census.unknown_files = _note_missing(rows, disks, env, work)
         if not env.stat()["entries"]:
             return census
         for chunk_ids in batched(in_backup, _IDS_AT_ONCE, strict=False):
@@ -103,18 +107,18 @@ def _count_objects(rows: Reader) -> int:
     return uploads + sum(not isinstance(decode_version(row).body, DeleteMarker) for row in versions)
 
 
-def _note_missing(rows: Reader, disks: Mapping[str, Path], env: lmdb.Environment) -> int:
+def _note_missing(rows: Reader, disks: Mapping[str, Path], env: lmdb.Environment, work: Path) -> int:
     """Store the place of each file that the disks lack, under the key of its row. Returns how many files have no
     row."""
     others = {one.disk_id for one in disks_of(rows) if one.state != "removed" and one.disk_id.hex() not in disks}
     layouts, schemes = [*map(layout.Layout, disks.values())], chunk_schemes(rows, DEFAULT_SPACE)
-    deleted, unknown = _in_trash(layouts), 0
+    by_prefix, unknown = _IdsByPrefix(work, chain.from_iterable(map(_packed_or_trashed, layouts))), 0
     for first_byte in range(256):
-        rowless: set[bytes] = set()
+        rowless = by_prefix.read("live", first_byte)
         for one in layouts:
             with suppress(OSError):  # what cannot be listed counts as missing
                 rowless.update(layout.chunk_ids(Disk(), one, DEFAULT_SPACE, first_byte))
-        here = rowless | deleted.pop(first_byte, set())
+        here = rowless | by_prefix.read("trashed", first_byte)  # an adoption brings the trash back
         with env.begin(write=True) as missing:
             for scheme in schemes:
                 for key, row in rows_below(rows, chunk_key(DEFAULT_SPACE, scheme, bytes([first_byte]))):
@@ -126,13 +130,35 @@ def _note_missing(rows: Reader, disks: Mapping[str, Path], env: lmdb.Environment
     return unknown
 
 
-def _in_trash(layouts: Collection[layout.Layout]) -> dict[int, set[bytes]]:
-    """The deleted chunks, which an adoption brings back, by their first byte."""
-    found = defaultdict[int, set[bytes]](set)
-    for one in layouts:
-        for _, chunk_id in filter(None, (layout.parse_flat(file.name) for file in one.trash.glob("*/*"))):
-            found[chunk_id[0]].add(chunk_id)
-    return found
+def _packed_or_trashed(folder: layout.Layout) -> Iterator[tuple[State, Name]]:
+    """The replicas of a disk that are not in the folders of a space. What cannot be read counts as missing."""
+    for name in filter(None, (layout.parse_flat(file.name) for file in folder.trash.glob("*/*"))):
+        yield "trashed", name
+    with suppress(OSError):
+        for pack in pack_ids(Disk(), folder):
+            with suppress(OSError):
+                yield from ((one.state, one.name) for one in replicas_in_pack(Disk(), folder, pack))
+
+
+class _IdsByPrefix:
+    """Sorts chunk ids into one temporary file for each state and first byte."""
+
+    def __init__(self, work: Path, replicas: Iterable[tuple[State, Name]]) -> None:
+        self._work = work
+        for some in batched(replicas, _IDS_AT_ONCE, strict=False):
+            groups = defaultdict[tuple[State, int], bytearray](bytearray)
+            for state, (_, chunk_id) in some:
+                groups[state, chunk_id[0]] += chunk_id
+            for group, ids in groups.items():
+                with self._file(*group).open("ab") as file:
+                    file.write(ids)
+
+    def read(self, state: State, first_byte: int) -> set[bytes]:
+        ids = file.read_bytes() if (file := self._file(state, first_byte)).exists() else b""
+        return {ids[at : at + CHUNK_ID_BYTES] for at in range(0, len(ids), CHUNK_ID_BYTES)}
+
+    def _file(self, state: State, first_byte: int) -> Path:
+        return self._work / f"{state}-{first_byte}"
 
 
 def _where(rows: Reader, missing: "lmdb.Transaction[bytes]", scheme: Scheme, chunk_id: bytes) -> _Where:

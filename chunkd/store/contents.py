@@ -51,6 +51,15 @@ def live_names(directory: Path, disk: Disk | None = None) -> Iterator[Name]:
     yield from (one.name for one in _packed(disk, layout) if one.state == "live")
 
 
+def replicas_in_pack(disk: Disk, layout: Layout, pack: PackId) -> Iterator[Replica]:
+    """The `replicas` in one pack. Raises OSError."""
+    states: dict[Fate | None, State] = {None: "live", Fate.TRASHED: "trashed", Fate.CORRUPT: "quarantined"}
+    path, fates = layout.pack(pack), {mark.record: mark.fate for mark in read_marks(disk, layout, pack)}
+    for record in read_contents(disk, layout, pack, path.stat().st_size).records:
+        if state := states.get(fates.get(record)):
+            yield Replica(record.name, state, path, record.offset, record.end - record.length, record.length)
+
+
 def restore_trash(directory: Path, disk: Disk | None = None) -> int:
     """Restore the deleted chunks, except those that exist again, and return their number. Raises OSError.
 
@@ -105,11 +114,6 @@ def _trashed_files(disk: Disk, layout: Layout) -> Iterator[Replica]:
 
 
 def _packed(disk: Disk, layout: Layout) -> Iterator[Replica]:
-    states: dict[Fate | None, State] = {None: "live", Fate.TRASHED: "trashed", Fate.CORRUPT: "quarantined"}
     for pack in pack_ids(disk, layout):
-        path = layout.pack(pack)
         with suppress(FileNotFoundError):  # compacted meanwhile
-            fates = {mark.record: mark.fate for mark in read_marks(disk, layout, pack)}
-            for record in read_contents(disk, layout, pack, path.stat().st_size).records:
-                if state := states.get(fates.get(record)):
-                    yield Replica(record.name, state, path, record.offset, record.end - record.length, record.length)
+            yield from replicas_in_pack(disk, layout, pack)

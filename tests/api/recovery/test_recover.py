@@ -14,7 +14,9 @@ from click.testing import CliRunner
 from api.cli.local.member_dirs import spread_members
 from api.cli.main import main
 from api.cli.metadata import recover as command
+from chunkd.store.contents import replicas
 from chunkd.store.layout import Layout, flat, prepare, read_format
+from chunkd.store.pack_format import Fate, Mark, PackId, Record, encode_entry, encode_index, encode_mark
 from cluster.config import FILE_NAME, load
 from cluster.local import create as creating
 from cluster.local.settings import change_settings
@@ -93,8 +95,27 @@ def key_files(root):
     return [(root / "c" / name).read_bytes() for name in ("cluster.key", "credentials.json")]
 
 
-def test_the_report_names_what_cannot_come_back_before_anything_changes(tmp_path):
+def move_into_a_pack(layout):
+    """Replace the files by the index and the log of a pack, beside a pack that cannot be opened."""
+    for replica in [*replicas(layout.root)]:
+        replica.path.unlink()
+    fates = {"here": None, "unlisted": None, "deleted": Fate.TRASHED, "elsewhere": Fate.DROPPED, "lost": Fate.CORRUPT}
+    pack = PackId(2, bytes(8))
+    marks = [Mark(Record(2, 100 * n, 1, (1, chunk_id(key))), fates[key], 0) for n, key in enumerate(fates)]
+    layout.packs.mkdir()
+    layout.pack(PackId(1, bytes(8))).symlink_to(layout.format)
+    layout.pack(pack).write_bytes(bytes(500))
+    layout.pack(pack, ".index").write_bytes(
+        encode_index(pack, 500, b"".join(encode_entry(one.record) for one in marks))
+    )
+    layout.pack(pack, ".log").write_bytes(b"".join(encode_mark(pack, mark) for mark in marks if mark.fate))
+
+
+@pytest.mark.parametrize("is_packed", [False, True])
+def test_the_report_names_what_cannot_come_back_before_anything_changes(tmp_path, is_packed):
     remains(tmp_path)
+    if is_packed:
+        move_into_a_pack(Layout(tmp_path / "d1"))
     before = files(tmp_path)
     report = json.loads(recover(tmp_path, "--plan", "--json").stdout)
     assert (report["objects"], report["readable"]) == (6, 4)
