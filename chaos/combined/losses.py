@@ -1,4 +1,4 @@
-"""Faults that destroy replicas: corrupt files, and emptied disks. The last good replica of a chunk is never destroyed.
+"""Faults that destroy replicas: corrupt bytes, and emptied disks. The last good replica of a chunk is never destroyed.
 
 So only one of these faults begins at a time, after a check that another disk has a good replica of each chunk that it
 may destroy. Only referenced chunks are corrupted: an upload that is not complete relies on exactly the replicas that it
@@ -6,8 +6,7 @@ has.
 """
 
 import shutil
-from collections.abc import Callable, Mapping
-from pathlib import Path
+from contextlib import suppress
 from random import Random
 
 import trio
@@ -17,9 +16,10 @@ from api.admin.check.consistency import check_consistency
 from api.data.chunk_rows import read_named
 from api.steward.repair.located import Located
 from api.steward.repair.replicas import find_replicas
+from chaos.combined.corruption import CORRUPTIONS, corrupt
 from chaos.combined.site import Site, poll
-from chunkd.protocol.chunk_format import DATA_OFFSET
-from chunkd.store.layout import Layout, parse_chunk, read_format
+from chunkd.store.contents import Replica, replicas
+from chunkd.store.layout import Layout, read_format
 from cluster.errors import TrilithError
 from metaraft.protocol.calls import MetaCalls
 
@@ -38,11 +38,6 @@ to 100 s on an overloaded machine (measured)."""
 
 _DEADLINE_S = 10.0
 
-_HEADER_BYTES = 60
-"""Magic number, lengths, and the hash of the first block (`chunkd.protocol.chunk_format`)."""
-
-_HEADER_SHARE = 0.1
-
 
 async def rot(site: Site, rng: Random) -> None:
     """Flip a bit of some replicas on one disk, truncate them, or fill a part with zeros."""
@@ -53,74 +48,32 @@ async def rot(site: Site, rng: Random) -> None:
     name = rng.choice(names)
     async with site.disk_lock:
         try:
-            paths = await _expendable_replicas(site, name, rng)
+            chosen = await _expendable_replicas(site, name, rng)
         except TrilithError:
             return
-        with site.fault("rot", f"{len(paths)} replicas of {name}: {how}", []):
-            for path in paths:
-                try:
-                    inode = path.stat().st_ino
-                    path.chmod(0o600)
-                    CORRUPTIONS[how](path, rng)
-                except FileNotFoundError:  # deleted, or in quarantine
-                    continue
-                site.damaged.add((path, inode))
+        with site.fault("rot", f"{len(chosen)} replicas of {name}: {how}", []):
+            for replica in chosen:
+                with suppress(FileNotFoundError):  # deleted, compacted, or in quarantine
+                    site.damaged.add(corrupt(site.folder(name), replica, how, rng))
 
 
-async def _expendable_replicas(site: Site, name: str, rng: Random) -> list[Path]:
+async def _expendable_replicas(site: Site, name: str, rng: Random) -> list[Replica]:
     """Some replicas and fragments on a disk, of referenced chunks that other disks can serve. Raises TrilithError."""
     folder = site.folder(name)
     disk_id = bytes.fromhex(read_format(folder).disk_id)
-    files = sorted(folder.glob("space-1/??/*"))
-    files = rng.sample(files, min(len(files), 4 * CORRUPT_MAX))
-    paths = {chunk_id: path for path in files if (chunk_id := parse_chunk(path.name)) is not None}
+    live = await trio.to_thread.run_sync(lambda: [one for one in replicas(folder) if one.state == "live"])
+    drawn = {one.name[1]: one for one in rng.sample(live, min(len(live), 4 * CORRUPT_MAX))}
     deadline = trio.current_time() + _DEADLINE_S
-    chunks = await read_named(MetaCalls(site.meta, until=deadline), tuple(paths))
+    chunks = await read_named(MetaCalls(site.meta, until=deadline), tuple(drawn))
     ids = [file.chunk_id for chunk in chunks for file in chunk.files]
     others = await find_replicas({node: ids for node in site.nodes.up() if node.disk_id != disk_id}, deadline)
-    unrepaired = {path.name for path in site.unrepaired()}  # on any disk
+    unrepaired = {one.name[1] for one in site.unrepaired()}  # on any disk
     expendable: dict[bytes, bool] = {}
     for chunk in chunks:
         is_safe = Located.of(chunk, others).confirmed().state != "lost"
-        is_safe &= unrepaired.isdisjoint(file.chunk_id.hex() for file in chunk.files)
+        is_safe &= unrepaired.isdisjoint(file.chunk_id for file in chunk.files)
         expendable |= {file.chunk_id: is_safe for file in chunk.files if disk_id in file.holders}
-    return [path for chunk_id, path in paths.items() if expendable.get(chunk_id)][:CORRUPT_MAX]
-
-
-def _used(path: Path, rng: Random) -> int:
-    """A position in the data of a chunk file, or in the first fields of its header: the rest of the header may be
-    unused, and nothing would notice a change there."""
-    if rng.random() < _HEADER_SHARE:
-        return rng.randrange(_HEADER_BYTES)
-    return rng.randrange(DATA_OFFSET, path.stat().st_size)
-
-
-def _flip(path: Path, rng: Random) -> None:
-    with path.open("r+b") as file:
-        at = _used(path, rng)
-        file.seek(at)
-        byte = file.read(1)[0]
-        file.seek(at)
-        file.write(bytes([byte ^ 1 << rng.randrange(8)]))
-
-
-def _truncate(path: Path, rng: Random) -> None:
-    with path.open("r+b") as file:
-        file.truncate(rng.randrange(path.stat().st_size))
-
-
-def _zero(path: Path, rng: Random) -> None:
-    with path.open("r+b") as file:
-        file.seek(_used(path, rng))
-        file.write(bytes(4096))
-
-
-CORRUPTIONS: Mapping[str, Callable[[Path, Random], None]] = {
-    "a flipped bit": _flip,
-    "truncated": _truncate,
-    "zeros": _zero,
-}
-"""How a file is corrupted."""
+    return [one for chunk_id, one in drawn.items() if expendable.get(chunk_id)][:CORRUPT_MAX]
 
 
 async def wipe(site: Site, rng: Random) -> None:

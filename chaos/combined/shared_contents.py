@@ -5,9 +5,8 @@ Each key has one client, which knows what it must read. After a write without a 
 At the end all objects are deleted, and then no disk may have any of the contents.
 """
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from pathlib import Path
 from random import Random
 
 import trio
@@ -18,6 +17,7 @@ from chaos.combined.site import Site
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 from chaos.load.load import next_tick
 from chunkd.protocol.chunk_format import name_chunk
+from chunkd.store.contents import Replica, replicas
 from cluster.limits import CHUNK_BYTES
 
 SIZES = (5_000,) * 8 + (65_536, 70_000) * 2 + (200_000, 200_000, 1_000_000, CHUNK_BYTES + 5_000)
@@ -81,9 +81,9 @@ class SharedContents:
         async with trio.open_nursery() as nursery:
             for owner in self._owners:
                 nursery.start_soon(self._read_and_delete, owner)
-        left: list[Path] = []
+        left: list[Replica] = []
         with trio.move_on_after(COLLECTED_S_MAX):
-            while left := list(self._chunk_files()):  # noqa: ASYNC110 - garbage collection deletes them
+            while left := await trio.to_thread.run_sync(self._replicas):  # noqa: ASYNC110 - garbage collection deletes them
                 await trio.sleep(1)
             return
         self._site.violation(f"{COLLECTED_S_MAX:.0f} s after all objects were deleted there are {left[:10]}")
@@ -164,15 +164,15 @@ class SharedContents:
         except ConnectionFailed:
             return False
 
-    def _chunk_files(self) -> Iterator[Path]:
+    def _replicas(self) -> list[Replica]:
         """The replicas of the contents on all disks."""
-        for data in self._contents:
-            for start in range(0, len(data), CHUNK_BYTES):
-                name = name_chunk(memoryview(data)[start : start + CHUNK_BYTES])[0].hex()
-                for daemon in self._site.daemons:
-                    file = self._site.folder(daemon) / "space-1" / name[:2] / name
-                    if file.exists():
-                        yield file
+        names = {
+            name_chunk(memoryview(data)[start : start + CHUNK_BYTES])[0]
+            for data in self._contents
+            for start in range(0, len(data), CHUNK_BYTES)
+        }
+        disks = map(self._site.folder, self._site.daemons)
+        return [one for disk in disks for one in replicas(disk) if one.state == "live" and one.name[1] in names]
 
 
 async def _repeat[*Arguments](attempt: Callable[[*Arguments], Awaitable[bool]], *arguments: *Arguments) -> None:

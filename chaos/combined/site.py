@@ -20,12 +20,14 @@ import trio
 
 from api.admin.action import connected
 from api.data.nodes import Nodes
+from chaos.combined.corruption import Damage
 from chaos.faults.schedule import FaultContext, RunOptions
 from chaos.harness.clock_offset import Offset, command
 from chaos.harness.members import Members
 from chaos.harness.network import Network
 from chaos.harness.processes import Roles
 from chaos.load.load import FULL_MIX, PART_BYTES, UPLOAD_S_MAX
+from chunkd.store.contents import Replica
 from cluster.local.create import Shape
 from cluster.ports import free_ports
 from metaraft.protocol.client import MetaClient
@@ -90,8 +92,7 @@ class Site:
     meta: MetaClient
     nodes: Nodes
     faults: list[Fault] = field(default_factory=list)
-    damaged: set[tuple[Path, int]] = field(default_factory=set)
-    """Chunk files that were corrupted, with their inodes: a repaired one has another inode."""
+    damaged: set[Damage] = field(default_factory=set)
     disk_lock: trio.Lock = field(default_factory=trio.Lock)
     """Held while replicas are destroyed, and until that was found to be safe."""
     wipes_left: float = math.inf
@@ -242,10 +243,10 @@ class Site:
         finally:
             self.overdue -= 1
 
-    def unrepaired(self) -> list[Path]:
-        """The chunk files that are still corrupt."""
-        self.damaged = {(path, inode) for path, inode in self.damaged if _inode(path) == inode}
-        return [path for path, _ in self.damaged]
+    def unrepaired(self) -> list[Replica]:
+        """The replicas that are still corrupt."""
+        self.damaged = {damage for damage in self.damaged if damage.is_unnoticed()}
+        return [damage.replica for damage in self.damaged]
 
 
 async def poll(condition: Callable[[], bool], seconds: float) -> bool:
@@ -254,13 +255,6 @@ async def poll(condition: Callable[[], bool], seconds: float) -> bool:
         while not condition():  # noqa: ASYNC110 - other processes and files change it
             await trio.sleep(0.05)
     return condition()
-
-
-def _inode(path: Path) -> int | None:
-    try:
-        return path.stat().st_ino
-    except FileNotFoundError:
-        return None
 
 
 def _configure(roles: Roles) -> None:

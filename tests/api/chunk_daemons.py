@@ -5,7 +5,7 @@ import errno
 import shutil
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import msgspec
@@ -16,7 +16,6 @@ from api.data.nodes import Nodes
 from api.data.reader import Reader
 from api.data.writer import Stored, Writer
 from api.http.digests import ExpectedDigests
-from chunkd.protocol.chunk_format import DATA_OFFSET
 from chunkd.protocol.client import ChunkClient
 from chunkd.server import ChunkServer
 from chunkd.store.layout import prepare
@@ -37,6 +36,7 @@ from tests.api.local_metadata import FakeMetadata
 from tests.chunkd.daemon import make_config, node_store
 from tests.chunkd.sparse_disk import SparseDisk
 from tests.polling import until
+from tests.replicas import Replica
 from tests.steady import skipping_idle_time
 
 BUCKET = Bucket(name="b", bucket_id=1, space=1, created_ms=0, owner="root", scheme=Replicated(3))
@@ -218,21 +218,13 @@ class ChunkDaemons:
                 data += piece
         return bytes(data)
 
-    def chunk_file(self, number: int, chunk_id: bytes) -> Path:
-        """The file of a chunk on a node."""
-        root = self.config.path(self.config.chunkd[number].directory)
-        folder = root / "space-1" / chunk_id[:1].hex()
-        with suppress(FileNotFoundError):  # the test has removed the disk
-            folder.mkdir(exist_ok=True)  # so that the test can write the file: see `SparseDisk`
-        return folder / chunk_id.hex()
+    def chunk_file(self, number: int, chunk_id: bytes) -> Replica:
+        """The replica of a chunk on a node."""
+        return Replica(self.config.path(self.config.chunkd[number].directory), chunk_id.hex())
 
     def flip(self, number: int, chunk_id: bytes, offset: int) -> None:
         """Flip a bit of a stored replica."""
-        path = self.chunk_file(number, chunk_id)
-        data = bytearray(path.read_bytes())
-        data[DATA_OFFSET + offset] ^= 1
-        path.chmod(0o600)
-        path.write_bytes(data)
+        self.chunk_file(number, chunk_id).flip(offset)
 
 
 async def all_returned(w: ChunkDaemons) -> None:

@@ -24,6 +24,7 @@ from metaraft.rows.schema import LEVEL
 from tests.api.chunk_daemons import ChunkDaemons, running_daemons
 from tests.api.local_metadata import FakeMetadata, authorizer_over
 from tests.api.s3.messages import Pieces
+from tests.replicas import replicas_below
 
 PLAIN = NewObject(Description("text/plain", {}, {}))
 NOTHING_EXPECTED = ExpectedDigests()
@@ -156,7 +157,7 @@ class LocalOperations(Caller):
 
     def chunks_on_disks(self) -> set[str]:
         """The ids of all chunks on any disk."""
-        return {path.name for path in Path(self.disks.config.base).glob("*/space-1/??/*")}
+        return {replica.name for replica in replicas_below(Path(self.disks.config.base))}
 
 
 @asynccontextmanager

@@ -18,6 +18,7 @@ from cluster.disk import Disk
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
 from tests.chunkd.sparse_disk import SparseDisk
+from tests.replicas import OPEN_STORES
 
 CLUSTER = "test-cluster"
 
@@ -86,9 +87,11 @@ def node_store(config: Config, node: ChunkdConfig, disk: Disk | None = None) -> 
     )
     sockets = Path(node.listen.removeprefix("unix:")).parent
     sockets.mkdir(mode=0o700, exist_ok=True)
+    OPEN_STORES[directory] = store
     try:
         yield store
     finally:
+        del OPEN_STORES[directory]
         store.close()
         with suppress(OSError):  # it still has the socket of another daemon
             sockets.rmdir()

@@ -27,6 +27,7 @@ from tests.clients.prometheus import Prometheus, scraping
 from tests.folders import short_folder
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.replicas import replicas_below
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.clients
@@ -177,11 +178,10 @@ def test_a_chunk_without_a_good_replica_raises_alerts(cluster: LocalCluster, pro
     assert http("PUT", "/objects/corrupt", data).status == 201
 
     def corrupt_and_read() -> None:
-        for file in cluster.folder.glob("chunk-*/**/*"):
+        for replica in replicas_below(cluster.folder):
             with suppress(FileNotFoundError):  # it was put into quarantine
-                if len(data) <= (size := file.stat().st_size) < 2 * len(data):
-                    with file.open("r+b") as opened:
-                        opened.write(bytes(size))
+                if replica.read_bytes() == data:
+                    replica.zero()
         http("GET", "/objects/corrupt")
 
     wait_firing(prometheus, "CorruptReplicas", "ChunksLost", "RepairStalls", "Degraded", cause=corrupt_and_read)

@@ -19,6 +19,7 @@ from cluster.limits import CHUNK_BYTES, MIB
 from tests.http_response import HttpResponse
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.replicas import replicas_on
 
 NOT_MOUNTED = 3
 DISK_BYTES = 128 * MIB
@@ -63,7 +64,7 @@ class Disks:
 
     def chunks(self) -> int:
         """The number of replicas."""
-        return sum(1 for folder in self.folders for _ in folder.glob("space-1/??/*"))
+        return sum(len(replicas_on(folder)) for folder in self.folders)
 
 
 def content(word: str) -> bytes:
@@ -94,7 +95,7 @@ def fill_with_objects(cluster: LocalCluster, disks: Disks) -> Report:
     block_until(lambda: states() == ["full", "ok", "ok", "ok"], logs=cluster.logs)
     report.with_one_full = put("one").status
     block_until(lambda: disks.chunks() == 3, logs=cluster.logs)
-    report.replicas_with_one_full = len(list(disks.folders[0].glob("space-1/??/*")))
+    report.replicas_with_one_full = len(replicas_on(disks.folders[0]))
     ballast.unlink()
     block_until(lambda: states() == ["ok"] * NODES, logs=cluster.logs)
 

@@ -14,6 +14,7 @@ from cluster.local.create import Shape
 from tests.patience import patient
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.replicas import replicas_on
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
@@ -23,8 +24,8 @@ DAEMONS = tuple(f"chunk-{number}" for number in (1, 2, 3, 4))
 
 
 def replicas(cluster: LocalCluster | Roles) -> dict[str, set[str]]:
-    """The names of the chunk files of each daemon."""
-    return {name: {path.name for path in Path(cluster.folder, name).glob("space-1/??/*")} for name in DAEMONS}
+    """The chunks of each daemon."""
+    return {name: {replica.name for replica in replicas_on(cluster.folder / name)} for name in DAEMONS}
 
 
 def test_a_daemon_that_stays_down_is_replaced_until_it_returns(folder: Path) -> None:

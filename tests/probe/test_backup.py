@@ -25,6 +25,7 @@ from tests.patience import be_patient, steward_stopped
 from tests.polling import block_until
 from tests.ports import move_to_own_ports
 from tests.probe.backup_site import Site
+from tests.replicas import replicas_below
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
@@ -51,10 +52,10 @@ class Content:
         return reply
 
     def put_chunk(self, site: Site, key: str, size: int) -> None:
-        """Store an object of one chunk, and note the name of its chunk file."""
-        before = {file.name for file in chunk_files(site.folder)}  # names: a late replica of these may still arrive
+        """Store an object of one chunk, and note the id of that chunk."""
+        before = {file.name for file in replicas_below(site.folder)}  # names: a late replica of these may still arrive
         self.put(site, f"/objects/{key}", random_bytes(size))
-        (self.chunk_of[key],) = {file.name for file in chunk_files(site.folder)} - before
+        (self.chunk_of[key],) = {file.name for file in replicas_below(site.folder)} - before
 
     def check(self, site: Site) -> None:
         """Check that all objects have the same bytes."""
@@ -67,11 +68,6 @@ def digest(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()
 
 
-def chunk_files(folder: Path) -> set[Path]:
-    """The chunk files on all disks below a folder."""
-    return set(folder.glob("chunk-*/space-1/??/*"))
-
-
 def fill(site: Site) -> Content:
     """Store objects of every kind, versions, a multipart upload, bucket settings, and a user with a key."""
     content, http = Content(), site.http
@@ -80,6 +76,7 @@ def fill(site: Site) -> Content:
     content.put(site, "/objects/large", random_bytes(20 * MIB))
     content.put_chunk(site, "one-chunk", 3 * MIB)
     content.put_chunk(site, "deleted-later", 2 * MIB)
+    content.put_chunk(site, "small-deleted-later", 20_000)
     upload = http("POST", "/buckets/default/uploads?key=parts").json["upload_id"]
     parts = [random_bytes(6 * MIB), random_bytes(MIB)]
     for number, part in enumerate(parts, 1):
@@ -169,9 +166,10 @@ def restored(short_folder: Path) -> Iterator[Restored]:
         saved_at = iso_time(int(time.time() * 1000))
         assert old.http("DELETE", "/buckets/past/objects/k").status == 204
         later = set(acknowledged) - set(before)
-        assert old.http("DELETE", "/objects/deleted-later").status == 204
-        deleted = content.chunk_of["deleted-later"]
-        block_until(lambda: not any(path.name == deleted for path in chunk_files(old.folder)), logs=old.logs)
+        deleted = {content.chunk_of[key]: key for key in ("deleted-later", "small-deleted-later")}
+        for key in deleted.values():
+            assert old.http("DELETE", f"/objects/{key}").status == 204
+        block_until(lambda: not any(one.name in deleted for one in replicas_below(old.folder)), logs=old.logs)
         assert json.loads(old.trilith("snapshot", "check", old.folder, "--json"))["chunks"] > 10
     assert json.loads(old.trilith("snapshot", "verify", file, "--json"))["snapshot"] == saved
     for member in old.config.member:
@@ -227,7 +225,7 @@ def test_only_orphans_are_deleted_from_the_disks_after_a_restore(restored: Resto
     def orphans_deleted() -> bool:
         # a write advances the state time, and with it the horizon; this object is inline and has no chunk
         assert site.http("PUT", "/objects/inline", b"x").status in (200, 201)
-        return len({path.name for path in chunk_files(disks)}) == referenced + 2  # the stripe has three files
+        return len({path.name for path in replicas_below(disks)}) == referenced + 2  # the stripe has three files
 
     assert not orphans_deleted()
     assert "garbage collection" in site.trilith("resume", "--yes", "--dir", site.folder)
@@ -251,7 +249,7 @@ def test_a_restored_bucket_goes_back_to_its_snapshot_and_to_a_time(restored: Res
 def test_check_names_the_objects_that_lost_all_replicas(restored: Restored) -> None:
     site = restored.site
     lost = restored.content.chunk_of["one-chunk"]
-    files = [path for path in chunk_files(site.folder.parent / "o") if path.name == lost]
+    files = [path for path in replicas_below(site.folder.parent / "o") if path.name == lost]
     assert len(files) == 3
     data = files[0].read_bytes()
     for file in files:

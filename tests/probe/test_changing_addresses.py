@@ -24,6 +24,7 @@ from tests.patience import be_patient
 from tests.polling import block_until
 from tests.probe.hosts import JOIN_S, OK_S, Hosts
 from tests.probe.namespaces import NEEDED, address_of, connected_hosts, entered, ip, name_of, trilith
+from tests.replicas import replicas_below
 
 pytestmark = [pytest.mark.probe, pytest.mark.long, NEEDED]
 
@@ -106,8 +107,8 @@ class Site(Hosts):
         goal = len(self.acknowledged) + 12
         block_until(lambda: len(self.acknowledged) >= goal, timeout_s=OK_S)
 
-    def chunk_files(self):
-        return {file for folder in self.folders.values() for file in folder.glob("chunk-*/space-1/??/*")}
+    def replicas(self):
+        return {replica for folder in self.folders.values() for replica in replicas_below(folder)}
 
     def assert_known_everywhere(self):
         wanted = {*self.addresses.values()}
@@ -154,7 +155,7 @@ def site():
 def test_one_printed_command_moves_a_host_and_the_manual_moves_all(site):
     site.form(2, 3)
     site.wait_ok(1)
-    files = site.chunk_files()
+    files = site.replicas()
     with load_in_threads(site.write, pause_s=0.3):
         site.lose(1)
         site.readdress(1, "10.99.0.11")
@@ -178,12 +179,12 @@ def test_one_printed_command_moves_a_host_and_the_manual_moves_all(site):
         site.assert_known_everywhere()
         site.wait_writes()
     site.assert_nothing_lost()
-    assert set() < files <= site.chunk_files()
+    assert set() < files <= site.replicas()
 
 
 def test_a_grown_cluster_and_a_host_without_a_member_move_despite_a_kill_and_a_wrong_peer(site):
     site.form(2, 3, 4, grown=True)
-    shutil.copytree(site.folders[4], site.folders[CLIENT], ignore=shutil.ignore_patterns("run", "space-*"))
+    shutil.copytree(site.folders[4], site.folders[CLIENT], ignore=shutil.ignore_patterns("run", "space-*", "packs"))
     assert "HostResponds" in site.up(CLIENT, "--address", address_of(CLIENT)).stderr
     with load_in_threads(site.write, pause_s=0.3):
         for host in (1, 2, 3, 4):

@@ -16,13 +16,12 @@ import pytest
 
 from api.client.http import Client, decode
 from chaos.harness.processes import Roles
-from chunkd.protocol.chunk_format import DATA_OFFSET
 from cluster.config import FILE_NAME, dump
 from cluster.exit_codes import CommandExit
-from tests.chunkd.chunk_files import flip
 from tests.load import load_in_threads
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.replicas import Replica, replicas_below
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
@@ -48,11 +47,11 @@ def check(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(line, capture_output=True, text=True, check=False, stdin=subprocess.DEVNULL)
 
 
-def chunk_files(folder: Path) -> dict[str, list[Path]]:
-    """The files of each chunk, by daemon."""
-    files: dict[str, list[Path]] = {}
-    for path in sorted(folder.glob("chunk-?/space-1/??/*")):
-        files.setdefault(path.name, []).append(path)
+def chunk_files(folder: Path) -> dict[str, list[Replica]]:
+    """The replicas of each chunk, by daemon."""
+    files: dict[str, list[Replica]] = {}
+    for replica in replicas_below(folder):
+        files.setdefault(replica.name, []).append(replica)
     return files
 
 
@@ -69,7 +68,8 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
         chunk: dict[str, str] = {}
         for key in ("whole", "missing", "corrupt", "lost"):
             before = chunk_files(folder)
-            assert http("PUT", f"/objects/{key}", random_bytes(20_000)).status == 201
+            size = 300_000 if key in ("missing", "lost") else 20_000  # only a file can be lost alone
+            assert http("PUT", f"/objects/{key}", random_bytes(size)).status == 201
             block_until(lambda before=before: len(new := chunk_files(folder).keys() - before.keys()) == 1 and new)
             (chunk[key],) = chunk_files(folder).keys() - before.keys()
         assert http("PUT", "/objects/whole-too", http("GET", "/objects/whole").body).status == 201
@@ -85,11 +85,7 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
         files[chunk["missing"]][0].unlink()
         for file in files[chunk["lost"]]:
             file.unlink()
-        corrupt = files[chunk["corrupt"]][1]
-        data = bytearray(corrupt.read_bytes())
-        data[DATA_OFFSET] ^= 1
-        corrupt.chmod(0o600)
-        corrupt.write_bytes(data)
+        files[chunk["corrupt"]][1].flip(0)
         added = folder / "chunk-3/space-1/ab" / ORPHAN
         added.write_bytes(bytes(5000))
         os.utime(added, (0, 0))
@@ -171,10 +167,9 @@ def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> N
         files = chunk_files(folder)
         block_until(lambda: check(folder, "--read").stdout.startswith("read 9 replicas (18.0 MiB): none corrupt\n"))
 
-        def damage(*paths: Path) -> None:
-            for path in paths:
-                path.chmod(0o600)
-                flip(path, -1)
+        def damage(*replicas: Replica) -> None:
+            for replica in replicas:
+                replica.flip(-1)
 
         valid = files[chunk["c/read"]][0].read_bytes()
         damage(*files[chunk["c/read"]][1:])

@@ -3,7 +3,7 @@ two disks each, which are network namespaces."""
 
 import json
 import shutil
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from random import Random
 
 import pytest
@@ -17,6 +17,7 @@ from tests.probe.conftest import Http
 from tests.probe.hosts import OK_S, Hosts
 from tests.probe.namespaces import NEEDED, address_of, connected_hosts, entered, trilith
 from tests.probe.three_hosts import HOSTS, disks
+from tests.replicas import stored_sizes
 
 pytestmark = pytest.mark.probe
 
@@ -49,12 +50,8 @@ class Objects:
             assert found.body == Random(key).randbytes(self._sizes[key]), key
 
     def files(self):
-        """The size of each chunk file."""
-        found = {}
-        for file in (file for folder in self._folders for file in folder.glob("chunk-*/space-1/??/*")):
-            with suppress(FileNotFoundError):
-                found[file] = file.stat().st_size
-        return found
+        """The size of each replica and fragment."""
+        return {file: size for folder in self._folders for file, size in stored_sizes(folder).items()}
 
     def space(self):
         return sum(self.files().values()) / sum(self._sizes.values())
@@ -162,7 +159,7 @@ def test_four_plus_two_on_three_hosts_with_two_disks_each_and_then_a_seventh(fol
         block_until(settled, timeout_s=OK_S)
         moved = objects.files().keys() - before
         record_property("fragments on the seventh disk", f"{len(moved)} of {len(before)}")
-        assert {file.parents[2].name for file in moved} == {"chunk-7"}
+        assert {file.disk.name for file in moved} == {"chunk-7"}
         assert len(moved) / len(before) == pytest.approx(1 / 9, rel=0.3)
         objects.assert_readable()
         assert "no differences" in trilith(1, "check", str(hosts.folders[1]), "--read").stdout

@@ -13,6 +13,7 @@ from chaos.harness.local_cluster import LocalCluster
 from tests.load import load_in_threads
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.replicas import replicas_below
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
@@ -22,7 +23,7 @@ SIZES = (5_000, 300_000, 9_000_000)
 
 def replicas(cluster: LocalCluster) -> Counter[str]:
     """How many disks have each chunk."""
-    return Counter(path.name for path in Path(cluster.folder).glob("chunk-*/space-1/??/*"))
+    return Counter(replica.name for replica in replicas_below(cluster.folder))
 
 
 @contextmanager

@@ -75,7 +75,7 @@ def test_s29_no_file_has_plain_text_or_a_clients_key(folder):
     keys = [text for value in (CUSTOMER_KEY, hashlib.md5(CUSTOMER_KEY).digest()) for text in spellings(value)]
     found = set()
     for file in filter(lambda path: path.is_file(), folder.parent.rglob("*")):
-        data, is_chunk = file.read_bytes().rstrip(b"\0"), "space-1" in file.parts
+        data, is_chunk = file.read_bytes().rstrip(b"\0"), not {"space-1", "packs"}.isdisjoint(file.parts)
         texts = [SECRET, *keys, *(() if is_chunk else (*digests, *(digest.hex().encode() for digest in digests)))]
         assert [text for text in texts if text in data] == [], file
         found |= (

@@ -29,6 +29,7 @@ from metaraft.protocol.queries.objects import GetObject
 from tests.patience import patient
 from tests.polling import PATIENCE_S, block_until, until
 from tests.probe.conftest import Http, leader_of
+from tests.replicas import replicas_on
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
@@ -121,7 +122,7 @@ def test_a_second_process_of_a_node_and_a_key_readable_by_others_are_refused(rol
 
 
 def chunk_files(roles: Roles, node: str, chunk_ids: Set[str]) -> set[Path]:
-    return {file for file in (roles.folder / node).glob("space-1/??/*") if file.name[-64:] in chunk_ids}
+    return {replica.locate().path for replica in replicas_on(roles.folder / node) if replica.name in chunk_ids}
 
 
 def flip_bit(file: Path) -> None:

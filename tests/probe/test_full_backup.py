@@ -27,6 +27,7 @@ from tests.patience import be_patient, patient
 from tests.polling import block_until
 from tests.probe.hosts import OK_S, Hosts
 from tests.probe.namespaces import NEEDED, address_of, command_line, connected_hosts, entered, trilith
+from tests.replicas import replicas_below
 
 pytestmark = [pytest.mark.probe, pytest.mark.long]
 
@@ -182,10 +183,15 @@ def test_three_hosts_come_back_from_minio_on_one_machine_although_the_restore_is
             f"--cluster-key-file={hosts.folders[1]}/cluster.key",
         ]
         restore += [f"--disk={tmp_path}/{name}" for name in "wxyz"]
-        steps = (new.parent, ".*/metadata"), (new, "meta-1"), (new, "run/api-1.pid"), (tmp_path, "?/space-1/??/*")
-        for parent, pattern in steps:
+        steps = (
+            lambda: any(new.parent.glob(".*/metadata")),
+            (new / "meta-1").exists,
+            (new / "run/api-1.pid").exists,
+            lambda: replicas_below(tmp_path),
+        )
+        for is_reached in steps:
             with subprocess.Popen(command_line(4, *restore, str(new)), start_new_session=True) as process:
-                while not any(parent.glob(pattern)):
+                while not is_reached():
                     with pytest.raises(subprocess.TimeoutExpired):
                         process.wait(0.01)
                 os.killpg(process.pid, signal.SIGKILL)

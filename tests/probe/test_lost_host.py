@@ -20,6 +20,7 @@ from tests.polling import block_until
 from tests.probe.hosts import OK_S, Hosts
 from tests.probe.namespaces import NEEDED, address_of, connected_hosts, ip, name_of, trilith
 from tests.probe.three_hosts import HOSTS, content, disks, request
+from tests.replicas import replicas_on
 
 pytestmark = [pytest.mark.probe, pytest.mark.long, NEEDED]
 WRITERS = 3
@@ -107,7 +108,7 @@ def test_the_steward_spreads_the_replicas_after_a_disk_was_put_into_the_zone_of_
     def chunks(host):
         """The chunks on each disk of a host."""
         folders = [hosts.folders[host] / node.directory for node in disks(hosts, host)]
-        return [{file.name for file in folder.glob("space-1/??/*") if len(file.name) == 64} for folder in folders]
+        return [{replica.name for replica in replicas_on(folder)} for folder in folders]
 
     def lacking():
         by_host = [set.union(*chunks(host)) for host in HOSTS]

@@ -21,6 +21,7 @@ from metaraft.protocol.messages import SERVICE, Method
 from tests.load import load_in_threads
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.replicas import replicas_on
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
@@ -125,7 +126,7 @@ def test_nodes_are_added_while_clients_write(folder: Path, transport: str) -> No
             assert "chunk-5 is part of the cluster" in cluster.node("add", "chunk-5", "--zone", "far")
             cluster.wait_for_nodes(5)
             for name in ("chunk-4", "chunk-5"):
-                block_until(lambda name=name: list((folder / name / "space-1").glob("??/*")), logs=cluster.logs)  # type: ignore[misc]
+                block_until(lambda name=name: replicas_on(folder / name), logs=cluster.logs)  # type: ignore[misc]
         check(cluster, stored)
         config = cluster.config
         trio.run(copy_from_new, config)

@@ -1,15 +1,14 @@
 """A running cluster restores replicas that were corrupted or deleted on its disks."""
 
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
-from chunkd.protocol.chunk_format import DATA_OFFSET
 from cluster.placement import cached_at
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.replicas import Replica, replicas_below
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
@@ -17,20 +16,20 @@ pytestmark = pytest.mark.probe
 SIZES = (5_000, 300_000, 9_000_000, 20_000_000)
 
 
-def replicas(cluster: LocalCluster) -> dict[Path, bytes]:
-    """The chunk files of all daemons."""
+def replicas(cluster: LocalCluster) -> dict[Replica, bytes]:
+    """The content of all replicas."""
     found = {}
-    for path in cluster.folder.glob("chunk-?/space-1/??/*"):
+    for replica in replicas_below(cluster.folder):
         with suppress(FileNotFoundError):  # on its way into quarantine
-            found[path] = path.read_bytes()
+            found[replica] = replica.read_bytes()
     return found
 
 
-def read_first(cluster: LocalCluster, path: Path) -> bool:
+def read_first(cluster: LocalCluster, replica: Replica) -> bool:
     """Whether readers prefer this replica. Of a small chunk they take all in turn, so one daemon stands for them."""
     disks = {bytes.fromhex(node.disk_id): node.name for node in cluster.config.chunkd}
-    preferred = cached_at(bytes.fromhex(path.name), path.stat().st_size - DATA_OFFSET, disks)
-    return path.parents[2].name == ("chunk-2" if preferred is None else disks[preferred])
+    preferred = cached_at(bytes.fromhex(replica.name), replica.locate().length, disks)
+    return replica.disk.name == ("chunk-2" if preferred is None else disks[preferred])
 
 
 @pytest.mark.guarantee
@@ -42,16 +41,13 @@ def test_corrupt_and_missing_replicas_are_restored_when_objects_are_read(cluster
     chunks = sum(-(-size // 2**23) for size in SIZES)
     block_until(lambda: len(replicas(cluster)) == 3 * chunks, logs=cluster.logs)
     whole = replicas(cluster)
-    damaged = [path for path in sorted(whole) if read_first(cluster, path)]
+    damaged = [replica for replica in sorted(whole) if read_first(cluster, replica)]
     assert len(damaged) == chunks
-    for number, path in enumerate(damaged):
-        if number % 2:
-            path.unlink()
-            continue
-        data = bytearray(path.read_bytes())
-        data[-1] ^= 1
-        path.chmod(0o600)
-        path.write_bytes(data)
+    for number, replica in enumerate(damaged):
+        if number % 2 and not replica.locate().is_packed:
+            replica.unlink()
+        else:
+            replica.flip(-1)
 
     def restored_after_reads() -> bool:
         """A read finds a fault only if it chooses that replica."""

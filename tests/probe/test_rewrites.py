@@ -6,7 +6,7 @@ import os
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from random import Random
 from urllib.parse import urlsplit
 
@@ -18,6 +18,7 @@ from cluster.local.create import Shape
 from tests.patience import patient
 from tests.polling import PATIENCE_S, block_until
 from tests.probe.conftest import Http
+from tests.replicas import stored_sizes
 
 pytestmark = [pytest.mark.probe, pytest.mark.long]
 
@@ -84,11 +85,8 @@ class Bucket:
         return [entry | {"storage_class": None} for entry in entries if entry["key"] in self.mibs]
 
     def space(self, disk="chunk-*"):
-        """The bytes of the chunk files, in multiples of the content."""
-        total = 0
-        for file in self.cluster.folder.glob(f"{disk}/space-1/??/*"):
-            with suppress(FileNotFoundError):
-                total += file.stat().st_size
+        """The bytes of all replicas and fragments, in multiples of the content."""
+        total = sum(size for file, size in stored_sizes(self.cluster.folder).items() if file.disk.match(disk))
         return total / (MIB * sum(self.mibs.values()))
 
     def read_until(self, done):

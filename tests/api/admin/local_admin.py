@@ -15,6 +15,7 @@ from metaraft.protocol.commands.chunks import DropHolder
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.local_operations import LocalOperations
+from tests.replicas import Replica, replicas_below
 
 
 class Counting(Meter):
@@ -58,9 +59,9 @@ async def removal(o, number=0):
     return await plan_removal(admin_of(o), o.disks.clients[number].name)
 
 
-def files_of(o: LocalOperations, chunk: str) -> list[Path]:
-    """A chunk's files on all disks, in the order of the daemons."""
-    return sorted(Path(o.disks.config.base).glob(f"*/space-1/??/{chunk}"))
+def files_of(o: LocalOperations, chunk: str) -> list[Replica]:
+    """A chunk's replicas on all disks, in the order of the daemons."""
+    return [replica for replica in replicas_below(Path(o.disks.config.base)) if replica.name == chunk]
 
 
 async def chunk_of(o: LocalOperations, key: str) -> str:
@@ -83,4 +84,4 @@ async def leave_on(o: LocalOperations, number: int, chunk: str) -> None:
         if client is not o.disks.clients[number]:
             drop = DropHolder(Replicated(3), bytes.fromhex(chunk), client.disk_id)
             await o.meta.commit(drop, deadline=trio.current_time() + 5)
-            await trio.Path(o.disks.chunk_file(o.disks.clients.index(client), bytes.fromhex(chunk))).unlink()
+            o.disks.chunk_file(o.disks.clients.index(client), bytes.fromhex(chunk)).unlink()

@@ -20,6 +20,7 @@ from metaraft.protocol.commands.chunks import Dereference
 from tests.api import whole_cluster
 from tests.api.cli.served import NO_KEYS
 from tests.api.whole_cluster import CLUSTER_KEY, running_cluster
+from tests.replicas import replicas_below
 
 
 def body_of(key):
@@ -64,7 +65,7 @@ class Site:
 
     async def lose(self, key):
         await self.cluster.wait_for_copies(key, 3)
-        for file in self.base.glob("chunk-*/space-1/??/*"):
+        for file in replicas_below(self.base):
             if body_of(key) in file.read_bytes():
                 file.unlink()
 

@@ -19,6 +19,7 @@ from tests.api.admin.local_admin import read_and_compare
 from tests.api.local_operations import PART_BYTES_MIN
 from tests.api.steward.local_steward import delete, rows, settled, steward, stop_daemon
 from tests.api.steward.local_stripes import Stripes
+from tests.replicas import replicas_below
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.exhaustive
@@ -128,7 +129,7 @@ async def test_fewer_copies_of_a_copy_leave_the_snapshot_its_replicas(tmp_path):
         await kept.collect()
         await kept.repair()
         await kept.collect()
-        assert len(list(tmp_path.glob("*/space-1/??/*"))) == 3 * 3
+        assert len(replicas_below(tmp_path)) == 3 * 3
         for disk in (0, 1):
             await stop_daemon(o, disk)
         await kept.assert_readable()

@@ -1,14 +1,13 @@
 """Coded buckets over real chunk daemons, and damage to their fragments."""
 
-import os
 from contextlib import asynccontextmanager
 
-from chunkd.protocol.chunk_format import DATA_OFFSET
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.model import Coded
 from metaraft.protocol.queries.stripes import GetStripes
 from tests.api.local_operations import LIMITS, running_operations
 from tests.polling import until
+from tests.replicas import stored_sizes
 
 ZONES = {Coded(2, 1): "abc", Coded(4, 2): "aabbcc", Coded(8, 3): "aaabbbcccdd"}
 
@@ -45,17 +44,8 @@ def file_of(o, fragment):
 
 
 def stored_bytes(o):
-    """The size of all chunk files."""
-    return sum(path.stat().st_size for path in o.disks.config.path(".").glob("*/space-1/??/*"))
-
-
-def flip(path, *offsets):
-    """Flip a bit at each offset of a chunk's data."""
-    path.chmod(0o600)
-    with path.open("r+b", buffering=0) as file:
-        for offset in offsets:
-            [byte] = os.pread(file.fileno(), 1, DATA_OFFSET + offset)
-            os.pwrite(file.fileno(), bytes([byte ^ 1]), DATA_OFFSET + offset)
+    """The size of all replicas and fragments."""
+    return sum(stored_sizes(o.disks.config.path(".")).values())
 
 
 async def stop(o, *numbers):

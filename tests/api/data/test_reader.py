@@ -117,9 +117,7 @@ async def test_corrupt_and_truncated_replicas_are_skipped_and_reported(tmp_path:
         found = await store_everywhere(w, data)
         chunk_id = only(found)
         w.flip(0, chunk_id, size - 10)
-        truncated = w.chunk_file(1, chunk_id)
-        truncated.chmod(0o600)
-        truncated.write_bytes(truncated.read_bytes()[: size // 2])
+        w.chunk_file(1, chunk_id).truncate(size // 2)
         with capture_logs() as logs:
             for _ in range(12):
                 w.nodes.back_off(w.clients[2])  # else the intact one may be the one that readers prefer

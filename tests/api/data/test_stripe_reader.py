@@ -20,7 +20,7 @@ from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.model import Coded, Replicated
 from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.chunk_daemons import all_returned
-from tests.api.data.striped import ZONES, coded_operations, daemon_of, file_of, flip, put_whole, stop
+from tests.api.data.striped import ZONES, coded_operations, daemon_of, file_of, put_whole, stop
 from tests.descriptors import watch_descriptors
 from tests.polling import until
 from tests.seeded import random_bytes
@@ -69,22 +69,23 @@ async def test_up_to_m_faults_yield_the_right_bytes_and_more_never_wrong_ones(tm
     async with coded_operations(tmp_path, scheme, most_s=120 if each else 1800, slow_replica_s=600, reconnect_s=5) as o:
         data = random_bytes(SIZE)
         found, [stripe] = await put_whole(o, "k", data)
-        paths, shape = [file_of(o, fragment) for fragment in stripe.fragments], Shape(scheme, SIZE)
+        files, shape = [file_of(o, fragment) for fragment in stripe.fragments], Shape(scheme, SIZE)
+        valid = [file.read_bytes() for file in files]
         for count in range(1, scheme.m + 2):
             possible = patterns(scheme, count)
             limit = each or (len(possible) if count <= scheme.m else 200)
             for pattern in draw.sample(possible, min(limit, len(possible))):
                 at = draw.randrange(shape.payload_bytes(scheme.k - 1))  # the same block of each, which is the worst
-                for index, fault in pattern.items():
-                    flip(paths[index], at) if fault == "corrupt" else paths[index].rename(tmp_path / str(index))
                 around = min(pattern) % scheme.k * shape.slice_bytes + at
                 spans = [(0, SIZE), (draw.randint(0, around), draw.randint(around + 1, SIZE))]
+                for index, fault in pattern.items():
+                    files[index].flip(at) if fault == "corrupt" else files[index].unlink()
                 for start, stop in spans:
                     read, error = await read_until_error(o, found, start, stop)
                     assert read == data[start : start + len(read) if error else stop], (pattern, start, stop)
                     assert error == (None if count <= scheme.m else "NoGoodCopy"), (pattern, start, stop)
                 for index, fault in pattern.items():
-                    flip(paths[index], at) if fault == "corrupt" else (tmp_path / str(index)).rename(paths[index])
+                    files[index].flip(at) if fault == "corrupt" else files[index].write_bytes(valid[index])
         await all_returned(o.disks)
 
 
@@ -112,7 +113,7 @@ async def test_corrupt_blocks_at_different_offsets_of_all_fragments_are_survived
         data = random_bytes(SIZE)
         _, [stripe] = await put_whole(o, "k", data)
         for index, fragment in enumerate(stripe.fragments):
-            flip(file_of(o, fragment), index * BLOCK_BYTES)
+            file_of(o, fragment).flip(index * BLOCK_BYTES)
         assert await o.get("k") == data
 
 
@@ -121,7 +122,7 @@ async def test_a_corrupt_fragment_is_reported_to_its_daemon(tmp_path):
         data = random_bytes(SIZE)
         _, [stripe] = await put_whole(o, "k", data)
         path = file_of(o, stripe.fragments[2])
-        flip(path, 100_000)
+        path.flip(100_000)
         assert await o.get("k") == data
         await until(lambda: not path.exists())  # in quarantine, where the steward finds it
 
@@ -245,5 +246,5 @@ async def test_a_daemon_passes_all_its_files_of_a_read_at_once_and_none_stays_op
                 await anext(pieces)
         await until(opened, lambda files: not files)
 
-        flip(file_of(o, stripes[2].fragments[1]), MIB)
+        file_of(o, stripes[2].fragments[1]).flip(MIB)
         assert await read_until_error(o, found, 5, len(data) - 5) == (data[5:-5], None)

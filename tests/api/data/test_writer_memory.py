@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from api.http.digests import ExpectedDigests
-from chunkd.protocol.chunk_format import DATA_OFFSET, name_chunk
+from chunkd.protocol.chunk_format import name_chunk
 from cluster.errors import Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from tests.api.chunk_daemons import BUCKET, all_returned, packets, running_daemons
@@ -43,7 +43,7 @@ async def test_memory_that_a_dropped_straggler_still_reads_is_not_used_again(
             proceed.set()
             chunk_id = name_chunk(first)[0]
             await until(lambda: w.chunk_file(2, chunk_id).exists())
-        assert w.chunk_file(2, chunk_id).read_bytes()[DATA_OFFSET:] == first
+        assert w.chunk_file(2, chunk_id).read_bytes() == first
 
 
 @pytest.mark.exhaustive

@@ -51,6 +51,16 @@ def decrypt(encryption, wrapping_key, parts, read_chunk):
     return content
 
 
+def stored_replicas(folder, space, chunk_id):
+    """The bytes of a chunk's files and records."""
+    for file in folder.glob(f"*/space-{space}/{chunk_id.hex()[:2]}/{chunk_id.hex()}"):
+        yield file.read_bytes()[8192:]
+    for pack in folder.glob("*/packs/*.pack"):
+        if rest := pack.read_bytes().partition(b"TRIREC" + struct.pack("<H", space) + chunk_id)[2]:
+            size = int.from_bytes(rest[:4], "little")
+            yield rest[12 + 32 * -(-size // 65536) :][:size]
+
+
 def read_object(folder, bucket, key, customer_key=None):
     """The content of the newest version of a key."""
     with lmdb.open(str(folder / "meta-1" / "store"), readonly=True, lock=False) as database, database.begin() as rows:
@@ -76,7 +86,7 @@ def read_object(folder, bucket, key, customer_key=None):
             text = cluster_key.decrypt(sealed[5:17], sealed[17:], f"\0named key {key_id} {number}".encode())
 
     def read_chunk(chunk_id):
-        data = next(folder.glob(f"*/space-{space}/{chunk_id.hex()[:2]}/{chunk_id.hex()}")).read_bytes()[8192:]
+        data = next(stored_replicas(folder, space, chunk_id))
         hashes = b"".join(blake3(data[at : at + 65536]).digest() for at in range(0, len(data), 65536))
         named = blake3(struct.pack("<Q", len(data)) + hashes, derive_key_context="trilith 2026 chunk v1")
         assert named.digest() == chunk_id, "corrupt chunk"

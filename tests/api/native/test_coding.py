@@ -11,6 +11,7 @@ from metaraft.protocol.model import Coded, Replicated
 from metaraft.rows.schema import LEVEL
 from tests.api.local_operations import running_operations
 from tests.api.whole_cluster import refused, running_cluster
+from tests.replicas import replicas_below
 from tests.seeded import random_bytes
 
 
@@ -67,16 +68,17 @@ async def test_an_encrypted_object_is_coded_and_decoded():
         assert (await cluster.call("PUT", "/buckets/cold/encryption", b'{"mode": "SSE-S3"}', json)).status == 200
         data = random_bytes(2 * MIB + 77)
         await cluster.put("/buckets/cold/objects/k", data)
-        files = [path.read_bytes() for path in cluster.config.path(".").glob("chunk-*/space-1/??/*")]
+        files = [fragment.read_bytes() for fragment in replicas_below(cluster.config.path("."))]
         assert [data[:32] in file for file in files] == [False] * 3
-        for path in [None, *cluster.config.path(".").glob("chunk-*/space-1/??/*")]:
-            with nullcontext() if path is None else moved_away(path):
+        for lost in [None, *replicas_below(cluster.config.path("."))]:
+            with nullcontext() if lost is None else moved_away(lost):
                 assert (await cluster.get("/buckets/cold/objects/k")).body == data
                 assert (await cluster.get("/buckets/cold/objects/k", range="bytes=-100")).body == data[-100:]
 
 
 @contextmanager
-def moved_away(path):
-    aside = path.rename(path.parents[3] / "aside")
+def moved_away(fragment):
+    data = fragment.read_bytes()
+    fragment.unlink()
     yield
-    aside.rename(path)
+    fragment.write_bytes(data)

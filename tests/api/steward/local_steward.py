@@ -19,6 +19,7 @@ from metaraft.protocol.results import LeaseGranted
 from metaraft.rows.schema import Kind
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.polling import until
+from tests.replicas import replicas_below
 from tests.seeded import random_bytes
 from tests.steady import skip_idle_time
 
@@ -92,9 +93,9 @@ async def acquire_lease(o: LocalOperations, holder: str) -> int:
     return done.epoch
 
 
-def replicas(o: LocalOperations, folder: str = "space-1/??") -> Counter[str]:
+def replicas(o: LocalOperations, state="live") -> Counter[str]:
     """The number of replicas of each chunk."""
-    return Counter(path.name[-64:] for path in Path(o.disks.config.base).glob(f"*/{folder}/*"))
+    return Counter(replica.name for replica in replicas_below(Path(o.disks.config.base), state))
 
 
 def rows(o: LocalOperations) -> dict[str, Chunk]:

@@ -56,7 +56,7 @@ async def test_an_unreferenced_chunk_is_deleted_from_every_disk_after_the_horizo
         o.meta.state.now_ms += 1
         assert await s.round() == Tally(deleted=3)
         assert sorted(replicas(o).values()) == [3]
-        assert sorted(replicas(o, "trash/*").values()) == [3]
+        assert sorted(replicas(o, "trashed").values()) == [3]
         assert len(rows(o)) == 1
         await assert_whole(o, "b", kept)
         assert await s.rounds() == Tally()

@@ -36,6 +36,7 @@ from tests.api.steward.local_steward import (
     stored,
 )
 from tests.polling import until
+from tests.replicas import replicas_on
 from tests.seeded import random_bytes
 
 
@@ -222,4 +223,4 @@ async def test_a_nearly_full_disk_is_swept_without_waiting_for_the_others(tmp_pa
             nursery.start_soon(run_workers, [OrphanSweep(o.meta, o.disks.nodes, soon).worker()], soon)
             await until(lambda: sorted(replicas(o).values()) == [2])
             nursery.cancel_scope.cancel()
-        assert not list(o.disks.config.path(o.disks.config.chunkd[1].directory).glob("space-1/??/*"))
+        assert not replicas_on(o.disks.config.path(o.disks.config.chunkd[1].directory))

@@ -1,6 +1,5 @@
 """Stewards in a whole cluster, with short times: what they delete, and how they replace each other."""
 
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -22,6 +21,7 @@ from tests.api.local_operations import PLAIN, Body
 from tests.api.refusals import refusal
 from tests.api.whole_cluster import WholeCluster, running_cluster
 from tests.polling import until
+from tests.replicas import Replica, replicas_below
 from tests.seeded import random_bytes
 
 
@@ -53,10 +53,9 @@ async def stewarded(
         yield w
 
 
-def files(w: WholeCluster) -> list[str]:
-    """All files on the disks of the chunk daemons but their format files."""
-    walks = [os.walk(w.config.path(node.directory)) for node in w.config.chunkd]
-    return [name for walk in walks for _, _, names in walk for name in names if name not in ("format", "scrub")]
+def files(w: WholeCluster) -> list[Replica]:
+    """The replicas on all disks."""
+    return replicas_below(w.config.path("."))
 
 
 async def stored(w: WholeCluster, key: str) -> bytes:

@@ -1,18 +1,20 @@
 """Which parts of a cluster may have a fault at the same time, without a cluster."""
 
-from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
+from msgspec.structs import replace
 
-from chaos.combined.losses import CORRUPTIONS
+from chaos.combined.corruption import CORRUPTIONS, corrupt
 from chaos.combined.site import Site
-from chunkd.protocol.chunk_format import encode_header, name_chunk
-from chunkd.store.reader import verify_replica
-from cluster.disk import Disk
+from chunkd.store.contents import replicas
+from metaraft.rows.schema import LEVEL
+from tests.chunkd.chunk_files import put
+from tests.chunkd.daemon import make_config, node_store
+from tests.chunkd.sparse_disk import SparseDisk
 
 
 def site() -> Site:
@@ -42,19 +44,17 @@ async def test_enough_processes_stay_without_a_fault_to_serve(autojump_clock: tr
 
 
 @pytest.mark.parametrize("kind", CORRUPTIONS)
-def test_a_corrupted_replica_is_noticed_and_counts_until_it_is_replaced(kind: str, tmp_path: Path) -> None:
-    file = tmp_path / "chunk"
-    content = Random(1).randbytes(5000)
-    chunk_id, hashes = name_chunk(content)
-    data = encode_header(len(content), hashes) + content
-    for seed in range(50):
-        file.write_bytes(data)
-        assert verify_replica(Disk(), file, chunk_id, sync=False) is None
-        CORRUPTIONS[kind](file, Random(seed))
-        assert verify_replica(Disk(), file, chunk_id, sync=False) is not None
-    found = site()
-    found.damaged.add((file, file.stat().st_ino))
-    assert found.unrepaired() == [file]
-    (tmp_path / "good").write_bytes(data)
-    (tmp_path / "good").replace(file)
-    assert found.unrepaired() == []
+@pytest.mark.parametrize("size", [5000, 300_000], ids=["record", "file"])
+def test_a_corrupted_replica_counts_until_it_is_noticed_and_harms_no_other(kind, size, tmp_path):
+    config = replace(make_config(tmp_path), founding_level=LEVEL)
+    disk, found = config.path(config.chunkd[0].directory), site()
+    with node_store(config, config.chunkd[0], SparseDisk()) as store:
+        for seed in range(50):
+            put(store, Random(seed).randbytes(size))
+        for seed, replica in enumerate(list(replicas(disk))):
+            assert store.report(replica.name) == "good"
+            found.damaged.add(corrupt(disk, replica, kind, Random(seed)))
+            assert found.unrepaired() == [replica]
+            assert store.report(replica.name) == "bad"
+            assert found.unrepaired() == []
+        assert len(store.quarantined()) == 50

@@ -16,6 +16,7 @@ from api.admin.check.replicas import Fault, ReplicaCheck
 from api.cli.check import command
 from api.data import layout
 from api.steward.orphans import HORIZONS
+from chunkd.protocol.chunk_format import DATA_OFFSET
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BLOCK_BYTES
@@ -174,9 +175,7 @@ async def test_a_repair_and_its_report_take_one_scan(tmp_path: Path) -> None:
 async def test_only_old_orphans_are_counted(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         await stored(o, "k")
-        orphan = o.disks.chunk_file(1, b"o" * 32)
-        orphan.parent.mkdir(exist_ok=True)
-        orphan.write_bytes(bytes(100))
+        o.disks.chunk_file(1, b"o" * 32).write_bytes(bytes(100))
         timings, node = o.disks.config.timings, o.disks.clients[1]
         assert await find_old_orphans(admin_of(o).meta, node, timings) == Orphans(node.name)
         (file,) = await node.files([b"o" * 32], deadline=trio.current_time() + 10)
@@ -184,7 +183,7 @@ async def test_only_old_orphans_are_counted(tmp_path: Path) -> None:
         assert file.age_s < 60
         at_once = msgspec.structs.replace(timings, horizon_s=-1 / HORIZONS / INTERVALS)
         assert await find_old_orphans(admin_of(o).meta, node, at_once) == Orphans(
-            node.name, 1, 100, [(b"o" * 32).hex()]
+            node.name, 1, DATA_OFFSET + 100, [(b"o" * 32).hex()]
         )
 
 

@@ -1,6 +1,5 @@
 """The consistency check: missing chunks are traced to the objects that reference them, and repaired."""
 
-import shutil
 from pathlib import Path
 
 import msgspec
@@ -93,7 +92,7 @@ async def test_surplus_replicas_are_not_added_to_the_metadata(tmp_path: Path) ->
         (chunk,) = rows(o)
         holders = rows(o)[chunk].holders
         (spare,) = (number for number, client in enumerate(o.disks.clients) if client.disk_id not in holders)
-        shutil.copy(files_of(o, chunk)[0], o.disks.chunk_file(spare, bytes.fromhex(chunk)))
+        o.disks.chunk_file(spare, bytes.fromhex(chunk)).write_bytes(files_of(o, chunk)[0].read_bytes())
         assert await check(o, repair=True, disks=4) == Report(chunks=1)
         assert rows(o)[chunk].holders == holders
 
@@ -132,7 +131,7 @@ async def test_a_check_of_one_disk_finds_the_chunks_without_replicas_elsewhere(t
         drop = DropHolder(Replicated(3), of["elsewhere"], disk.disk_id)
         await o.meta.commit(drop, deadline=trio.current_time() + 5)
         for file in files_of(o, of["lost with it"].hex()):
-            if disk.name not in file.parts:
+            if file.disk.name != disk.name:
                 file.unlink()
         found = await check_consistency(admin_of(o), without=disk.disk_id)
         assert (found.chunks, found.missing, [one.key for one in found.objects]) == (2, 1, ["lost with it"])

@@ -1,7 +1,5 @@
 """`trilith check` and `trilith backup check` on coded objects."""
 
-import shutil
-
 import msgspec
 import pytest
 
@@ -91,7 +89,9 @@ async def test_fragments_that_have_moved_since_a_backup_are_found(tmp_path):
         stripe = await c.put("k")
         for index in range(3):
             target = c.ids.index(stripe.fragments[(index + 1) % 3].holders[0])
-            shutil.move(c.file(stripe, index), c.o.disks.chunk_file(target, stripe.fragments[index].chunk_id))
+            moved = c.file(stripe, index)
+            c.o.disks.chunk_file(target, stripe.fragments[index].chunk_id).write_bytes(moved.read_bytes())
+            moved.unlink()
         report = (await compare(c.o)).report
         assert (report.faulty, report.lost) == (1, 0)
         found = await check(c.o, repair=True, disks=6)

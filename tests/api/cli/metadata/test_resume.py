@@ -9,6 +9,7 @@ from api.cli.metadata import resume
 from tests.api.operator.status.watched import Watched, watched
 from tests.api.replication.sites import site
 from tests.polling import until
+from tests.replicas import Replica
 
 
 @pytest.fixture
@@ -58,7 +59,7 @@ async def test_lost_objects_need_a_choice_while_orphans_may_have_their_content(r
             0,
             True,
         )
-        files[0].with_name(files[0].name[:-8] + "0" * 8).write_bytes(content)
+        Replica(files[0].disk, files[0].name[:-8] + "0" * 8).write_bytes(content)
         refused = await run(w.cluster, "--yes")
         assert (refused.exit_code != 0, "ObjectsLost" in refused.stderr, (await w.facts())["paused"]) == (True,) * 3
         assert (await run(w.cluster, "--yes", "--force")).exit_code == 0

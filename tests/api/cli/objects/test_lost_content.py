@@ -14,18 +14,15 @@ from tests.api.cli.served import commands
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import running_cluster
 from tests.polling import until
+from tests.replicas import replicas_below
 from tests.seeded import random_bytes
 
 OLD, NEW = random_bytes(5000), random_bytes(6000)
 
 
-def files_of(cluster, disk="*"):
-    return sorted(file for file in cluster.config.path(".").glob(f"chunk-{disk}/**/*") if len(file.name) >= 60)
-
-
 async def lose(cluster, count):
     """Delete all chunk files, when there are so many."""
-    for file in await until(lambda: files_of(cluster), lambda files: len(files) == count):
+    for file in await until(lambda: replicas_below(cluster.config.path(".")), lambda files: len(files) == count):
         file.unlink()
 
 

@@ -13,6 +13,7 @@ from api.cli.objects import sync as module
 from api.client.http import Client
 from api.native.schema import ObjectEntry
 from tests.api.cli.served import commands
+from tests.replicas import replicas_below
 
 
 @pytest.fixture(autouse=True)
@@ -47,9 +48,9 @@ def make_tree(folder: Path) -> Path:
 
 def corrupt_chunks(folder: Path) -> None:
     """Overwrite all replicas of all chunks of 15,000 bytes with zeros."""
-    replicas = [file for file in folder.glob("chunk-*/**/*") if file.is_file() and file.stat().st_size >= 15_000]
-    for file in replicas:
-        file.write_bytes(bytes(file.stat().st_size))
+    replicas = [replica for replica in replicas_below(folder) if len(replica.read_bytes()) >= 15_000]
+    for replica in replicas:
+        replica.zero()
     assert len(replicas) >= 2
 
 

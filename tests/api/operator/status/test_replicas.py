@@ -53,7 +53,7 @@ async def test_a_replica_on_its_way_is_missing_only_once_its_writer_has_reported
         await w.cluster.apps.read_revision()
         await w.fill(1)
         file = w.files()[0]
-        await w.commit(DropHolder(Replicated(3), bytes.fromhex(file.name), disk_id(int(file.parents[2].name[-1]))))
+        await w.commit(DropHolder(Replicated(3), bytes.fromhex(file.name), disk_id(int(file.disk.name[-1]))))
         await w.shows("ok", 0)
         [node, *_] = w.cluster.apps.nodes.up()
         await node.note_short([bytes.fromhex(file.name)], dropped=False, deadline=trio.current_time() + PATIENCE_S)
@@ -80,7 +80,7 @@ async def test_a_bucket_with_one_copy_is_named_and_its_chunks_go_with_their_disk
         await w.cluster.put("/buckets/scratch", b'{"copies": 1}')
         await w.cluster.put("/buckets/scratch/objects/k", random_bytes(5000))
         await w.shows("ok", 0, "buckets with one copy survive no loss: scratch\n")
-        await w.cluster.stop(w.files()[0].parents[2].name)
+        await w.cluster.stop(w.files()[0].disk.name)
         output = await w.shows("degraded", 8, "1 chunk cannot be read until a disk that has it is back")
         assert "have no replica" not in output
 

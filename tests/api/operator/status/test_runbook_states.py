@@ -64,7 +64,7 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reconciler, "POLL_S", 0.2)
     monkeypatch.setattr(failure_detector, "DOWN_S", 1.0)
     async with watched(6, chunkds=4, stewards=1, absent_after_s=1.0) as w:
-        lost = w.files()[0].parents[2].name
+        lost = w.files()[0].disk.name
         await w.cluster.stop(lost)
         await w.shows("degraded", 8, f"{lost} is down", "chunks have too few replicas")
         await w.cluster.start("steward-1")
@@ -159,8 +159,8 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
 async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
     async with watched(2) as w:  # no steward counts
         for number, file in enumerate(w.files()[:3]):
-            file.write_bytes(file.read_bytes()[:-1] + bytes([file.read_bytes()[-1] ^ 1]))
-            node = w.cluster.apps.nodes.node(disk_id(int(file.parents[2].name[-1])))
+            file.flip(-1)
+            node = w.cluster.apps.nodes.node(disk_id(int(file.disk.name[-1])))
             assert await node.report(bytes.fromhex(file.name), deadline=trio.current_time() + PATIENCE_S) == "bad"
             await w.shows("degraded", 8, "1 chunk has no replica; " if number == 2 else "1 chunk has too few")
         assert value(await scrape(w.cluster), "trilith_lost_chunks") == 1
@@ -170,7 +170,7 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
 async def _(monkeypatch: pytest.MonkeyPatch) -> None:
     spread(monkeypatch, {4: 2})
     async with watched(12, members=3, chunkds=4, stewards=1) as w:
-        on = [{file.name for file in w.files() if file.parents[2].name == name} for name in ("chunk-2", "chunk-4")]
+        on = [{file.name for file in w.files() if file.disk.name == name} for name in ("chunk-2", "chunk-4")]
         crowded = len(on[0] & on[1])
         await w.shows(
             "degraded",

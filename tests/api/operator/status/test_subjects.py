@@ -189,8 +189,8 @@ async def a_worker_of_the_steward_always_fails(_patch):
 async def a_replica_rots(_patch):
     async with watched(1) as w:
         file = w.files()[0]
-        file.write_bytes(bytes(file.stat().st_size))
-        node = w.cluster.apps.nodes.node(disk_id(int(file.parents[2].name[-1])))
+        file.zero()
+        node = w.cluster.apps.nodes.node(disk_id(int(file.disk.name[-1])))
         await node.report(bytes.fromhex(file.name), deadline=trio.current_time() + PATIENCE_S)
         yield w
 

@@ -18,6 +18,7 @@ from tests.api.cli.served import NO_KEYS
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster, running_cluster
 from tests.polling import PATIENCE_S, until
+from tests.replicas import Replica, replicas_below
 from tests.seeded import random_bytes
 
 
@@ -61,9 +62,9 @@ class Watched:
     async def commit(self, command: object) -> None:
         await self.cluster.apps.meta.commit(command, deadline=trio.current_time() + PATIENCE_S)
 
-    def files(self) -> list[Path]:
-        """The files of all replicas, sorted by chunk."""
-        return sorted(Path(self.cluster.config.base).glob("chunk-*/space-1/??/*"), key=lambda file: file.name)
+    def files(self) -> list[Replica]:
+        """All replicas, sorted by chunk."""
+        return sorted(replicas_below(Path(self.cluster.config.base)), key=lambda file: file.name)
 
 
 def disk_id(number: int) -> bytes:

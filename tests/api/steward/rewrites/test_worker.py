@@ -31,6 +31,7 @@ from metaraft.rows.rewrites import heads_of
 from metaraft.rows.schema import Kind
 from tests.api.steward.local_steward import delete, once, replicas, rows, steward, stop_daemon
 from tests.polling import until
+from tests.replicas import replicas_below
 from tests.seeded import random_bytes
 
 CODED, COPIES = Coded(4, 2), Replicated(3)
@@ -105,7 +106,7 @@ class Bucket:
 
 
 def files_of(o):
-    return [*Path(o.disks.config.base).glob("*/space-1/??/*")]
+    return replicas_below(Path(o.disks.config.base))
 
 
 @asynccontextmanager
@@ -138,6 +139,7 @@ async def test_all_kinds_of_objects_are_encrypted_and_no_file_or_row_keeps_their
             assert replace(after, body=before[key].body, encryption=None) == before[key]
             assert await b.get(key) == data
         files = [path.read_bytes() for path in files_of(o)]
+        assert files
         assert not any(text in data for data in (*files, *(row for _, row in o.meta.state.rows.items())))
         assert (b.progress.left, b.progress.done) == (0, len(contents))
 
@@ -195,7 +197,7 @@ async def test_the_next_steward_continues_a_draft_unless_its_files_are_gone(tmp_
         assert b.progress.staged_bytes == 2 * MIB + 1
         await until(lambda: not o.disks.budget.lent_bytes)
         for path in files_of(o) if is_lost else ():
-            if path.name[-64:] not in old:
+            if path.name not in old:
                 path.unlink()
         staged = []
 
