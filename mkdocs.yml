@@ -104,6 +104,7 @@ nav:
       - internals/bucket-snapshots.md
       - internals/garbage-collection.md
       - internals/repair.md
+      - internals/disk-budget.md
       - internals/rewrites.md
       - internals/fragments.md
       - internals/encryption-format.md

@@ -2,6 +2,8 @@
 
 import msgspec
 
+from chunkd.protocol.chunk_format import cover
+from chunkd.protocol.messages import GetRequest
 from chunkd.store.layout import SPACE_MAX
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
@@ -35,3 +37,11 @@ def check_disk(node: ChunkdConfig, store: Store, expected: bytes | None) -> None
     """Raises Refused (WrongDisk) if the caller expects another disk."""
     if expected is not None and expected != store.disk_id:
         raise Refused("WrongDisk", f"{node.name} has disk {store.disk_id.hex()}, not {expected.hex()}")
+
+
+def covered_range(body: GetRequest, chunk_length: int) -> tuple[int, int]:
+    """The requested range, extended to whole blocks. Raises Refused (BadRange)."""
+    length = chunk_length - body.offset if body.length is None else body.length
+    if length < 1 or body.offset + length > chunk_length:
+        raise Refused("BadRange", f"{length} bytes from {body.offset} are not within a chunk of {chunk_length} bytes")
+    return cover(body.offset, length, chunk_length)

@@ -9,11 +9,11 @@ from collections.abc import Awaitable, Callable
 import msgspec
 import trio
 
+from chunkd.background import BackgroundTransfers
 from chunkd.pollers import Pollers
 from chunkd.protocol import messages
-from chunkd.protocol.chunk_format import PIECE_BYTES
-from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import Method
+from chunkd.protocol.patience import WAIT_SHARE, part_of
 from chunkd.requests import check_disk, chunk_name, chunk_names, decode, space_of
 from chunkd.store.short_chunks import ShortChunks
 from chunkd.store.store import Store
@@ -56,11 +56,11 @@ class ChunkServer:
         self._me = me
         self._limits = config.limits
         self._threads = Threads()
-        self._transfers = Transfers(store, node, config, self._threads)
+        self._background = BackgroundTransfers(store, node, config, me, self._threads)
+        self._transfers = Transfers(store, node, config, self._threads, self._background)
         self._verifier = Verifier(store, config.path(node.directory), config, self._threads)
         self._short = ShortChunks()
         self._pollers = Pollers(config, node)
-        self._sources: dict[str, ChunkClient] = {}
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled; reports its address when ready. Raises DiskGone."""
@@ -71,7 +71,8 @@ class ChunkServer:
             Method.RENEW: self._renew,
             Method.DELETE: self._delete,
             Method.LIST: self._list,
-            Method.COPY_FROM: self._copy_from,
+            Method.COPY_FROM: self._background.copy_from,
+            Method.COPY_MANY: self._background.copy_many,
             Method.REPORT: self._report,
             Method.VERIFY: self._verify,
             Method.NOTE_READ: self._note_read,
@@ -92,7 +93,11 @@ class ChunkServer:
                     **{method: self._not_for_daemons(call) for method, call in calls.items()},
                     Method.GET_SMALL: self._transfers.get_small,
                 },
-                transfers={Method.PUT: self._not_for_daemons(self._transfers.put), Method.GET: self._transfers.get},
+                transfers={
+                    Method.PUT: self._not_for_daemons(self._transfers.put),
+                    Method.GET: self._transfers.get,
+                    Method.GET_MANY: self._background.get_many,
+                },
                 on_peer=self._pollers.note_connection,
             ),
             open_exporter("chunkd", self._me.name),
@@ -104,8 +109,7 @@ class ChunkServer:
                 nursery.start_soon(self._watch_disk)
                 await serve_node(service, listen, self._me, self._config, task_status=task_status)
         finally:
-            for source in self._sources.values():
-                source.close()
+            self._background.close()
 
     def _not_for_daemons[*A, T](
         self, call: Callable[[Request, *A], Awaitable[T]]
@@ -166,8 +170,12 @@ class ChunkServer:
         return _encode(messages.ReplicaFiles(tuple(files)))
 
     async def _report(self, request: Request) -> bytes:
-        name = chunk_name(request, decode(request, messages.ChunkRequest).chunk_id)
-        verdict = await self._threads.write(self._store.report, name)
+        body = decode(request, messages.ChunkRequest)
+        name = chunk_name(request, body.chunk_id)
+        if body.background:
+            verdict = await self._threads.in_turn(self._store.report, name, until=part_of(request.deadline, WAIT_SHARE))
+        else:
+            verdict = await self._threads.write(self._store.report, name)
         if verdict == "missing":
             self._store.note_missing(name)
         if verdict != "good":
@@ -247,40 +255,6 @@ class ChunkServer:
         decode(request, messages.StatusRequest)
         return _encode(self._pollers.worker_reports(trio.current_time()))
 
-    async def _copy_from(self, request: Request) -> bytes:
-        body = decode(request, messages.CopyRequest)
-        check_disk(self._node, self._store, body.disk_id)
-        name = chunk_name(request, body.chunk_id)
-        source = self._source(body.source, body.address)
-        with self._transfers.counted():
-            async with source.fetch(
-                body.chunk_id, deadline=request.deadline, trace_id=request.trace_id, space=request.space
-            ) as found:
-                writer = await self._threads.write(self._store.begin, name, found.length, found.hashes, body.seen)
-                if writer is None:
-                    return b""
-                writer.cached = found.length < PIECE_BYTES  # repair must not displace what clients read
-                try:
-                    async for piece in found.pieces:
-                        await self._threads.write(writer.write, piece)
-                    await self._threads.write(self._store.finish, writer, body.seen)
-                finally:
-                    await self._transfers.discard(writer)
-        return b""
-
-    def _source(self, name: str, where: str) -> ChunkClient:
-        """The client for another daemon, at the address `where` or else at the configured address. With TLS the client
-        connects only to a peer whose certificate has this name. Raises Refused (UnknownNode, BadAddress)."""
-        found = ChunkdConfig(name=name, disk_id="", listen=where, directory="") if where else self._config.role(name)
-        if not isinstance(found, ChunkdConfig) or name == self._node.name:
-            raise Refused("UnknownNode", f"{name} is not another chunk daemon")
-        known = self._sources.get(name)
-        if known is None or known.address != address(found.dial or found.listen, self._config.base):
-            self._sources[name] = ChunkClient(found, self._config, self._me)
-            if known is not None:
-                known.close()
-        return self._sources[name]
-
     # ---- upkeep
 
     async def _watch_disk(self) -> None:
@@ -296,6 +270,7 @@ class ChunkServer:
                     _log.info("trash_emptied", files=count)
             except Unavailable as error:
                 _log.error("trash_not_emptied", reason=error.message)
+            self._background.close()  # a daemon takes a limited number of connections
             await trio.sleep(UPKEEP_S)
 
 

@@ -1,10 +1,12 @@
 """The threads in which a chunk daemon calls its store. Reads and writes have separate thread limits, so writers that
 wait for an fsync never block readers."""
 
+import math
 from collections.abc import Awaitable, Callable
 
 import trio
 
+from chunkd.budget import Budget
 from cluster.errors import Unavailable
 from cluster.tasks import in_thread
 
@@ -20,6 +22,8 @@ class Threads:
     open file) is never lost. An OSError is raised as Unavailable (DiskError)."""
 
     def __init__(self) -> None:
+        self.budget = Budget()
+        self._background = trio.Semaphore(1)
         self._reads = trio.Semaphore(READ_THREADS)
         self._writes = trio.Semaphore(WRITE_THREADS)
 
@@ -33,6 +37,30 @@ class Threads:
 
     def write[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
         return _in_thread(self._writes, call, *arguments)
+
+    async def in_turn[*A, T](self, call: Callable[[*A], T], *arguments: *A, until: float = math.inf) -> T:
+        """Run background work in a turn of the budget. Raises as `Budget.turn`."""
+        async with self.budget.turn(until):
+            return await _in_thread(self._background, call, *arguments)
+
+
+class ClientThreads:
+    """The same threads, for calls that a client waits for. Background work yields to these calls."""
+
+    def __init__(self, threads: Threads) -> None:
+        self._threads = threads
+
+    @property
+    def can_write(self) -> bool:
+        return self._threads.can_write
+
+    async def read[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> T:
+        with self._threads.budget.client():
+            return await self._threads.read(call, *arguments)
+
+    async def write[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> T:
+        with self._threads.budget.client():
+            return await self._threads.write(call, *arguments)
 
 
 async def _in_thread[*A, T](free: trio.Semaphore, call: Callable[[*A], T], *arguments: *A) -> T:

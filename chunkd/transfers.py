@@ -1,4 +1,4 @@
-"""Transfers chunks between the network and a daemon's store.
+"""Transfers chunks between clients and a daemon's store. `chunkd.background` has the transfers of repair.
 
 At most `limits.transfers_max` transfers run at once, and further transfers are refused. A thread hashes and writes
 the bytes of a put, from a buffer or from the client's shared memory. A cancelled request leaves no file behind.
@@ -11,15 +11,16 @@ from contextlib import ExitStack, closing, contextmanager
 import msgspec
 import trio
 
+from chunkd.background import BackgroundTransfers
 from chunkd.protocol import messages
-from chunkd.protocol.chunk_format import PIECE_BYTES, cover
+from chunkd.protocol.chunk_format import PIECE_BYTES
 from chunkd.protocol.pieces import piece_buffer
-from chunkd.requests import check_disk, chunk_name, decode
+from chunkd.requests import check_disk, chunk_name, covered_range, decode
 from chunkd.store.reader import OpenChunk
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
 from chunkd.store.writer import ChunkWriter
-from chunkd.threads import Threads
+from chunkd.threads import ClientThreads, Threads
 from cluster.config import ChunkdConfig, Config
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BLOCK_BYTES
@@ -36,13 +37,16 @@ _encode = msgspec.msgpack.Encoder().encode
 class Transfers:
     """Puts and gets of one store. `count`: how many are running."""
 
-    def __init__(self, store: Store, node: ChunkdConfig, config: Config, threads: Threads) -> None:
+    def __init__(
+        self, store: Store, node: ChunkdConfig, config: Config, threads: Threads, background: BackgroundTransfers
+    ) -> None:
         self.count = 0
         self._store = store
         self._node = node
         self._config = config
         self._limits = config.limits
-        self._threads = threads
+        self._threads = ClientThreads(threads)
+        self._background = background
         self._transfer_ended = trio.Event()
         self._draining = False
         self._buffers: list[memoryview] = []
@@ -58,8 +62,11 @@ class Transfers:
         """PUT."""
         body = decode(request, messages.PutRequest)
         check_disk(self._node, self._store, body.disk_id)
+        if body.background:
+            await self._background.put(request, stream, body)
+            return
         name = chunk_name(request, body.chunk_id)
-        with self.counted():
+        with self._counted():
             if body.length <= messages.EAGER_BYTES_MAX:
                 await self._put_eager(stream, name, body)
                 return
@@ -77,7 +84,7 @@ class Transfers:
                 else:
                     await self._receive(stream, writer, body.seen)
             finally:
-                await self.discard(writer)
+                await self._discard(writer)
             await stream.send_response(b"")
 
     async def put_small(self, request: Request) -> bytes:
@@ -86,7 +93,7 @@ class Transfers:
         check_disk(self._node, self._store, body.disk_id)
         _check_small(len(body.data))
         name = chunk_name(request, body.chunk_id)
-        with self.counted():
+        with self._counted():
             await self._threads.write(self._store.put, name, body.data, body.hashes, body.seen)
         return b""
 
@@ -133,7 +140,7 @@ class Transfers:
         writer.write(piece)
         self._store.finish(writer, seen)
 
-    async def discard(self, writer: ChunkWriter) -> None:
+    async def _discard(self, writer: ChunkWriter) -> None:
         """End a put. Shielded from cancellation: it takes no longer than the removal of one file."""
         if not writer.open:
             self._store.discard(writer)
@@ -144,8 +151,11 @@ class Transfers:
     async def get(self, request: Request, stream: TransferStream) -> None:
         """GET."""
         body = decode(request, messages.GetRequest)
-        with self.counted(), closing(await self._open(request, body)) as chunk:
-            start, stop = _cover(chunk, body)
+        if body.background:
+            await self._background.get(request, stream, body)
+            return
+        with self._counted(), closing(await self._open(request, body)) as chunk:
+            start, stop = covered_range(body, chunk.length)
             hashes = chunk.hashes if body.with_hashes else b""
             if not (body.as_file and stream.passes_files):
                 await self._send(stream, _encode(messages.GetResponse(chunk.length, hashes)), chunk, start, stop)
@@ -161,8 +171,8 @@ class Transfers:
     async def get_small(self, request: Request) -> bytes:
         """GET_SMALL."""
         body = decode(request, messages.GetRequest)
-        with self.counted(), closing(await self._open(request, body)) as chunk, self._buffer() as buffer:
-            start, stop = _cover(chunk, body)
+        with self._counted(), closing(await self._open(request, body)) as chunk, self._buffer() as buffer:
+            start, stop = covered_range(body, chunk.length)
             _check_small(stop - start)
             view = buffer[: stop - start]
             if not chunk.read_nowait(view, start):
@@ -191,7 +201,7 @@ class Transfers:
                 await (stream.send_raw(view) if stream.responded else stream.send_response(response, view))
 
     @contextmanager
-    def counted(self) -> Iterator[None]:
+    def _counted(self) -> Iterator[None]:
         """Count a running transfer. Raises Unavailable (Overloaded, ShuttingDown)."""
         if self._draining:
             raise Unavailable("ShuttingDown", "the daemon is shutting down")
@@ -224,11 +234,3 @@ class Transfers:
 def _check_small(size: int) -> None:
     if size > messages.CALL_BYTES_MAX:
         raise Refused("BadRequest", f"a call has at most {messages.CALL_BYTES_MAX} bytes of a chunk, not {size}")
-
-
-def _cover(chunk: OpenChunk, body: messages.GetRequest) -> tuple[int, int]:
-    """The requested range, extended to whole blocks. Raises Refused (BadRange)."""
-    length = chunk.length - body.offset if body.length is None else body.length
-    if length < 1 or body.offset + length > chunk.length:
-        raise Refused("BadRange", f"{length} bytes from {body.offset} are not within a chunk of {chunk.length} bytes")
-    return cover(body.offset, length, chunk.length)

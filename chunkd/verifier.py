@@ -1,7 +1,7 @@
 """Verifies the replicas of a disk beside the work for clients: for the scrub, after reads, and on request.
 
 Rules:
-* The three take turns, and a rest follows each turn. So together they use the disk at most a quarter of the time.
+* All three run in turns of the disk's budget (`chunkd.budget`).
 * A corrupt replica goes to quarantine, where the steward finds it and has it replaced.
 * Reads cause one verification of a replica in `REMEMBERED_S`, and `limits.verified_after_read_max` verifications in
   all. Further replicas are left to the scrub. A restart forgets which replicas were verified.
@@ -9,14 +9,14 @@ Rules:
 
 import time
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import islice
 from pathlib import Path
 
 import trio
 
 from chunkd.protocol.messages import Verdict, VerifierStatus
-from chunkd.store.scrub import IDLE_S, Scrub
+from chunkd.store.scrub import IDLE_S, TURN_S, Scrub
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
 from chunkd.threads import Threads
@@ -24,14 +24,9 @@ from cluster.config import Config
 from cluster.errors import Unavailable
 from cluster.log import get_logger
 
-TURN_S = 0.05
-"""A turn ends with the first replica that is finished after this time (chosen)."""
-
-REST_PER_TURN = 3.0
-"""The rest after a turn, in multiples of its duration (chosen). Turns and rests get longer under load."""
-
 REST_AFTER_READ = 9.0
-"""The same between two turns for replicas that were read. It is longer, because clients are reading (chosen)."""
+"""The rest after a turn for replicas that were read, in multiples of its duration (chosen). The budget does not see
+clients that read from the page cache."""
 
 REMEMBERED_S = 86_400.0
 """One day."""
@@ -52,8 +47,6 @@ class Verifier:
         self._scrub_s = config.timings.chunk_scrub_s
         self._after_read_max = config.limits.verified_after_read_max
         self._threads = threads
-        self._turns = trio.StrictFIFOLock()
-        self._rest_until = 0.0
         self._counts = VerifierStatus()
         self._queue: deque[Name] = deque()
         self._waiting: set[Name] = set()  # the queue and the present turn, without chunks that were deleted since
@@ -69,11 +62,14 @@ class Verifier:
     def status(self) -> VerifierStatus:
         """The counts since the start."""
         self._counts.waiting = len(self._waiting)
+        if self.scrub is not None:
+            self._counts.scrub_per_s = self.scrub.pace.per_s
+            self._counts.scrub_late_s = max(0, int(self.scrub.pace.late_s))
         return self._counts
 
     async def verify(self, names: Sequence[Name]) -> list[Verdict]:
         """Verify replicas for one turn, and return the verdicts of the first ones: at least one. Raises Unavailable."""
-        return (await self._take_turn(lambda: self._verify_some(names)))[0]
+        return (await self._threads.in_turn(self._verify_some, names))[0]
 
     def note_read(self, names: Iterable[Name]) -> None:
         """Clients have read these chunks, from any disk. Queue the replicas that are due."""
@@ -100,7 +96,7 @@ class Verifier:
         while True:
             await trio.sleep(wait_s)
             try:
-                wait_s, _ = await self._take_turn(scrub.step)
+                wait_s = await self._threads.in_turn(scrub.step, self._threads.budget.has_transfers)
             except Unavailable as error:
                 _log.warning("scrub_interrupted", reason=error.message)
                 wait_s = IDLE_S
@@ -119,7 +115,7 @@ class Verifier:
     async def _verify_read(self) -> float:
         """Verify the first replicas of the queue, and return the duration of the turn. Raises Unavailable."""
         names = [*islice(self._queue, BATCH)]
-        verdicts, took_s = await self._take_turn(lambda: self._verify_some(names))
+        verdicts, took_s = await self._threads.in_turn(self._verify_some, names)
         for verdict in verdicts:
             name = self._queue.popleft()
             self._counts.after_read += 1
@@ -130,26 +126,17 @@ class Verifier:
             self._waiting.discard(name)
         return took_s
 
-    async def _take_turn[T](self, work: Callable[[], T]) -> tuple[T, float]:
-        """Run `work` in a thread after the earlier turns and their rests. Returns its result and its duration."""
-        async with self._turns:
-            await trio.sleep_until(self._rest_until)
-            began = time.monotonic()
-            result = await self._threads.read(work)
-            took_s = time.monotonic() - began
-            self._rest_until = trio.current_time() + REST_PER_TURN * took_s
-            return result, took_s
-
     # ---- in the thread of a turn
 
-    def _verify_some(self, names: Sequence[Name]) -> list[Verdict]:
-        end = time.monotonic() + TURN_S
+    def _verify_some(self, names: Sequence[Name]) -> tuple[list[Verdict], float]:
+        """The verdicts of one turn, and its duration."""
+        began = time.monotonic()
         verdicts: list[Verdict] = []
         for name in names:
             verdicts.append(self._verify(name))
-            if time.monotonic() >= end:
+            if time.monotonic() >= began + TURN_S:
                 break
-        return verdicts
+        return verdicts, time.monotonic() - began
 
     def _verify(self, name: Name) -> Verdict:
         """Raises Unavailable (Overloaded)."""

@@ -112,6 +112,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     free_percent_min: float = 5.0
 
     # chunk daemon
+    repair_host_bytes_per_s: int = 0  # of repair to and from a host; 0: two thirds of its fastest network card
     transfers_max: int = 64  # chunk bodies in flight per daemon
     disk_reserve_bytes: int = 256 * MIB  # puts are refused below this
     verified_after_read_max: int = 100_000  # replicas a day; a daemon remembers each in about 200 bytes

@@ -79,6 +79,8 @@ _METHODS: dict[str, dict[int, Any]] = {
         _CHUNKD.DELETE: chunk_messages.DeleteRequest,
         _CHUNKD.LIST: chunk_messages.ListRequest,
         _CHUNKD.COPY_FROM: chunk_messages.CopyRequest,
+        _CHUNKD.COPY_MANY: chunk_messages.CopyManyRequest,
+        _CHUNKD.GET_MANY: chunk_messages.GetManyRequest,
         _CHUNKD.REPORT: chunk_messages.ChunkRequest,
         _CHUNKD.STATUS: chunk_messages.StatusRequest,
         _CHUNKD.PRESENT: chunk_messages.PresentRequest,
@@ -90,7 +92,10 @@ _METHODS: dict[str, dict[int, Any]] = {
         _CHUNKD.GET_SMALL: chunk_messages.GetRequest,
     },
 }
-_TRANSFERS: dict[str, tuple[int, ...]] = {"metaraft": (_MEMBER.BACKUP,), "chunkd": (_CHUNKD.PUT, _CHUNKD.GET)}
+_TRANSFERS: dict[str, tuple[int, ...]] = {
+    "metaraft": (_MEMBER.BACKUP,),
+    "chunkd": (_CHUNKD.PUT, _CHUNKD.GET, _CHUNKD.GET_MANY),
+}
 _ONE_WAY = (_MEMBER.RAFT, _MEMBER.NOTE, _MEMBER.REPORT)
 _CALLS = {
     "metaraft": (*([_MEMBER.COMMIT] * 10), *([_MEMBER.READ] * 8), *_METHODS["metaraft"].keys() - {*_ONE_WAY}),

@@ -7,41 +7,45 @@ raised as Unavailable.
 
 from collections.abc import AsyncGenerator, Buffer, Generator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
-from dataclasses import dataclass
 
 import msgspec
 import trio
 
 from chunkd.protocol import messages
-from chunkd.protocol.chunk_format import PIECE_BYTES, cover, invalid, whole_blocks
+from chunkd.protocol.chunk_format import PIECE_BYTES, cover, first_wrong, invalid, whole_blocks
 from chunkd.protocol.files_ahead import FilesAhead
 from chunkd.protocol.hash_lists import HashLists
+from chunkd.protocol.host_ceiling import Direction, host_ceiling
 from chunkd.protocol.messages import ChunkStat, Method, NodeStatus, ReplicaFile, Verdict, WorkerReport
-from chunkd.protocol.pieces import GivenBytes, PassedFile, Pieces, SentBytes, Source, idempotent, piece_buffer
+from chunkd.protocol.patience import BEGIN_SHARE, no_budget, part_of
+from chunkd.protocol.pieces import (
+    GivenBytes,
+    PassedFile,
+    Pieces,
+    SentBytes,
+    Source,
+    corrupt_block,
+    idempotent,
+    piece_buffer,
+)
 from cluster.config import ChunkdConfig, Config, UnixAddress, address
 from cluster.disk import READS_CACHE
-from cluster.errors import UNDECODABLE, Corrupt, Refused, Unavailable
+from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable, WireError, from_wire
 from cluster.identity import NodeIdentity
 from cluster.limits import CHUNK_BYTES, KIB
 from cluster.rpc.server import Channel, TransferPool, TransferStream
 
-__all__ = ["ChunkClient", "ChunkStat", "Fetched", "NodeStatus", "Pieces", "Verdict"]
+__all__ = ["ChunkClient", "ChunkStat", "NodeStatus", "Pieces", "Verdict"]
 
 AS_FILE_BYTES_MIN = 256 * KIB
 """For shorter ranges the daemon's open file costs more than the bytes (measured)."""
 
 type Bools = list[bool]
 
+type WholeChunk = tuple[memoryview, bytes]
+"""The verified bytes and the hash list of a chunk."""
+
 _encode = msgspec.msgpack.Encoder().encode
-
-
-@dataclass(frozen=True)
-class Fetched:
-    """A whole chunk being read: its verified length and hash list, and its pieces."""
-
-    length: int
-    hashes: bytes
-    pieces: Pieces
 
 
 class ChunkClient:
@@ -53,6 +57,9 @@ class ChunkClient:
 
     `disk_id` is the disk that the daemon is expected to have. With another disk it refuses `put`, `have`, `renew` and
     `delete` (WrongDisk); `on_disk` returns a client for that disk.
+
+    A call in the `background` waits for the disk's budget and for the ceilings of both hosts. If that takes too long,
+    it raises Unavailable (Overloaded), which shows no fault of the disk.
 
     Deadlines are times of trio's clock. All calls raise Unavailable (NotConnected, Overloaded, DeadlineExceeded,
     ConnectionLost, DiskFull, DiskFailed, DiskReadOnly, ...) if the daemon or its disk cannot serve them. The client
@@ -123,6 +130,7 @@ class ChunkClient:
         file_offset: int = 0,
         tail: bytes = b"",
         cached: bool = True,
+        background: bool = False,
     ) -> None:
         """Store a chunk; returns when file and folder are synced, or an existing replica is verified and synced.
 
@@ -135,23 +143,26 @@ class ChunkClient:
         length = len(view) + len(tail)
         if tail and length <= messages.EAGER_BYTES_MAX:
             view, tail, file = memoryview(b"".join((view, tail))), b"", None
-        if self._fits_call(length):
+        if background:
+            await self._pass_ceiling("out", length, deadline)
+        elif self._fits_call(length):
             small = messages.SmallPutRequest(chunk_id, hashes, seen, self.disk_id, view)
             if await self._call_small(Method.PUT_SMALL, small, deadline, trace_id, space) is not None:
                 self._hash_lists.add(chunk_id, length, hashes)
                 return
         as_file = file is not None
+        file_tail = tail if as_file else b""
         body = messages.PutRequest(
-            chunk_id, length, hashes, seen, self.disk_id, as_file, cached, file_offset, tail if as_file else b""
+            chunk_id, length, hashes, seen, self.disk_id, as_file, cached, file_offset, file_tail, background
         )
         with trio.move_on_at(deadline), idempotent():
             async with self._pool.open() as stream:
                 if length <= messages.EAGER_BYTES_MAX:
                     await self._request(stream, Method.PUT, body, deadline, trace_id, space, view)
-                    await stream.receive_response()
+                    await stream.receive_response(patient=background)
                 else:
                     await self._request(stream, Method.PUT, body, deadline, trace_id, space)
-                    await self._send_if_needed(stream, view, tail, file)
+                    await self._send_if_needed(stream, view, tail, file, patient=background)
             self._hash_lists.add(chunk_id, length, hashes)
             return
         raise Unavailable("DeadlineExceeded", f"{self.name} did not store the chunk before the deadline")
@@ -177,8 +188,10 @@ class ChunkClient:
         finally:
             self._pool.free_slot()
 
-    async def _send_if_needed(self, stream: TransferStream, view: memoryview, tail: bytes, file: int | None) -> None:
-        wanted = await self._response(stream, messages.PutResponse)
+    async def _send_if_needed(
+        self, stream: TransferStream, view: memoryview, tail: bytes, file: int | None, *, patient: bool
+    ) -> None:
+        wanted = await self._response(stream, messages.PutResponse, patient=patient)
         if not wanted.needed:
             return
         if as_file := wanted.as_file and file is not None:
@@ -187,7 +200,7 @@ class ChunkClient:
             for start in range(0, len(view), messages.PUT_PIECE_BYTES):
                 await stream.send_raw(view[start : start + messages.PUT_PIECE_BYTES])
             await stream.send_raw(tail)
-        await stream.receive_response(patient=as_file)
+        await stream.receive_response(patient=patient or as_file)
 
     @asynccontextmanager
     async def get(
@@ -201,6 +214,7 @@ class ChunkClient:
         space: int = 1,
         buffer: memoryview | None = None,
         ahead: FilesAhead | None = None,
+        background: bool = False,
     ) -> AsyncGenerator[Pieces]:
         """Read a range as verified pieces; see `Pieces`.
 
@@ -208,11 +222,13 @@ class ChunkClient:
         Raises Refused (NoSuchChunk, BadRange), Corrupt (BadHeader, ChunkCorrupt, ChunkShort, ReadFailed), Unavailable.
         The context may be left at any point.
         """
-        if (pieces := await self._get_small(chunk_id, offset, length, deadline, trace_id, space, buffer)) is not None:
+        if background:
+            await self._pass_ceiling("in", length, deadline)
+        elif (pieces := await self._get_small(chunk_id, offset, length, deadline, trace_id, space, buffer)) is not None:
             yield pieces
             return
-        async with self._open(chunk_id, offset, length, deadline, trace_id, space, buffer, ahead) as fetched:
-            yield fetched.pieces
+        async with self._open(chunk_id, offset, length, deadline, trace_id, space, buffer, ahead, background) as pieces:
+            yield pieces
 
     async def _get_small(
         self,
@@ -241,39 +257,83 @@ class ChunkClient:
         wanted = offset, offset + length
         return Pieces(GivenBytes(found.data, start), self.name, chunk_id, hashes, buffer, wanted, stop)
 
-    @asynccontextmanager
-    async def fetch(
-        self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1
-    ) -> AsyncGenerator[Fetched]:
-        """Read a whole chunk of unknown length. Raises as `get`."""
-        async with self._open(chunk_id, 0, None, deadline, trace_id, space) as fetched:
-            yield fetched
+    async def fetch(self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1) -> WholeChunk:
+        """Read a whole chunk of unknown length in the background. Raises as `get`."""
+        body = messages.GetRequest(chunk_id, 0, None, with_hashes=True, background=True)
+        with idempotent():
+            async with self._pool.open() as stream:
+                await self._request(stream, Method.GET, body, deadline, trace_id, space)
+                found = await self._response(stream, messages.GetResponse, patient=True)
+                if not 0 < found.length <= CHUNK_BYTES:
+                    raise Corrupt("BadHeader", f"{self.name} has chunk {chunk_id.hex()} with {found.length} bytes")
+                data = await self._receive_whole(stream, found.length)
+        if error := self._fault(chunk_id, data, found.hashes):
+            raise error
+        return data, found.hashes
+
+    async def fetch_many(
+        self, ids: Sequence[bytes], *, deadline: float, space: int = 1
+    ) -> Sequence[WholeChunk | TrilithError]:
+        """As `fetch`, for a batch; a chunk's own error takes its place. An earlier release refuses (NoSuchMethod)."""
+        with idempotent():
+            async with self._pool.open() as stream:
+                await self._request(stream, Method.GET_MANY, messages.GetManyRequest(tuple(ids)), deadline, "", space)
+                entries = await self._response(stream, list[messages.BatchEntry], patient=True)
+                size = sum(entry.length for entry in entries)
+                if len(entries) != len(ids) or size > messages.BATCH_BYTES_MAX:
+                    raise Unavailable("BadAnswer", f"{self.name} sent {len(entries)} chunks with {size} bytes")
+                rest = await self._receive_whole(stream, size)
+        found: list[WholeChunk | TrilithError] = []
+        for chunk_id, entry in zip(ids, entries, strict=True):
+            data, rest = rest[: entry.length], rest[entry.length :]
+            error = from_wire(entry.error) if entry.error else self._fault(chunk_id, data, entry.hashes)
+            found.append(error or (data, entry.hashes))
+        return found
+
+    async def _receive_whole(self, stream: TransferStream, size: int) -> memoryview:
+        """The wait for the ceiling follows the bytes, because the sender gives up on a receiver that does not read."""
+        data = piece_buffer(max(1, size))[:size]
+        await stream.receive_raw_into(data)
+        if not stream.passes_files:
+            await host_ceiling(self._config).wait("in", size, stream.deadline)
+        return data
+
+    def _fault(self, chunk_id: bytes, data: memoryview, hashes: bytes) -> Corrupt | None:
+        if reason := invalid(chunk_id, len(data), hashes):
+            return Corrupt("BadHeader", f"{self.name}: {reason}")
+        wrong = first_wrong(data, hashes, 0)
+        return None if wrong is None else corrupt_block(chunk_id, wrong, self.name)
+
+    async def _pass_ceiling(self, direction: Direction, size: int, deadline: float) -> None:
+        if not self.on_this_host:
+            await host_ceiling(self._config).wait(direction, size, part_of(deadline, BEGIN_SHARE))
 
     @asynccontextmanager
     async def _open(
         self,
         chunk_id: bytes,
         offset: int,
-        length: int | None,
+        length: int,
         deadline: float,
         trace_id: str,
         space: int,
-        own: memoryview | None = None,
-        ahead: FilesAhead | None = None,
-    ) -> AsyncGenerator[Fetched]:
+        own: memoryview | None,
+        ahead: FilesAhead | None,
+        background: bool,
+    ) -> AsyncGenerator[Pieces]:
         async with AsyncExitStack() as transfer:
 
             async def request(body: messages.GetRequest) -> tuple[TransferStream, messages.GetResponse]:
                 with idempotent():
                     stream = await transfer.enter_async_context(self._pool.open())
                     await self._request(stream, Method.GET, body, deadline, trace_id, space)
-                    return stream, await self._response(stream, messages.GetResponse)
+                    return stream, await self._response(stream, messages.GetResponse, patient=background)
 
             async def request_rest(start: int) -> Source:
                 return SentBytes((await request(messages.GetRequest(chunk_id, start, end - start, False)))[0])
 
             known = self._hash_lists.get(chunk_id)
-            as_file = READS_CACHE and (length is None or length > AS_FILE_BYTES_MIN)
+            as_file = READS_CACHE and length > AS_FILE_BYTES_MIN
             ahead = ahead or FilesAhead()
             more: tuple[bytes, ...] = ()
             stream = None
@@ -282,7 +342,7 @@ class ChunkClient:
                 found, source = passed[0], PassedFile(passed[1], request_rest)
             else:
                 more = ahead.wanted(self.disk_id) if self.on_this_host else ()
-                body = messages.GetRequest(chunk_id, offset, length, known is None, as_file, more)
+                body = messages.GetRequest(chunk_id, offset, length, known is None, as_file, more, background)
                 stream, found = await request(body)
                 with idempotent():
                     source = (
@@ -296,13 +356,13 @@ class ChunkClient:
                             if opened is not None:
                                 ahead.keep((self.disk_id, other), opened, await stream.receive_file())
                     await transfer.aclose()  # others can use the connection
-                until = found.length if length is None else offset + length
+                until = offset + length
                 whole, hashes = self._checked(chunk_id, known, found, offset, until)
                 start, end = cover(offset, until - offset, whole)
                 with self._buffer(end - start) if own is None else nullcontext(whole_blocks(own)) as buffer:
                     pieces = Pieces(source, self.name, chunk_id, hashes, buffer, (offset, until), end)
                     try:
-                        yield Fetched(whole, hashes, pieces)
+                        yield pieces
                     finally:
                         unread = pieces.left
             finally:
@@ -392,19 +452,51 @@ class ChunkClient:
     async def copy_from(
         self, chunk_id: bytes, source: "ChunkClient", seen: int, *, deadline: float, trace_id: str = "", space: int = 1
     ) -> None:
-        """Let the daemon copy a chunk from another one; returns when it is durable.
+        """Let the daemon copy a chunk from another one in the background; returns when it is durable.
 
         Raises as `get` of the source and `put` of this daemon; Refused (UnknownNode).
         """
         body = messages.CopyRequest(chunk_id, source.name, seen, self.disk_id, str(source.published))
         await self._send(Method.COPY_FROM, body, deadline, trace_id, space)
 
-    async def report(self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1) -> Verdict:
+    async def copy_many(
+        self, ids: Sequence[bytes], source: "ChunkClient", seen: int, *, deadline: float
+    ) -> Sequence[TrilithError | None]:
+        """As `copy_from`, for one chunk of any size or for a batch, which is stored with one sync. Raises nothing, and
+        returns the error of each chunk or None."""
+        if len(ids) > 1:
+            try:
+                return await self._copy_batch(ids, source, seen, deadline)
+            except TrilithError as error:
+                if error.code != "NoSuchMethod":  # which either daemon answers if it is of an earlier release
+                    return [error] * len(ids)
+        until = part_of(deadline, BEGIN_SHARE)
+        errors: list[TrilithError | None] = []
+        for chunk_id in ids:
+            try:
+                await self.copy_from(chunk_id, source, seen, deadline=deadline)
+                errors.append(None)
+            except TrilithError as error:
+                errors.append(error)
+            if trio.current_time() >= until:
+                break
+        return errors + [no_budget()] * (len(ids) - len(errors))
+
+    async def _copy_batch(
+        self, ids: Sequence[bytes], source: "ChunkClient", seen: int, deadline: float
+    ) -> Sequence[TrilithError | None]:
+        body = messages.CopyManyRequest(tuple(ids), source.name, seen, self.disk_id, str(source.published))
+        errors = await self._call(Method.COPY_MANY, body, list[WireError | None], deadline, "", 1)
+        if len(errors) != len(ids):
+            raise Unavailable("BadAnswer", f"{self.name} returned {len(errors)} results for {len(ids)} chunks")
+        return [None if error is None else from_wire(error) for error in errors]
+
+    async def report(
+        self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1, background: bool = False
+    ) -> Verdict:
         """Let the daemon verify a replica that seems corrupt: `good`, `bad` (now in quarantine) or `missing`."""
-        found = await self._call(
-            Method.REPORT, messages.ChunkRequest(chunk_id), messages.ReportResponse, deadline, trace_id, space
-        )
-        return found.verdict
+        body = messages.ChunkRequest(chunk_id, background)
+        return (await self._call(Method.REPORT, body, messages.ReportResponse, deadline, trace_id, space)).verdict
 
     async def verify(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> tuple[Verdict, ...]:
         """As `report`, but throttled, for as many of the first chunks as the daemon verifies in one turn. Raises
@@ -479,8 +571,8 @@ class ChunkClient:
             method, _encode(body), remaining_s=remaining_s, trace_id=trace_id, space=space, raw=raw
         )
 
-    async def _response[T](self, stream: TransferStream, kind: type[T]) -> T:
-        return self._decode(await stream.receive_response(), kind)
+    async def _response[T](self, stream: TransferStream, kind: type[T], *, patient: bool) -> T:
+        return self._decode(await stream.receive_response(patient=patient), kind)
 
     def _decode[T](self, body: bytes, kind: type[T]) -> T:
         try:

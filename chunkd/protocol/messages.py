@@ -1,6 +1,6 @@
 """Messages between chunk client and chunk daemon: method numbers and frame bodies.
 
-PUT and GET are transfers, on a connection of their own:
+PUT, GET and GET_MANY are transfers, on a connection of their own:
 
 * PUT: `PutRequest`, then `PutResponse`. If that says `needed`, `length` raw bytes follow, and an empty response once
   the chunk is durable. If not, the daemon has a valid replica, which is durable already. For a chunk of up to
@@ -9,8 +9,11 @@ PUT and GET are transfers, on a connection of their own:
 * GET: `GetRequest`, then `GetResponse` and the raw bytes of the whole blocks that cover the range; or, if the response
   says `as_file`, the open chunk file, from which the reader takes them (see `cluster.rpc.streams`), and then a file for
   each entry of its `ahead` that is not None.
+* GET_MANY: `GetManyRequest`, then a list of `BatchEntry` and the raw bytes of the chunks that were read.
 
-PUT_SMALL and GET_SMALL do the same for up to `CALL_BYTES_MAX`, as calls with the bytes in their bodies: a transfer
+A request with `background`, GET_MANY and the copies wait for the disk's budget (`chunkd.budget`).
+
+PUT_SMALL and GET_SMALL put and get up to `CALL_BYTES_MAX`, as calls with the bytes in their bodies: a transfer
 costs more than so few bytes.
 
 The other methods are calls with small bodies. The frame carries the space. The receiver validates every field.
@@ -23,6 +26,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from cluster.errors import WireError
 from cluster.limits import KIB, MIB
 from cluster.volumes import Volume
 
@@ -41,8 +45,13 @@ AHEAD_MAX = 32
 IDS_MAX = 10_000
 """Chunk ids in one call: 320 KiB."""
 
+BATCH_CHUNKS_MAX = 256
+BATCH_BYTES_MAX = 4 * MIB
+"""The limits of a batch that is copied with one sync (chosen)."""
+
 type ChunkId = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 type ChunkIds = Annotated[tuple[ChunkId, ...], msgspec.Meta(max_length=IDS_MAX)]
+type Batch = Annotated[tuple[ChunkId, ...], msgspec.Meta(max_length=BATCH_CHUNKS_MAX)]
 type Revision = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 type Count = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 type DiskState = Literal["ok", "full", "failed", "read_only"]
@@ -73,6 +82,8 @@ class Method(IntEnum):
     NOTE_READ = 19
     HOST_KEYS = 20
     WORKER_REPORTS = 21
+    COPY_MANY = 24
+    GET_MANY = 25
 
 
 class PutRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -92,6 +103,7 @@ class PutRequest(msgspec.Struct, frozen=True, array_like=True):
     cached: bool = True
     file_offset: Count = 0
     tail: bytes = b""
+    background: bool = False
 
 
 class PutResponse(msgspec.Struct, frozen=True, array_like=True):
@@ -111,6 +123,7 @@ class GetRequest(msgspec.Struct, frozen=True, array_like=True):
     with_hashes: bool
     as_file: bool = False
     ahead: Annotated[tuple[ChunkId, ...], msgspec.Meta(max_length=AHEAD_MAX)] = ()
+    background: bool = False
 
 
 class GetResponse(msgspec.Struct, frozen=True, array_like=True):
@@ -175,6 +188,7 @@ class ChunkRequest(msgspec.Struct, frozen=True, array_like=True):
     """The chunk of a STAT or REPORT."""
 
     chunk_id: ChunkId
+    background: bool = False
 
 
 class ChunkStat(msgspec.Struct, frozen=True, array_like=True):
@@ -206,6 +220,30 @@ class CopyRequest(msgspec.Struct, frozen=True, array_like=True):
     seen: Revision
     disk_id: bytes | None = None
     address: str = ""
+
+
+class CopyManyRequest(msgspec.Struct, frozen=True, array_like=True):
+    """As `CopyRequest`, for a batch. The response lists the error of each chunk, or None if the chunk is durable."""
+
+    ids: Batch
+    source: str
+    seen: Revision
+    disk_id: bytes
+    address: str
+
+
+class GetManyRequest(msgspec.Struct, frozen=True, array_like=True):
+    """Read a batch of whole chunks."""
+
+    ids: Batch
+
+
+class BatchEntry(msgspec.Struct, frozen=True, array_like=True):
+    """The length and hash list of a chunk in a batch, or the error that prevented reading it."""
+
+    length: Count = 0
+    hashes: bytes = b""
+    error: WireError | None = None
 
 
 class ReportResponse(msgspec.Struct, frozen=True, array_like=True):
@@ -311,13 +349,16 @@ class PollerReport(msgspec.Struct, frozen=True, array_like=True):
 class VerifierStatus(msgspec.Struct):
     """Replicas since a daemon's start: `verified` by the scrub, on request and after reads, and the `corrupt` ones
     among them. Of the replicas whose chunks were read, `after_read` were verified, `waiting` will be, and `skipped`
-    were over the daily limit."""
+    were over the daily limit. The scrub is `scrub_late_s` behind its schedule. If it has been behind for a while,
+    `scrub_per_s` is the number of replicas that it verifies in a second."""
 
     verified: int = 0
     corrupt: int = 0
     after_read: int = 0
     waiting: int = 0
     skipped: int = 0
+    scrub_per_s: float | None = None
+    scrub_late_s: int = 0
 
 
 class NodeStatus(msgspec.Struct, frozen=True, array_like=True):

@@ -138,15 +138,20 @@ class Pieces:
         self._next = stop = start + len(view)
         wrong = first_wrong(view, self._hashes, start // BLOCK_BYTES)  # 0.4 ms per MiB; a thread costs more (measured)
         if wrong is not None:
-            self._wrong = Corrupt(
-                "ChunkCorrupt",
-                f"block {wrong} of chunk {self._chunk_id.hex()} from {self._peer} does not match its hash",
-                detail={"chunk": self._chunk_id.hex(), "block": str(wrong), "node": self._peer},
-            )
+            self._wrong = corrupt_block(self._chunk_id, wrong, self._peer)
             stop = wrong * BLOCK_BYTES
             if stop <= max(start, self._from):
                 raise self._wrong
         return view[max(start, self._from) - start : min(stop, self._until) - start]
+
+
+def corrupt_block(chunk_id: bytes, block: int, peer: str) -> Corrupt:
+    """The error for a block that does not match its hash."""
+    return Corrupt(
+        "ChunkCorrupt",
+        f"block {block} of chunk {chunk_id.hex()} from {peer} does not match its hash",
+        detail={"chunk": chunk_id.hex(), "block": str(block), "node": peer},
+    )
 
 
 def piece_buffer(size: int = PIECE_BYTES) -> memoryview:

@@ -1,6 +1,6 @@
 """Verifies all replicas of a disk in the background, each once in `timings.chunk_scrub_s`.
 
-`chunkd.verifier` runs and throttles the steps, so a scrub takes longer on a disk that is too full for the interval.
+`chunkd.verifier` runs the steps within the disk's budget, and `chunkd.store.scrub_pace` says when one is due.
 A scrub continues where the last process stopped: the position is in the file `scrub`, which may be lost.
 """
 
@@ -14,6 +14,7 @@ import msgspec
 
 from chunkd.protocol.messages import Verdict
 from chunkd.store.layout import SCRUB
+from chunkd.store.scrub_pace import ScrubPace
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
 from cluster.errors import UNDECODABLE
@@ -23,6 +24,15 @@ PAGE = 1000
 SAVE_S = 60.0
 IDLE_S = 60.0
 """Longest wait between two steps: chunks may arrive meanwhile."""
+
+TURN_S = 0.05
+"""A turn of verification ends with the first replica that is finished after this time (chosen)."""
+
+GATHER_S = 5.0
+"""Shortest wait of a scrub that is on time, so that the disk reads neighbouring replicas together (chosen)."""
+
+YIELD_SHARE = 0.05
+"""The scrub pauses for a repair until it is late by this share of its interval (chosen: 17 hours of 14 days)."""
 
 _log = get_logger("chunkd")
 
@@ -52,7 +62,7 @@ class Scrub:
         self._interval_s = interval_s
         self._clock = clock
         self._saved_at = clock()
-        self._verified_at = self._saved_at - interval_s  # the first one is due: a process may run for a short time only
+        self.pace = ScrubPace(interval_s, clock())
         self._names: deque[Name] = deque()
         self._bad = 0
         self._position = Position()
@@ -69,20 +79,29 @@ class Scrub:
         """How much of the present scrub is done, from 0 to 1: chunk ids are spread evenly."""
         return int.from_bytes(self._position.chunk_id[:4].ljust(4, b"\0")) / 2**32
 
-    def step(self) -> float:
-        """Verify the next replica, if it is due; returns how long to wait for the next step. Raises Unavailable."""
-        wait_s = self._verified_at + self._interval_s / max(1, self._store.count) - self._clock()
-        if wait_s > 0:
-            return min(wait_s, IDLE_S)
-        if not self._names and not self._read_page():
-            return IDLE_S
+    def step(self, is_repairing: bool = False) -> float:
+        """Verify the replicas that are due, for one turn; returns how long to wait for the next step. Raises
+        Unavailable."""
+        pace, began = self.pace, self._clock()
+        pace.advance(began, self._store.count)
+        gather_s = min(GATHER_S, self._interval_s / 100)
+        if is_repairing and pace.late_s < YIELD_SHARE * self._interval_s:
+            return gather_s
+        while pace.late_s >= 0:
+            if not self._names and not self._read_page():
+                return IDLE_S
+            self._verify_next()
+            pace.note_verified(1)
+            if self._clock() >= began + TURN_S:
+                return 0.0
+        return min(max(-pace.late_s, gather_s), IDLE_S)
+
+    def _verify_next(self) -> None:
         name = self._names.popleft()
         self._bad += self._verify(name) == "bad"
         self._position = Position(*name, self._position.done_ms)
-        self._verified_at = self._clock()
-        if self._verified_at > self._saved_at + SAVE_S:
+        if self._clock() > self._saved_at + SAVE_S:
             self.save()
-        return 0.0
 
     def save(self) -> None:
         """Store the position. It may be lost: then some replicas are verified again."""

@@ -11,6 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from chunkd import verifier as module
+from chunkd.budget import Budget
 from chunkd.protocol.messages import VerifierStatus
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
@@ -51,10 +52,17 @@ class CachingDisk(SparseDisk):
 
 
 class NoThreads:
-    """Calls at once, so that virtual time can jump."""
+    """Calls at once, so that virtual time can jump. A turn lasts as long as its call kept the disk busy."""
 
-    async def read(self, call, *arguments):
-        return call(*arguments)
+    def __init__(self) -> None:
+        self.budget = Budget()
+
+    async def in_turn(self, call, *arguments):
+        async with self.budget.turn():
+            began = module.time.monotonic()
+            result = call(*arguments)
+            await trio.sleep(module.time.monotonic() - began)
+            return result
 
 
 @pytest.fixture
@@ -126,19 +134,20 @@ async def test_a_replica_is_missing_unless_it_was_deleted(
         assert store.missing() == [missing]
 
 
-async def test_all_callers_share_one_throttle(store: Store, tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_all_callers_share_one_budget(store: Store, tmp_path: Path, autojump_clock: MockClock) -> None:
     names = chunks(store, 11)
     async with running(store, tmp_path) as verifier:
         verifier.note_read(names)
-        await trio.sleep(5.5 * 9 * TURN_S)
+        await trio.sleep(5.5 * 10 * TURN_S)
         assert verifier.status().after_read == 6
         await trio.sleep(20)
-        assert await verifier.verify(names) == ["good"]  # the turn is over
-        began = trio.current_time()
-        async with trio.open_nursery() as nursery:
-            for name in names:
-                nursery.start_soon(verifier.verify, [name])
-        assert trio.current_time() - began == pytest.approx(len(names) * 3 * TURN_S, rel=0.01)
+        with verifier._threads.budget.client():
+            assert await verifier.verify(names) == ["good"]  # the turn is over
+            began = trio.current_time()
+            async with trio.open_nursery() as nursery:
+                for name in names:
+                    nursery.start_soon(verifier.verify, [name])
+        assert trio.current_time() - began == pytest.approx(len(names) * 4 * TURN_S, rel=0.01)
 
 
 async def test_a_corrupt_replica_is_bad_also_on_a_read_only_disk(

@@ -163,6 +163,8 @@ BODIES: dict[Method, Callable[[str | bytes], list[object]]] = {
     Method.RENEW: lambda name: [[name], 1],
     Method.DELETE: lambda name: [[name], 1, bytes(16)],
     Method.COPY_FROM: lambda name: [name, "n2", 1],
+    Method.COPY_MANY: lambda name: [[name], "n2", 1, bytes(16), ""],
+    Method.GET_MANY: lambda name: [[name]],
     Method.REPORT: lambda name: [name],
     Method.FILES: lambda name: [[name], bytes(16)],
     Method.NOTE_SHORT: lambda name: [[name], False],
@@ -175,7 +177,7 @@ BODIES: dict[Method, Callable[[str | bytes], list[object]]] = {
 
 async def call(client: ChunkClient, method: Method, body: bytes) -> None:
     """Call a method with any body."""
-    if method not in (Method.PUT, Method.GET):
+    if method not in (Method.PUT, Method.GET, Method.GET_MANY):
         await client._channel.call(method, body, deadline=soon())
         return
     async with client._pool.open() as stream:

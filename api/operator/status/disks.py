@@ -7,6 +7,7 @@ from api.http.counters import Row
 from api.operator.schema import ChunkdFacts, Severity
 from api.operator.status.hosts import nodes_of_down_hosts, tcp_host
 from api.operator.status.report import Report, Survey
+from api.operator.status.scrub import report_scrub, scrub_backlog
 from chunkd.protocol.messages import NodeStatus, VerifierStatus
 from cluster.config import Config, address
 from cluster.local.hints import replace_disk
@@ -72,6 +73,7 @@ def read(survey: Survey, report: Report) -> None:
     report.measure([_UP] if space is None else [_UP, _DRAINING], disks, disk="name")
     report.measure(_RUNNING_DISKS, [disk for disk in disks if disk.bytes_total], disk="name")
     report.tables.append((("disk",), _VERIFIER, [((disk.name,), disk.verifier) for disk in disks if disk.verifier]))
+    report_scrub(survey, report)
 
 
 def _remedy(disk: ChunkdFacts) -> tuple[str, ...]:
@@ -148,9 +150,7 @@ def chunkd_facts(node: NodeState, space: SpaceInfo | None, config: Config, now_m
         latency_ms=round(1000 * node.latency_s, 2),
         scrubbed_ms=0 if status is None else status.scrubbed_ms,
         scrub_percent=0.0 if status is None else round(100 * status.scrub_share, 1),
-        scrub_seconds_left=int((1 - status.scrub_share) * config.timings.chunk_scrub_s)
-        if status and status.chunks
-        else 0,
+        scrub_seconds_left=(scrub_backlog(status, config.timings.chunk_scrub_s).seconds_left or 0) if status else 0,
         bad_bytes=0 if status is None else status.bad_bytes,
         errors=0 if status is None else status.errors,
         verifier=None if status is None else status.verifier,

@@ -17,7 +17,7 @@ from chaos.sim.chunks.world import Process, World
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import NodeStatus, Verdict
 from cluster.config import ChunkdConfig, address
-from cluster.errors import Corrupt, Unavailable
+from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from metaraft.protocol.client import Metadata
 
@@ -85,6 +85,7 @@ class SimulatedClient(ChunkClient):
         file_offset: int = 0,
         tail: bytes = b"",
         cached: bool = True,
+        background: bool = False,
     ) -> None:
         stripes = self._world.stripes
         assert stripes is None or bytes(data) + tail == stripes.data[chunk_id], "a fragment has the bytes of its id"
@@ -93,7 +94,7 @@ class SimulatedClient(ChunkClient):
 
     @asynccontextmanager
     async def get(  # type: ignore[override] # callers only iterate over the pieces
-        self, chunk_id: bytes, offset: int, length: int, *, deadline: float
+        self, chunk_id: bytes, offset: int, length: int, *, deadline: float, background: bool = False
     ) -> AsyncIterator[AsyncIterator[bytes]]:
         stripes = self._world.stripes
         if stripes is None:
@@ -127,7 +128,9 @@ class SimulatedClient(ChunkClient):
     ) -> tuple[tuple[bytes, ...], bool]:
         return await self._deliver(partial(self._daemon.page, after, limit), deadline)
 
-    async def report(self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1) -> Verdict:
+    async def report(
+        self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1, background: bool = False
+    ) -> Verdict:
         return await self._deliver(partial(self._daemon.report, chunk_id), deadline)
 
     async def note_short(self, ids: Sequence[bytes], *, dropped: bool, deadline: float) -> None:
@@ -145,6 +148,16 @@ class SimulatedClient(ChunkClient):
         assert isinstance(source, SimulatedClient)
         await source._deliver(partial(source._daemon.read, chunk_id), deadline)
         await self._deliver(partial(self._daemon.copy, chunk_id, seen, self.disk_id), deadline)
+
+    async def _copy_batch(
+        self, ids: Sequence[bytes], source: ChunkClient, seen: int, deadline: float
+    ) -> Sequence[TrilithError | None]:
+        assert isinstance(source, SimulatedClient)
+        errors = await source._deliver(partial(errors_of, source._daemon.read, ids), deadline)
+        read = [chunk_id for chunk_id in ids if chunk_id not in errors]
+        store = partial(self._daemon.copy, seen=seen, disk_id=self.disk_id)
+        errors |= await self._deliver(partial(errors_of, store, read), deadline)
+        return [errors.get(chunk_id) for chunk_id in ids]
 
     async def _deliver[T](self, message: Callable[[], T], deadline: float, repeated: float = 0.003) -> T:
         """Deliver a message, and return the daemon's response. `repeated`: how likely it arrives once more."""
@@ -182,3 +195,14 @@ class SimulatedClient(ChunkClient):
                 message()
 
         self._world.arrive_late(at, arrive)
+
+
+def errors_of(call: Callable[[bytes], None], ids: Sequence[bytes]) -> dict[bytes, TrilithError]:
+    """Make a call for each chunk of a batch, and return the errors by chunk."""
+    errors = {}
+    for chunk_id in ids:
+        try:
+            call(chunk_id)
+        except TrilithError as error:
+            errors[chunk_id] = error
+    return errors

@@ -1,0 +1,119 @@
+"""The share of a disk's time that background work gets: repair, verification and compaction.
+
+Rules:
+* Background work runs in turns, one at a time, in the order of arrival. Clients never wait for the budget, so a client
+  finds at most one turn ahead of it at the disk.
+* A rest follows each turn. It is three times as long as clients have waited for the disk during the turn.
+* While clients wait, the rest goes on, up to three times the length of the turn.
+
+So background work gets a quarter of the time while clients wait, and all of it otherwise.
+"""
+
+import math
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+
+import trio
+
+from chunkd.protocol.host_ceiling import Direction
+from chunkd.protocol.patience import BEGIN_SHARE, WAIT_SHARE, give_up_at, part_of
+from cluster.errors import Unavailable
+
+REST_PER_TURN = 3.0
+
+TRANSFERS_MAX = 8
+"""Background transfers in each direction (chosen). Each holds up to 8 MiB. The directions have separate limits, because
+a transfer into this disk waits for a transfer out of another disk."""
+
+WAITING_MAX = 256
+"""Transfers in each direction that wait to begin (chosen)."""
+
+STALLED_S = 20.0
+"""A turn that takes this long shows a fault of the disk (chosen)."""
+
+
+class Budget:
+    """The budget of one disk."""
+
+    def __init__(self) -> None:
+        self._turns = trio.StrictFIFOLock()
+        self._transfers = {"in": trio.Semaphore(TRANSFERS_MAX), "out": trio.Semaphore(TRANSFERS_MAX)}
+        self._turn_began = math.inf
+        self._rest_until = self._yield_until = -math.inf
+        self._clients = 0
+        self._clients_since = self._clients_s = 0.0
+        self._no_clients = trio.lowlevel.ParkingLot()
+
+    @property
+    def has_transfers(self) -> bool:
+        """Whether background transfers are running."""
+        return any(free.value < TRANSFERS_MAX for free in self._transfers.values())
+
+    @contextmanager
+    def client(self) -> Iterator[None]:
+        """Mark the time in which a client waits for the disk."""
+        if not self._clients:
+            self._clients_since = trio.current_time()
+        self._clients += 1
+        try:
+            yield
+        finally:
+            self._clients -= 1
+            if not self._clients:
+                self._clients_s += trio.current_time() - self._clients_since
+                if self._no_clients:
+                    self._no_clients.unpark_all()
+
+    @asynccontextmanager
+    async def transfer(self, direction: Direction, deadline: float) -> AsyncIterator[float]:
+        """Admit a background transfer, and yield the time until which it may wait for turns.
+
+        Raises Unavailable (Overloaded, DiskStalled).
+        """
+        free, until = self._transfers[direction], part_of(deadline, WAIT_SHARE)
+        self._check_progress()
+        if free.statistics().tasks_waiting >= WAITING_MAX:
+            raise Unavailable("Overloaded", f"{WAITING_MAX} background transfers are waiting", retry_after_s=1.0)
+        with give_up_at(part_of(deadline, BEGIN_SHARE)):
+            await free.acquire()
+        try:
+            yield until
+        finally:
+            free.release()
+
+    @asynccontextmanager
+    async def turn(self, until: float = math.inf) -> AsyncIterator[None]:
+        """Use the disk for one turn. Raises Unavailable (Overloaded) if the turn does not begin by `until`."""
+        with give_up_at(until):
+            await self._turns.acquire()
+        try:
+            with give_up_at(until):
+                await self._rest()
+            self._turn_began, waited_s = trio.current_time(), self._clients_waited_s()
+            try:
+                yield
+            finally:
+                self._end_turn(self._clients_waited_s() - waited_s)
+        finally:
+            self._turns.release()
+
+    async def _rest(self) -> None:
+        if trio.current_time() < self._rest_until:
+            await trio.sleep_until(self._rest_until)
+        with trio.move_on_at(self._yield_until):
+            while self._clients:
+                await self._no_clients.park()
+
+    def _end_turn(self, waited_s: float) -> None:
+        now = trio.current_time()
+        self._rest_until = now + min(REST_PER_TURN * waited_s, STALLED_S)
+        self._yield_until = now + min(REST_PER_TURN * (now - self._turn_began), STALLED_S)
+        self._turn_began = math.inf
+
+    def _clients_waited_s(self) -> float:
+        """The time since the start in which at least one client has waited."""
+        return self._clients_s + (trio.current_time() - self._clients_since if self._clients else 0.0)
+
+    def _check_progress(self) -> None:
+        if (took_s := trio.current_time() - self._turn_began) >= STALLED_S:
+            raise Unavailable("DiskStalled", f"a call to the disk has not returned for {took_s:.0f} s")

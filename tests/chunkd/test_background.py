@@ -1,0 +1,125 @@
+"""Batched copies, and transfers that wait for the budget of a disk."""
+
+import pytest
+import trio
+
+from chunkd import server
+from chunkd.background import BackgroundTransfers
+from chunkd.protocol.chunk_format import DATA_OFFSET, name_chunk
+from chunkd.protocol.host_ceiling import HostCeiling
+from chunkd.protocol.messages import BATCH_BYTES_MAX, EAGER_BYTES_MAX
+from chunkd.threads import Threads
+from cluster.errors import Refused, Unavailable
+from cluster.limits import MIB
+from cluster.rpc.server import TransferStream
+from tests.chunkd.chunk_files import flip
+from tests.chunkd.daemon import daemon, make_config, soon
+from tests.chunkd.transfers import file_of, get, put
+from tests.polling import until
+from tests.seeded import random_bytes
+
+
+@pytest.fixture
+def budgets(monkeypatch):
+    """The budgets of the daemons, in the order of their start."""
+    found = []
+
+    def threads():
+        found.append((made := Threads()).budget)
+        return made
+
+    monkeypatch.setattr(server, "Threads", threads)
+    return found
+
+
+def codes(errors):
+    return [error and error.code for error in errors]
+
+
+async def read_in_background(client, chunk_id, offset, length):
+    async with client.get(chunk_id, offset, length, deadline=soon(), background=True) as pieces:
+        return b"".join([bytes(piece) async for piece in pieces])
+
+
+@pytest.mark.parametrize("unknown", ["copy_from", "copy_many", "get_many"], ids=["batch", "old target", "old source"])
+async def test_each_chunk_of_a_batch_has_its_own_result(tmp_path, monkeypatch, unknown):
+    async def refuse(*_):
+        raise Refused("NoSuchMethod", "of an earlier release")
+
+    monkeypatch.setattr(BackgroundTransfers, unknown, refuse)
+    config = make_config(tmp_path, nodes=2)
+    contents = [random_bytes(size) for size in (1, EAGER_BYTES_MAX + 1, 70_000)]
+    async with daemon(config) as (source, _), daemon(config, number=2) as (target, store):
+        first, corrupt, last = [await put(source, data) for data in contents]
+        flip(file_of(tmp_path, corrupt), DATA_OFFSET + 5)
+        ids = [first, bytes(32), corrupt, last]
+        errors = await target.copy_many(ids, source, 33, deadline=soon())
+        assert codes(errors) == [None, "NoSuchChunk", "ChunkCorrupt", None]
+        assert await target.have(ids, deadline=soon()) == [True, False, False, True]
+        assert await get(target, last, 0, 70_000) == contents[2]
+        store.seen.set_current_revision(1, store.seen.boot, 1)
+        assert store.seen.of((1, last)) == 33
+        target.disk_id = bytes(16)
+        assert codes(await target.copy_many(ids, source, 33, deadline=soon())) == ["WrongDisk"] * 4
+
+
+async def test_a_batch_has_a_limit_that_a_single_chunk_has_not(tmp_path):
+    config = make_config(tmp_path, nodes=2)
+    async with daemon(config) as (source, _), daemon(config, number=2) as (target, _):
+        ids = [await put(source, bytes(size)) for size in (BATCH_BYTES_MAX + 1, 1)]
+        assert codes(await target.copy_many(ids, source, 1, deadline=soon())) == ["BadRequest", None]
+        assert await target.copy_many(ids[:1], source, 1, deadline=soon()) == [None]
+
+
+@pytest.mark.parametrize("size", [5000, MIB + 5])
+async def test_a_wait_for_the_budget_delays_no_client(tmp_path, budgets, size):
+    config = make_config(tmp_path)
+    old, new = random_bytes(size), random_bytes(size)
+    async with daemon(config) as (client, _):
+        old_id, (new_id, hashes) = await put(client, old), name_chunk(new)
+        async with trio.open_nursery() as nursery, budgets[0].turn():
+            nursery.start_soon(lambda: client.put(new_id, hashes, new, seen=1, deadline=soon(), background=True))
+            nursery.start_soon(read_in_background, client, old_id, 0, size)
+            await until(lambda: budgets[0]._turns.statistics().tasks_waiting >= 2)
+            assert await get(client, await put(client, b"data"), 0, 4) == b"data"
+            status = await client.status(deadline=soon())
+            assert (status.state, status.chunks, status.transfers) == ("ok", 2, 0)
+        assert await read_in_background(client, new_id, 3, size - 3) == new[3:]
+        assert budgets[0]._clients_waited_s() > 0
+
+
+@pytest.mark.parametrize("busy", [0, 1], ids=["source", "target"])
+async def test_a_copy_without_budget_is_refused_as_overloaded(tmp_path, monkeypatch, budgets, busy):
+    config = make_config(tmp_path, nodes=2)
+    async with daemon(config) as (source, _), daemon(config, number=2) as (target, store):
+        ids = [await put(source, data) for data in (b"a", b"b")]
+        turn = budgets[busy].turn
+        monkeypatch.setattr(budgets[busy], "turn", lambda until: turn(until - 30))
+        async with turn():
+            for some in (ids, ids[:1]):
+                assert codes(await target.copy_many(some, source, 1, deadline=soon(30))) == ["Overloaded"] * len(some)
+            with pytest.raises(Unavailable, match="budget"):
+                await (source, target)[busy].report(ids[0], deadline=soon(30), background=True)
+        assert store.count == 0
+
+
+async def test_bytes_between_hosts_count_at_both_ends(tmp_path, monkeypatch):
+    passed = []
+
+    async def wait(_ceiling, direction, size, _until):
+        passed.append((size, direction))
+
+    monkeypatch.setattr(HostCeiling, "wait", wait)
+    config = make_config(tmp_path, nodes=2)
+    async with daemon(config) as (source, _), daemon(config, number=2) as (target, _):
+        ids = [await put(source, bytes(size)) for size in (1, 2, 4)]
+        await target.copy_many(ids, source, 1, deadline=soon())
+        assert passed == []
+        monkeypatch.setattr(TransferStream, "passes_files", False)
+        source.on_this_host = False
+        await get(source, await put(source, bytes(9)), 0, 9)
+        await target.copy_many(ids[:1], source, 1, deadline=soon())
+        await target.copy_many(ids[:2], source, 1, deadline=soon())
+        await read_in_background(source, ids[2], 0, 4)
+        await source.put(*name_chunk(bytes(5)), bytes(5), seen=1, deadline=soon(), background=True)
+        assert sorted(passed) == [(size, direction) for size in (1, 3, 4, 5) for direction in ("in", "out")]
