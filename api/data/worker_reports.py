@@ -12,7 +12,7 @@ import msgspec
 import trio
 
 from api.data.nodes import Nodes
-from api.workers.states import WorkerState, WorkerStates
+from api.workers.states import GarbageState, WorkerState, WorkerStates
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.failure_detector import DOWN_S
 from chunkd.protocol.messages import WorkerReport
@@ -28,10 +28,12 @@ WAIT_S = 1.0
 @dataclass(frozen=True, slots=True)
 class ClusterWorkers:
     """The workers by the name of their process, with Unix times on this host's clock. Nothing is known of a process
-    that is missing. `steward` is the process that works under the newest lease, if one is known."""
+    that is missing. `steward` is the process that works under the newest lease, if one is known, and `garbage` is
+    its backlog."""
 
     by_process: dict[str, list[WorkerState]]
     steward: str | None
+    garbage: GarbageState | None = None
 
 
 async def read_workers(nodes: Nodes) -> ClusterWorkers:
@@ -54,7 +56,7 @@ async def read_workers(nodes: Nodes) -> ClusterWorkers:
     epoch, steward = max((one.epoch, name) for name, one in found.items())
     # A steward with an older epoch has been replaced, and has not noticed that yet.
     by_process = {name: one.states for name, one in sorted(found.items()) if one.epoch in (0, epoch)}
-    return ClusterWorkers(by_process, steward if epoch else None)
+    return ClusterWorkers(by_process, steward, found[steward].garbage) if epoch else ClusterWorkers(by_process, None)
 
 
 def _decode(encoded: bytes, sent_at: float) -> WorkerStates:
@@ -63,4 +65,6 @@ def _decode(encoded: bytes, sent_at: float) -> WorkerStates:
         for field in ("succeeded_at", "error_at", "failing_since", "due_at", "stuck_since"):
             if (at := getattr(state, field)) is not None:
                 setattr(state, field, at - workers.encoded_at + sent_at)
+    if workers.garbage is not None and workers.garbage.due_at is not None:
+        workers.garbage.due_at += sent_at - workers.encoded_at
     return workers

@@ -259,7 +259,8 @@ class RepairFacts(msgspec.Struct):
 
 class BacklogFacts(msgspec.Struct):
     """What some background `work` has `left` to do, and its rate, counted in a `unit` such as `replica`. None means
-    unknown. `seconds_left` assumes that the rate holds and that no work is added."""
+    unknown. `seconds_left` assumes that the rate holds and that no work is added. The oldest item has been due for
+    `oldest_s`."""
 
     work: str
     unit: str
@@ -268,6 +269,7 @@ class BacklogFacts(msgspec.Struct):
     left_bytes: int | None
     bytes_per_s: float | None
     seconds_left: int | None
+    oldest_s: int | None = None
 
     @classmethod
     def of(

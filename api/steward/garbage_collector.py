@@ -1,6 +1,6 @@
 """Garbage collection: aborts abandoned uploads, lowers reference counts, and deletes chunks without references.
 
-A round does these three tasks in turn, in small steps. Each step may be repeated or interrupted without harm, because
+A round runs these tasks side by side, in small steps. Each step may be repeated or interrupted without harm, because
 the next round does what is left. The horizon z is the revision that was the newest `timings.horizon_s` ago. While a
 disk is nearly full, z is only a few minutes old (`api.steward.horizon`).
 
@@ -10,6 +10,7 @@ Why no referenced chunk is deleted, even if a process is paused or restarted, or
   the horizon is z, and at p nothing references the chunk's row. The daemon deletes the chunk only if every
   acknowledgement that it ever gave for the chunk had `seen < z`. A restarted daemon does not know its earlier
   acknowledgements. In their place it uses a revision that was read after the restart, which no earlier `seen` exceeds.
+  A daemon that forgets old acknowledgements uses the highest forgotten `seen` in their place.
 * A commit after p that references the chunk is refused unless each of its acknowledgements has `seen >= z`. So each
   disk that the commit names refuses to delete the chunk under z, however late the call arrives. If the daemon deleted
   first, it has stored the chunk again since, because it handles put, renew and delete of one chunk one at a time. The
@@ -18,8 +19,8 @@ Why no referenced chunk is deleted, even if a process is paused or restarted, or
   p. A copy of an object or of a part references only chunks whose count is above 0, and raises that count.
 * On a disk, one file holds the chunk for all schemes. If a live row of another scheme names the disk at p, the disk
   gets no request to delete. If such a row names the disk later, the disk's acknowledgement has `seen >= z`.
-* `DropHolder` removes a deleted replica from the chunk's row. This command also carries z, and has no effect if the row
-  was referenced since p. So a disk that has stored the chunk again is never removed from the row.
+* `DropGarbage`, or `DropHolder` below level 4, removes deleted replicas from their rows. The command also carries z,
+  and has no effect on a row that was referenced since p. So a disk that has stored the chunk again stays in the row.
 
 A full backup reads chunks that may lose their references meanwhile. Its run starts at revision h, and saves a later
 state. A chunk that this state references has a count above 0 after h, so its `zero_since` can only be above h. While
@@ -27,61 +28,52 @@ the run is recorded, `MarkGarbage` leaves such chunks out, whatever the horizon 
 these replicas are no orphans either. The collector ends a run that keeps garbage while a disk is nearly full.
 
 None of this depends on an epoch or a clock. Epochs only keep two stewards from doing the same work, and clocks only
-give writers and readers time to finish. A daemon refuses to delete a chunk that was put or renewed after z. The
-collector then retries under a later horizon, if the chunk is still garbage. A daemon that is down is retried when it is
-back.
+give writers and readers time to finish.
+
+Marking continues where the last round ended, so a round costs in proportion to the new garbage. A second task marks
+older garbage again: for a disk that was down, failing or slow, once the disk is usable; for a daemon that refused a
+deletion, under a later horizon; and all garbage once an hour, because a late acknowledgement can add a holder to it.
 """
 
 import math
-from collections.abc import Iterable
 from functools import partial
-from itertools import batched, groupby
-from operator import itemgetter
 
 import msgspec
 import trio
 
 from api.data.nodes import Nodes
+from api.data.space import disks_in_use
 from api.operations.lifecycle.stored import RulesCache
-from api.steward.horizon import Horizon, period_s
+from api.steward.garbage_backlog import Backlog
+from api.steward.garbage_queues import ALL_DISKS, DeletionQueues, Skipped, send_horizon
+from api.steward.garbage_round import Rest, Round, Tally
+from api.steward.horizon import SAMPLES, Horizon, period_s
 from api.workers.throttle import throttled
-from api.workers.worker import Worker, note_error, note_postponed
-from chunkd.protocol.client import ChunkClient
-from cluster.errors import Corrupt, Refused, TrilithError, suppress_refused
+from api.workers.worker import Worker, note_postponed, note_round
+from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.backups import ReportBackup
-from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
+from metaraft.protocol.commands.chunks import Dereference, MarkGarbage, garbage_cursor
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.protocol.queries.buckets import GetBucket
-from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.queries.chunks import CountGarbage, GetSpace
 from metaraft.protocol.queries.uploads import ListStaleUploads
-from metaraft.protocol.results import GarbageChunk
 
 REFERENCES = 200
 """References that one command removes. All other commands wait meanwhile: over 100 ms for 1,000 (measured)."""
 
-MARKED = 100
+MARKED = 300
 """Chunks in one result of `MarkGarbage` (chosen). The result is stored, and takes about 100 bytes a chunk."""
 
-DELETED = 50
-"""Replicas in one step (chosen). Each costs a rename on the disk and a metadata command."""
+CHUNK_S = 0.0001
+"""A member's time to remove one reference, or to mark and drop one chunk (estimated). Rests follow from this time,
+because the duration of a commit is mostly the wait for the log."""
 
 _log = get_logger("steward")
-
-
-class Tally(msgspec.Struct):
-    """What a round did. Replicas are counted as `deleted`, as `kept` because they were put or renewed too recently, or
-    as `waiting` for a daemon that is down or failed."""
-
-    uploads: int = 0
-    references: int = 0
-    deleted: int = 0
-    kept: int = 0
-    waiting: int = 0
 
 
 class GarbageCollector:
@@ -93,21 +85,32 @@ class GarbageCollector:
         self._horizon = horizon
         self._timings = timings
         self._rules = RulesCache(timings.lifecycle_day_s)
-        self._logged: dict[str, str] = {}
-        self._failed: set[bytes] = set()  # disks whose deletion failed in this round
+        self._skipped = Skipped()
+        self._backlog = Backlog(self._meta, nodes.workers)
+        self._registered: set[bytes] = set()
+        self._marked_to: int | None = None  # all garbage below this revision has been marked at least once
+        self._mark_all_at = -math.inf
         self._began = -math.inf  # when the last complete round began
+        self._sent_in_pause = 0
 
     def worker(self, epoch: int) -> Worker:
         """The worker for the steward of that epoch. Its first round begins at once."""
-        self._began = -math.inf
+        self._began = self._mark_all_at = -math.inf
+        self._marked_to = self._nodes.workers.garbage = None
         return Worker("garbage_collection", partial(self._step, epoch), period_s(self._timings, nearly_full=True))
+
+    async def step_in_pause(self) -> None:
+        """Send the daemons the horizon of the samples, so that their memory does not grow while no round runs."""
+        if (horizon := self._horizon.at(self._meta.client.state_time_ms)) > self._sent_in_pause:
+            self._sent_in_pause = horizon
+            await send_horizon(self._nodes.responding(), horizon, self._meta.deadline())
 
     async def _step(self, epoch: int) -> float:
         """Run a round if one is due.
 
         Steps are more frequent than rounds, because a nearly full disk shortens the wait for the next round.
         """
-        round_s, now = period_s(self._timings, nearly_full=self._horizon.nearly_full), trio.current_time()
+        round_s, now = self._period_s(), trio.current_time()
         if now >= self._began + round_s:
             tally = Tally()
             self._began = -math.inf  # a round that fails stays due
@@ -117,20 +120,46 @@ class GarbageCollector:
             finally:
                 if tally.uploads or tally.references or tally.deleted:
                     _log.info("gc_round_done", epoch=epoch, **msgspec.structs.asdict(tally))
-        elif self._failed:
+        elif self._skipped.failed:
             note_postponed()
         return min(self._began + round_s - trio.current_time(), period_s(self._timings, nearly_full=True))
 
+    def _period_s(self) -> float:
+        return period_s(self._timings, nearly_full=self._horizon.nearly_full)
+
     async def round(self, epoch: int, tally: Tally) -> None:
-        """Run one round, and count its work in `tally`.
+        """Run one round, and count its work in `tally`. The round ends when all its tasks have ended. Until then it
+        starts them again in each period, so that a long task delays no other.
 
         Raises Refused (StaleSteward) when another process is the steward, and the errors of the metadata client. An
         error does not undo the work before it.
         """
-        await self._abort_abandoned(epoch, tally)
-        await self._dereference(epoch, tally)
-        await self._end_holds()
-        await self._delete(epoch, tally)
+        async with trio.open_nursery() as nursery:
+            round_ = Round(nursery, epoch, tally)
+            queues = DeletionQueues(self._meta, self._nodes, self._timings, round_, self._skipped, self._backlog)
+            while not await self._run_period(round_, queues):
+                if not self._skipped.failed:
+                    note_round()
+        self._backlog.note_round_ended()
+        if round_.error is not None:
+            self._mark_all_at = -math.inf  # the queues are lost
+            raise round_.error
+        await self._count()
+
+    async def _run_period(self, round_: Round, queues: DeletionQueues) -> bool:
+        """Start all tasks, and return whether they have ended within one period."""
+        self._skipped.failed.clear()
+        rest = Rest(round_s := self._period_s())
+        with trio.move_on_after(round_s):
+            round_.start("dereference", partial(self._dereference, round_), rest)
+            # Marking raises the revision. If it comes second, the next sample of the horizon covers these references.
+            with trio.move_on_after(round_s / 4):
+                await round_.wait_until(lambda: "dereference" not in round_.running)
+            round_.start("horizon", partial(self._advance, round_, queues), rest)
+            queues.drop_deleted(rest)
+            await round_.wait_until(lambda: not round_.running)
+            return True
+        return False
 
     # ---- uploads and references
 
@@ -162,100 +191,104 @@ class GarbageCollector:
             raise
         return True
 
-    async def _dereference(self, epoch: int, tally: Tally) -> None:
-        more = True
-        while more:
-            async with throttled():
-                done = await self._meta.commit(Dereference(REFERENCES, epoch))
-            tally.references += done.references
-            more = done.more
+    async def _dereference(self, round_: Round, rest: Rest) -> None:
+        await self._abort_abandoned(round_.epoch, round_.tally)
+        while True:
+            done = await self._meta.commit(Dereference(REFERENCES, round_.epoch))
+            round_.tally.references += done.references
+            if not done.more:
+                return
+            await rest.after(REFERENCES * CHUNK_S)
 
     # ---- chunks
 
-    async def _end_holds(self) -> None:
-        """Fail the backups that keep garbage while a disk is nearly full."""
-        if not (full := [node.name for node in self._nodes.status() if node.nearly_full]):
-            return
-        found = await self._meta.read_or(ListBackups(), BackupsFound())
-        message = f"the disk of {full[0]} is nearly full, and the backup kept deleted content; free space or add a disk"
-        for record in found.records:
-            if record.destination in found.withholding and (run := record.running) is not None:
-                end = ReportBackup(record.destination, run.revision, run.progress, True, "DiskFull", message)
-                with suppress_refused("BackupEnded"):
-                    await self._meta.commit(end)
-                    _log.warning("backup_hold_ended", destination=record.destination, node=full[0])
-
-    async def _delete(self, epoch: int, tally: Tally) -> None:
-        """Mark garbage, and delete all marked chunks, also those of earlier rounds.
+    async def _advance(self, round_: Round, queues: DeletionQueues, rest: Rest) -> None:
+        """Choose the next horizon, and start the tasks that depend on it.
 
         The horizon in the metadata is as valid as one from the samples. A new steward uses that horizon to continue the
         work of the previous steward.
         """
-        self._failed.clear()
-        space = await self._nodes.space.read()
+        space = await self._nodes.space.read(since=trio.current_time())
         horizon = max(space.horizon, self._horizon.at(self._meta.client.state_time_ms))
-        cursor: bytes | None = b""
+        due = min([horizon, *await self._holds()])  # a backup that starts later holds nothing below this horizon
+        if self._marked_to is None:
+            self._marked_to = min(space.horizon, due)
+        self._registered = {disk.disk_id for disk in disks_in_use(space)}
+        self._skipped.note_revisions(horizon, space.revision)
+        self._backlog.note_due(due)
+        idle = [node for node in self._nodes.responding() if node.disk_id not in round_.running]
+        round_.start("send", lambda _: send_horizon(idle, space.horizon, self._meta.deadline()), rest)
+        round_.start("count", lambda _: self._count(), rest)
+        if "mark" in round_.running:  # it may need hours, and the daemons' memory grows while the horizon stands still
+            await self._meta.commit(MarkGarbage(horizon, 1, garbage_cursor(horizon), round_.epoch))
+        round_.start("mark", partial(self._mark_new, round_, queues, horizon, due), rest)
+
+    async def _count(self) -> None:
+        await self._backlog.count(sorted(self._registered & self._skipped.cursors.keys()))
+
+    async def _holds(self) -> list[int]:
+        """The revisions from which on full backups hold garbage. Fails the backups that keep garbage while a disk is
+        nearly full."""
+        found, holds = await self._meta.read_or(ListBackups(), BackupsFound()), []
+        full = next((node.name for node in self._nodes.status() if node.nearly_full), None)
+        message = f"the disk of {full} is nearly full, and the backup kept deleted content; free space or add a disk"
+        for record in found.records:
+            if (run := record.running) is None or not run.full:
+                continue
+            if full is None or record.destination not in found.withholding:
+                holds.append(run.revision)
+                continue
+            end = ReportBackup(record.destination, run.revision, run.progress, True, "DiskFull", message)
+            with suppress_refused("BackupEnded"):
+                await self._meta.commit(end)
+                _log.warning("backup_hold_ended", destination=record.destination, node=full)
+        return holds
+
+    async def _mark_new(self, round_: Round, queues: DeletionQueues, horizon: int, due: int, rest: Rest) -> None:
+        """Raise the horizon, mark the garbage that has become due, and start to mark the skipped garbage again."""
+        marked_to = self._marked_to or 0
+        await self._maybe_mark_all(marked_to)
+        skipped = {} if "mark again" in round_.running else self._take_skipped(queues)
+        cursor = await self._mark_page(round_, queues, horizon, garbage_cursor(marked_to), rest)
+        if skipped:  # after the first page, so that these deletions get the new horizon
+            round_.start("mark again", partial(self._mark_again, round_, queues, skipped, marked_to), rest)
         while cursor is not None:
-            async with throttled():
-                page = await self._meta.commit(MarkGarbage(horizon, MARKED, cursor, epoch))
-            replicas = sorted(((disk_id, one) for one in page.chunks for disk_id in one.holders), key=itemgetter(0))
-            for batch in batched(replicas, DELETED, strict=False):
-                async with throttled():
-                    await self._delete_replicas(batch, page.horizon, epoch, tally)
-            cursor = page.cursor
+            cursor = await self._mark_page(round_, queues, horizon, cursor, rest)
+        self._marked_to = max(marked_to, due)
 
-    async def _delete_replicas(
-        self, replicas: Iterable[tuple[bytes, GarbageChunk]], horizon: int, epoch: int, tally: Tally
+    async def _maybe_mark_all(self, marked_to: int) -> None:
+        if trio.current_time() >= self._mark_all_at:
+            self._mark_all_at = trio.current_time() + SAMPLES * period_s(self._timings, nearly_full=False)
+            found = await self._meta.read_or(CountGarbage(marked_to), None)
+            if found is None or found.chunks:
+                self._skipped.note(ALL_DISKS, b"")
+
+    def _take_skipped(self, queues: DeletionQueues) -> dict[bytes, bytes]:
+        """The cursors of the skipped garbage that can be deleted. Marking alone frees the garbage of a removed disk."""
+        cursors = self._skipped.cursors
+        return {disk_id: cursors.pop(disk_id) for disk_id in cursors.keys() - self._unusable(queues)}
+
+    def _unusable(self, queues: DeletionQueues) -> set[bytes]:
+        return self._registered - queues.usable().keys()
+
+    async def _mark_again(
+        self, round_: Round, queues: DeletionQueues, skipped: dict[bytes, bytes], marked_to: int, rest: Rest
     ) -> None:
-        """Delete replicas that are sorted by disk, on all their disks at once. With many disks each has only a few."""
-        dropped: list[DropHolder] = []
+        cursor: bytes | None = min(skipped.values())
+        while cursor is not None:
+            if skipped.keys() <= self._unusable(queues):
+                for disk_id, first in skipped.items():
+                    self._skipped.note(disk_id, max(first, cursor))
+                return
+            cursor = await self._mark_page(round_, queues, marked_to, cursor, rest)
 
-        async def delete(disk_id: bytes, chunks: tuple[GarbageChunk, ...]) -> None:
-            node = self._nodes.node(disk_id)
-            if node is None or not node.connected or disk_id in self._failed:
-                tally.waiting += len(chunks)
-            elif (gone := await self._delete_chunks(node, chunks, horizon)) is None:
-                self._failed.add(disk_id)  # skipped until the next round, so that other disks do not wait
-                tally.waiting += len(chunks)
-            else:
-                tally.deleted += len(gone)
-                tally.kept += len(chunks) - len(gone)
-                dropped.extend(DropHolder(chunk.scheme, chunk.chunk_id, disk_id, horizon, epoch) for chunk in gone)
-
-        async with trio.open_nursery() as nursery:
-            for disk_id, there in groupby(replicas, key=itemgetter(0)):
-                nursery.start_soon(delete, disk_id, tuple(chunk for _, chunk in there))
-        await self._commit_all(dropped)
-
-    async def _delete_chunks(
-        self, node: ChunkClient, chunks: tuple[GarbageChunk, ...], horizon: int
-    ) -> list[GarbageChunk] | None:
-        """Ask a daemon to delete chunks. Returns those that are gone, or None if the call failed."""
-        try:
-            answers = await node.delete([chunk.chunk_id for chunk in chunks], horizon, deadline=self._meta.deadline())
-        except TrilithError as error:
-            if self._logged.get(node.name) != error.code:
-                _log.warning("chunks_not_deleted", node=node.name, code=error.code, reason=error.message)
-            self._logged[node.name] = error.code
-            note_error(error, node.name)
-            return None
-        self._logged.pop(node.name, None)
-        return [chunk for chunk, gone in zip(chunks, answers, strict=True) if gone]
-
-    # ---- commands
-
-    async def _commit_all(self, commands: Iterable[DropHolder]) -> None:
-        """Commit concurrently, in any order. If commands fail, raises one of their errors after all have ended."""
-        errors: list[TrilithError] = []
-
-        async def commit(command: DropHolder) -> None:
-            try:
-                await self._meta.commit(command)
-            except TrilithError as error:
-                errors.append(error)
-
-        async with trio.open_nursery() as nursery:
-            for command in commands:
-                nursery.start_soon(commit, command)
-        if errors:
-            raise errors[0]
+    async def _mark_page(
+        self, round_: Round, queues: DeletionQueues, before: int, cursor: bytes, rest: Rest
+    ) -> bytes | None:
+        """Mark and queue a page of the garbage before a revision. Returns the next cursor once that page is needed."""
+        page = await self._meta.commit(MarkGarbage(before, MARKED, cursor, round_.epoch))
+        disks = queues.add(page, cursor, rest)
+        if page.cursor is not None:
+            await rest.after(MARKED * CHUNK_S)
+            await round_.wait_until(lambda: queues.needs_more(disks))
+        return page.cursor

@@ -2,7 +2,7 @@
 
 import os
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -154,7 +154,7 @@ async def maintain(
             _pausable(subscriptions.worker(epoch), nodes),
             feed_trimming.worker(epoch),
             _pausable(SnapshotTending(meta, timings).worker(epoch), nodes),
-            _pausable(garbage.worker(epoch), nodes),
+            _pausable(garbage.worker(epoch), nodes, garbage.step_in_pause),
             *(worker(epoch) for worker in for_lease),
             *([] if keys is None else Rewrapping(meta, keys, timings).workers(epoch)),
         ]
@@ -175,12 +175,15 @@ async def maintain(
         await StewardLease(name, meta, timings, nodes.workers).hold(work, share_workers)
 
 
-def _pausable(worker: Worker, nodes: Nodes) -> Worker:
-    """A worker that reaches other systems or deletes data, and so does nothing until a restored cluster is resumed."""
+def _pausable(worker: Worker, nodes: Nodes, in_pause: Callable[[], Awaitable[None]] | None = None) -> Worker:
+    """A worker that reaches other systems or deletes data, and so does nothing until a restored cluster is resumed.
+    `in_pause` replaces its step until then."""
 
     async def step() -> float:
         is_paused = await nodes.space.is_paused()
         note_paused(is_paused=is_paused)
+        if is_paused and in_pause is not None:
+            await in_pause()
         return PAUSE_POLL_S if is_paused else await worker.step()
 
     return replace(worker, step=step)

@@ -48,12 +48,23 @@ class WorkerState(msgspec.Struct, array_like=True):
             self.failing_since = self.error_at
 
 
+class GarbageState(msgspec.Struct, array_like=True):
+    """The `chunks` that are due for deletion, of which the oldest became due at `due_at`, and the rate of deletion.
+    `skipped_disks` have some of these chunks, and were down, failing or too slow."""
+
+    chunks: int = 0
+    per_s: float = 0.0
+    due_at: float | None = None
+    skipped_disks: list[bytes] = []
+
+
 class WorkerStates(msgspec.Struct, array_like=True):
     """The workers of one process. `epoch` is that of the steward's lease, or 0 if the process does not hold it."""
 
     states: list[WorkerState] = []
     epoch: int = 0
     encoded_at: float = 0.0
+    garbage: GarbageState | None = None
 
     def add(self, name: str) -> WorkerState:
         self.states.append(WorkerState(name))

@@ -14,7 +14,8 @@ import trio
 
 from api.data.nodes import Nodes
 from api.data.writer import Stored
-from api.steward.garbage_collector import GarbageCollector, Tally
+from api.steward.garbage_collector import GarbageCollector
+from api.steward.garbage_round import Tally
 from api.steward.horizon import Horizon
 from api.steward.orphans import OrphanSweep
 from api.steward.process import maintain

@@ -117,6 +117,12 @@ class GarbageMarked(msgspec.Struct, frozen=True, tag="condemned"):
     cursor: bytes | None
 
 
+class GarbageDropped(msgspec.Struct, frozen=True, tag="garbage_dropped"):
+    """How many chunks have lost their last holder, and with it their rows."""
+
+    removed: int
+
+
 class LeaseGranted(msgspec.Struct, frozen=True, tag="steward_done"):
     """The epoch of the steward's lease that was acquired or renewed."""
 
@@ -200,6 +206,7 @@ type Result = (
     | SnapshotAdded
     | Erased
     | GarbageMarked
+    | GarbageDropped
     | LeaseGranted
     | ShareGranted
     | TimeReserved

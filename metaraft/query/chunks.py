@@ -6,13 +6,16 @@ cursor names a row, and says how many parts of that row were already listed.
 
 import struct
 from collections.abc import Iterator
+from itertools import islice
 
 import msgspec
 
 from metaraft.protocol.model import Assembled, Chunk, ChunkRef, Coded, Parts, Scheme, Stripe
 from metaraft.protocol.queries.chunks import (
     ChunksFound,
+    CountGarbage,
     FindChunks,
+    GarbageCounted,
     ListChunks,
     ListedChunk,
     ListReferences,
@@ -50,6 +53,7 @@ from metaraft.rows.schema import (
     space_key,
     stripe_key,
     successor,
+    zero_key,
 )
 
 CHUNKS_MAX = 1000
@@ -153,6 +157,15 @@ def _is_counted_elsewhere(rows: Reader, space: int, schemes: list[bytes], positi
     own, chunk_id = position[:SCHEME_BYTES], position[SCHEME_BYTES:]
     others = ((scheme, rows.get(chunk_key(space, scheme, chunk_id))) for scheme in schemes if scheme != own)
     return any(row is not None and (scheme < own or decode_chunk(row).count) for scheme, row in others)
+
+
+def count_garbage(rows: Reader, space: int, query: CountGarbage, rows_max: int) -> GarbageCounted:
+    """Count a page of ZERO rows. The cursor is the first row of the next page."""
+    found = rows.scan(space_key(space, Kind.ZERO) + query.cursor, zero_key(space, query.before, b"", b""))
+    keys = [key for key, _ in islice(found, rows_max + 1)]
+    oldest = int.from_bytes(keys[0][_SPACE_BYTES : -SCHEME_BYTES - CHUNK_ID_BYTES]) if keys else None
+    cursor = keys.pop()[_SPACE_BYTES:] if len(keys) > rows_max else None
+    return GarbageCounted(len(keys), oldest, cursor)
 
 
 def list_references(rows: Reader, space: int, query: ListReferences, rows_max: int) -> ReferencesFound | Failed:

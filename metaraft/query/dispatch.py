@@ -295,6 +295,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.chunks.GetHolders: objects.get_holders,
     queries.stripes.GetStripes: get_stripes,
     queries.stripes.ListCodings: list_codings,
+    queries.chunks.CountGarbage: chunks.count_garbage,
     queries.chunks.FindOrphans: _find_orphans,
     queries.chunks.FindChunks: chunks.find_chunks,
     queries.chunks.ListChunks: chunks.list_chunks,

@@ -25,7 +25,7 @@ These rules decide which replicas may be deleted. The chunk daemons enforce the 
 * `DropHolder` carries the horizon under which the disk deleted the chunk. The command has an effect only if the chunk
   has not been referenced since that horizon. A later reference came with newer acknowledgements, so the disks have kept
   their replicas or received them again. If the count has fallen to 0 again since then, `zero_since` is at or above that
-  horizon, so the command still has no effect.
+  horizon, so the command still has no effect. `DropGarbage` applies this rule to each of its chunks.
 
 Under a coded scheme, references count in the chunk's STRIPE row, and the rules above hold for each fragment.
 * A new reference needs acknowledgements of the same request for k distinct fragments, whichever zone is lost. It writes
@@ -42,6 +42,7 @@ import msgspec
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.chunks import (
     AddHolders,
+    DropGarbage,
     DropHolder,
     DropSurplus,
     MarkGarbage,
@@ -49,7 +50,7 @@ from metaraft.protocol.commands.chunks import (
 )
 from metaraft.protocol.model import Chunk, Coded, Scheme, is_storable
 from metaraft.protocol.redundancy import redundancy
-from metaraft.protocol.results import Failed, GarbageChunk, GarbageMarked, Result, refused
+from metaraft.protocol.results import Failed, GarbageChunk, GarbageDropped, GarbageMarked, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import chunk_schemes
 from metaraft.rows.schema import (
@@ -155,22 +156,39 @@ def drop_holder(counters: Counters, space: int, command: DropHolder) -> Result:
     invalid = _invalid_chunks(command.scheme, (command.chunk_id,))
     if invalid is not None:
         return invalid
-    scheme = scheme_bytes(command.scheme)
-    key = chunk_key(space, scheme, command.chunk_id)
+    dropped = GarbageChunk(command.scheme, command.chunk_id, (command.disk_id,))
+    is_changed = _drop_holders(counters, space, dropped, command.horizon) is not None
+    return Done(counters.revise(space) if is_changed else counters.revision(space))
+
+
+def drop_garbage(counters: Counters, space: int, command: DropGarbage) -> Result:
+    """Remove the disks that have deleted garbage from the rows of these chunks."""
+    if len(command.chunks) > ROWS_MAX:
+        return refused("BadCommand", f"at most {ROWS_MAX} chunks in one command, not {len(command.chunks)}")
+    for chunk in command.chunks:
+        if (invalid := _invalid_chunks(chunk.scheme, (chunk.chunk_id,))) is not None:
+            return invalid
+    left = [_drop_holders(counters, space, chunk, command.horizon) for chunk in command.chunks]
+    if any(holders is not None for holders in left):
+        counters.revise(space)
+    return GarbageDropped(left.count(0))
+
+
+def _drop_holders(counters: Counters, space: int, dropped: GarbageChunk, horizon: int | None) -> int | None:
+    """Returns the number of holders that are left, or None if the row is unchanged."""
+    scheme = scheme_bytes(dropped.scheme)
+    key = chunk_key(space, scheme, dropped.chunk_id)
     chunk = read_chunk(counters, key)
-    unchanged = Done(counters.revision(space))
-    if chunk is None or command.disk_id not in chunk.holders:
-        return unchanged
-    if command.horizon is not None and not _is_garbage_since(chunk, command.horizon):
-        return unchanged
-    holders = tuple(disk for disk in chunk.holders if disk != command.disk_id)
-    if not holders and not chunk.garbage:
-        return unchanged
+    if chunk is None or (horizon is not None and not _is_garbage_since(chunk, horizon)):
+        return None
+    holders = tuple(disk for disk in chunk.holders if disk not in dropped.holders)
+    if holders == chunk.holders or (not holders and not chunk.garbage):
+        return None
     if holders:
         counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, holders=holders)))
     else:
-        _remove(counters, space, scheme, command.chunk_id, chunk)
-    return Done(counters.revise(space))
+        _remove(counters, space, scheme, dropped.chunk_id, chunk)
+    return len(holders)
 
 
 def _is_garbage_since(chunk: Chunk, horizon: int) -> bool:

@@ -262,6 +262,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.steward.CountUnderReplicated: fenced(disks.count_under_replicated),
     commands.chunks.AddHolders: chunks.add_holders,
     commands.chunks.DropSurplus: fenced(chunks.drop_surplus),
+    commands.chunks.DropGarbage: fenced(chunks.drop_garbage),
     commands.chunks.DropHolder: fenced(chunks.drop_holder),
     commands.chunks.Dereference: fenced(trash.dereference),
     commands.chunks.Convert: fenced(conversion.convert),

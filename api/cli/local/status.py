@@ -258,6 +258,8 @@ def _backlog(backlog: BacklogFacts) -> str:
         parts.append(f"{per_s:.0f} a second" if per_s >= 1 else f"one in {human_seconds(1 / per_s)}")
     if backlog.seconds_left:
         parts.append(f"about {human_seconds(backlog.seconds_left)}")
+    if backlog.oldest_s:
+        parts.append(f"the oldest due for {human_seconds(backlog.oldest_s)}")
     return f"{backlog.work:<10} {', '.join(parts)}"
 
 

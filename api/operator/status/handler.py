@@ -34,6 +34,7 @@ from api.operator.status import (
     edges,
     encryption,
     feeds,
+    garbage,
     host_sync,
     hosts,
     jobs,
@@ -64,6 +65,7 @@ OF_NODES = {
     "mirrors": mirrors.read,
     "services": services.read,
     "workers": workers.read,
+    "garbage": garbage.read,
     "certificates": certificates.read,
 }
 """The subjects that need no quorum."""

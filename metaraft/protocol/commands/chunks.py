@@ -6,7 +6,7 @@ import msgspec
 
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.model import Scheme
-from metaraft.protocol.results import Converted, Dereferenced, GarbageMarked
+from metaraft.protocol.results import Converted, Dereferenced, GarbageChunk, GarbageDropped, GarbageMarked
 
 
 class Ack(msgspec.Struct, frozen=True, array_like=True):
@@ -89,6 +89,18 @@ class DropHolder(Command[Done], frozen=True, tag="drop_holder"):
     level_min, heavy, grows = 1, False, False
 
 
+class DropGarbage(Command[GarbageDropped], frozen=True, tag="drop_garbage"):
+    """Remove from up to 1,000 chunks the `holders` that have deleted them under `horizon`, each as `DropHolder` does.
+    Refused: StaleSteward, BadCommand, InvalidScheme."""
+
+    horizon: int
+    chunks: tuple[GarbageChunk, ...]
+    epoch: int = 0
+
+    level_min, heavy, grows = 4, True, False
+    changed_keys = ()  # no object references these chunks
+
+
 class Dereference(Command[Dereferenced], frozen=True, tag="dereference"):
     """Remove up to `limit` (at most 1,000) references of trash rows. Refused: StaleSteward."""
 
@@ -125,4 +137,9 @@ class MarkGarbage(Command[GarbageMarked], frozen=True, tag="condemn"):
     level_min, heavy, grows = 1, True, False
 
 
-type ChunkCommand = AddHolders | DropSurplus | DropHolder | Dereference | Convert | MarkGarbage
+def garbage_cursor(revision: int) -> bytes:
+    """The cursor of `MarkGarbage` before the chunks that lost their last reference at this revision or later."""
+    return revision.to_bytes(8)
+
+
+type ChunkCommand = AddHolders | DropSurplus | DropHolder | DropGarbage | Dereference | Convert | MarkGarbage

@@ -97,6 +97,15 @@ class ReferencesFound(msgspec.Struct, frozen=True, tag="references_found"):
     cursor: bytes | None
 
 
+class GarbageCounted(msgspec.Struct, frozen=True, tag="garbage_counted"):
+    """`oldest` is the revision at which the first chunk of the page lost its last reference. `cursor` is where to
+    continue, None at the end."""
+
+    chunks: int
+    oldest: int | None
+    cursor: bytes | None
+
+
 class SpaceFound(msgspec.Struct, frozen=True, tag="space_found"):
     """`disks_version` changes with the disks. It is 0 unless the query has `known_disks`, and below level 3."""
 
@@ -150,6 +159,14 @@ class ListReferences(Query[ReferencesFound], frozen=True, tag="list_references")
     prefix: str = ""
 
 
+class CountGarbage(Query[GarbageCounted], frozen=True, tag="count_garbage"):
+    """Count a page of the chunks that lost their last reference before a revision. Only members that know level 4 have
+    this query."""
+
+    before: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+    cursor: Annotated[bytes, msgspec.Meta(max_length=64)] = b""
+
+
 class GetSpace(Query[SpaceFound], frozen=True, tag="get_space"):
     """The revision, horizon and disks of the space. `known_disks` is the `disks_version` of an earlier response, or 0.
     If that is still their version, the response leaves the disks out."""
@@ -157,7 +174,9 @@ class GetSpace(Query[SpaceFound], frozen=True, tag="get_space"):
     known_disks: int | None = None
 
 
-type ChunkQuery = GetHolders | FindOrphans | ListChunks | FindChunks | ListReferences | GetSpace
+type ChunkQuery = GetHolders | FindOrphans | ListChunks | FindChunks | ListReferences | CountGarbage | GetSpace
 
 
-type ChunkResult = HoldersFound | OrphansFound | ChunksFound | NamedChunksFound | ReferencesFound | SpaceFound
+type ChunkResult = (
+    HoldersFound | OrphansFound | ChunksFound | NamedChunksFound | ReferencesFound | GarbageCounted | SpaceFound
+)

@@ -9,7 +9,8 @@ import msgspec
 import trio
 
 from api.http.conditions import NO_CONDITION
-from api.steward.garbage_collector import GarbageCollector, Tally
+from api.steward.garbage_collector import GarbageCollector
+from api.steward.garbage_round import Tally
 from api.steward.horizon import Horizon
 from cluster.errors import Unavailable
 from metaraft.protocol.command_and_query import Command, Query

@@ -10,16 +10,17 @@ import trio
 from api.data.nodes import NodeState
 from api.http.conditions import NO_CONDITION
 from api.operations.values import Changes, NewObject, Source
-from api.steward import garbage_collector
-from api.steward.garbage_collector import Tally
+from api.steward import garbage_collector, garbage_queues
+from api.steward.garbage_round import Tally
 from api.steward.horizon import Horizon
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.backups import BackupProgress, ReportBackup, StartBackup
-from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
+from metaraft.protocol.commands.chunks import Dereference, DropGarbage, DropHolder, MarkGarbage
 from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.model import STEWARD_LEASE_MS
+from metaraft.protocol.retry import level_too_low
 from tests.api.refusals import refusal
 from tests.api.steward.local_steward import (
     DATA_BYTES,
@@ -118,8 +119,9 @@ async def test_replaced_objects_and_parts_and_an_emptied_bucket_leave_nothing(tm
 
 
 async def test_much_garbage_is_collected_in_small_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, value in (("REFERENCES", 3), ("MARKED", 3), ("DELETED", 2)):
-        monkeypatch.setattr(garbage_collector, name, value)
+    monkeypatch.setattr(garbage_collector, "REFERENCES", 3)
+    monkeypatch.setattr(garbage_collector, "MARKED", 3)
+    monkeypatch.setattr(garbage_queues, "DELETED", 2)
     async with steward(tmp_path) as (o, s):
         keys = [f"k{number}" for number in range(8)]
         for key in keys:
@@ -131,6 +133,24 @@ async def test_much_garbage_is_collected_in_small_steps(tmp_path: Path, monkeypa
         assert replicas(o) == Counter()
         assert sum(isinstance(command, Dereference) for command in o.meta.commits) == 3 + 2
         assert sum(isinstance(command, MarkGarbage) for command in o.meta.commits) == 1 + 1 + 3
+
+
+async def test_below_level_4_each_replica_is_dropped_by_a_command_of_its_own(tmp_path):
+    failures = [Unavailable("NoQuorum", "no leader answered")]
+
+    async def refuse(command):
+        if isinstance(command, DropGarbage):
+            raise level_too_low(4)
+        if isinstance(command, DropHolder) and failures:
+            raise failures.pop()
+
+    async with steward(tmp_path) as (o, s):
+        await stored(o, "a")
+        await delete(o, "a")
+        o.meta.before = refuse
+        await refusal("NoQuorum", s.rounds(2))
+        await s.round()
+        assert (replicas(o), rows(o)) == (Counter(), {})
 
 
 # ---- what is kept
@@ -158,10 +178,7 @@ async def test_a_garbage_chunk_that_is_referenced_again_is_kept(tmp_path: Path) 
         assert replicas(o) == Counter()
 
 
-async def test_a_disk_that_stores_a_deleted_chunk_again_stays_its_holder(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(garbage_collector, "DELETED", 1)  # one disk after the other
+async def test_a_disk_that_stores_a_deleted_chunk_again_stays_its_holder(tmp_path: Path) -> None:
     async with steward(tmp_path) as (o, s):
         data = await stored(o, "a")
         await delete(o, "a")
@@ -169,14 +186,14 @@ async def test_a_disk_that_stores_a_deleted_chunk_again_stays_its_holder(
         await s.later()
 
         async def again() -> None:
-            assert sorted(replicas(o).values()) == [2], "one disk has deleted it, and DropHolder is not committed yet"
+            assert replicas(o) == Counter(), "all disks have deleted it, and DropGarbage is not committed yet"
             await o.disks.nodes.space.read(since=trio.current_time())
             await o.put("again", data)
             await settled(o)
 
-        o.meta.before = once(DropHolder, again)
+        o.meta.before = once(DropGarbage, again)
         tally = await s.round()
-        assert (tally.deleted, tally.kept) == (1, 2)
+        assert (tally.deleted, tally.kept) == (3, 0)
         await assert_whole(o, "again", data)
         assert sorted(replicas(o).values()) == [3]
         await s.rounds()
@@ -230,7 +247,7 @@ async def test_a_daemon_that_was_down_deletes_after_its_return(tmp_path: Path) -
         assert await s.rounds(2) == Tally(deleted=2, waiting=1)
         [row] = rows(o).values()
         assert row.holders == (o.disks.clients[1].disk_id,)
-        assert await s.rounds(2) == Tally(waiting=1)
+        assert await s.rounds(2) == Tally(), "the chunk is not marked again while its disk is down"
         await o.disks.start(1)
         await introduced(o)
         assert await s.rounds(2) == Tally(deleted=1)
@@ -250,7 +267,7 @@ async def test_a_restarted_daemon_keeps_what_it_may_have_acknowledged_until_a_la
         await o.disks.start(1)
         await introduced(o)
         assert await s.round() == Tally(deleted=2, kept=1)
-        assert await s.round() == Tally(kept=1)
+        assert await s.round() == Tally(), "the daemon would refuse again under this horizon"
         await s.later()
         assert await s.round() == Tally(deleted=1)
         assert replicas(o) == Counter()
@@ -270,7 +287,7 @@ async def test_a_failing_daemon_is_tried_once_per_round(tmp_path: Path, monkeypa
             raise OSError(errno.EMFILE, "too many open files")
 
         with monkeypatch.context() as patched:
-            patched.setattr(garbage_collector, "DELETED", 1)
+            patched.setattr(garbage_queues, "DELETED", 1)
             patched.setattr(o.disks.files[1], "rename", fail)
             for times in (1, 2):
                 assert await s.round() == Tally(deleted=6 if times == 1 else 0, waiting=3)
@@ -332,7 +349,7 @@ async def test_the_time_after_which_an_upload_is_abandoned_can_be_set(tmp_path: 
 # ---- stewards that were replaced, and members that do not respond
 
 
-@pytest.mark.parametrize("kind", [AbortUpload, Dereference, MarkGarbage, DropHolder])
+@pytest.mark.parametrize("kind", [AbortUpload, Dereference, MarkGarbage, DropGarbage])
 @pytest.mark.exhaustive
 async def test_a_steward_that_was_replaced_stops_at_its_next_command(tmp_path: Path, kind: type[Command]) -> None:
     async with steward(tmp_path) as (o, s):
@@ -362,7 +379,7 @@ async def test_a_steward_that_was_replaced_stops_at_its_next_command(tmp_path: P
         assert await o.get("a") == data
 
 
-@pytest.mark.parametrize("kind", [AbortUpload, Dereference, MarkGarbage, DropHolder])
+@pytest.mark.parametrize("kind", [AbortUpload, Dereference, MarkGarbage, DropGarbage])
 async def test_the_next_round_completes_an_interrupted_one(tmp_path: Path, kind: type[Command]) -> None:
     async with steward(tmp_path) as (o, s):
         await stored(o, "a")

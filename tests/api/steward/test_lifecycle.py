@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from api.operations.lifecycle.rules import _Enabled
 from api.operations.lifecycle.scan import STEP_ROWS
 from api.operator.status.lifecycle import lifecycle_facts, lifecycle_note
-from api.steward.garbage_collector import Tally
+from api.steward.garbage_round import Tally
 from api.steward.lifecycle import Expiration
 from api.workers.states import WorkerStates
 from api.workers.worker import run_workers

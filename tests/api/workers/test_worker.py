@@ -1,6 +1,7 @@
 """The loop of background workers, in virtual time: intervals, backoff, logging, and the end of the lease."""
 
 import math
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -70,7 +71,7 @@ async def test_garbage_is_collected_each_minute_and_sooner_when_a_disk_is_nearly
     autojump_clock: MockClock,
 ) -> None:
     horizon = Horizon(3_600_000, 180_000)
-    collector = GarbageCollector(None, None, horizon, TIMINGS)
+    collector = GarbageCollector(None, SimpleNamespace(workers=WorkerStates()), horizon, TIMINGS)
     collector.round = rounds = Script(0, DOWN, 0, 0, 0, REPLACED, REPLACED)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(run_workers, [collector.worker(1)], TIMINGS)

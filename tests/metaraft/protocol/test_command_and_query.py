@@ -70,6 +70,7 @@ RemoveDisk            2  light  never      all
 NoteDown              2  light  never      all
 AddHolders            1  light  always     none
 DropSurplus           2  light  never      all
+DropGarbage           4  heavy  never      none
 DropHolder            1  light  never      all
 Dereference           1  heavy  never      all
 Convert               2  heavy  never      all

@@ -282,6 +282,8 @@ FIELDS_OF_4 = {
     "Position": ["side", "after", "revision"],
     "Difference": ["kind", "key", "version_id", "detail"],
     "ReplicaRepair": ["key", "revision", "replica_id"],
+    "DropGarbage": ["horizon", "chunks", "epoch"],
+    "GarbageChunk": ["scheme", "chunk_id", "holders"],
     "SignOut": ["owner", "session", "expires_s"],
     "Target": ["virtual_host", "losses"],
     "StartBackup": ["destination", "host", "full", "scheduled"],

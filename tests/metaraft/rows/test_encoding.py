@@ -74,6 +74,7 @@ STORED = (
 FIRST_FIELDS = """
 AccessKey=4 AccountCounts=4 Assembled=2 Assembly=4 Bucket=7 BucketDone=1 Checksum=2 Chunk=5 ChunkRef=4 Coded=2
 Conversion=3 Converted=2 DeleteMarker=0 Dereferenced=2 Disk=5 Done=1 Failed=3 GarbageChunk=3 GarbageMarked=3 Grant=2
+GarbageDropped=1
 Group=6 Inline=1 KeyUse=3 LeaseGranted=1 LeaseRow=3 ManagedPolicy=13 Membership=2 Name=2 ObjectDone=9 Part=5 PartDone=3
 PartHead=8 PartRows=2 Parts=1 PolicyVersion=2 RepairProgress=13 Replicated=1 Role=11 SlotAssignment=4 Space=2 State=6
 Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12 InstanceProfile=7

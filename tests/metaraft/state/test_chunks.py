@@ -5,11 +5,21 @@ import pytest
 
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket
-from metaraft.protocol.commands.chunks import AddHolders, Dereference, DropHolder, MarkGarbage, StoredChunk
+from metaraft.protocol.commands.chunks import (
+    AddHolders,
+    Dereference,
+    DropGarbage,
+    DropHolder,
+    MarkGarbage,
+    StoredChunk,
+    garbage_cursor,
+)
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.model import Chunk, Coded, Disk, Replicated, Scheme
+from metaraft.protocol.queries.chunks import CountGarbage, GetHolders
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
 from metaraft.protocol.results import Dereferenced, Failed, GarbageChunk, GarbageMarked, ObjectDone
+from metaraft.query.chunks import count_garbage
 from metaraft.rows.schema import Kind, disk_key
 from metaraft.state.chunks import ROWS_MAX
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, encode, put_chunks, with_bucket
@@ -377,3 +387,47 @@ def test_a_garbage_row_is_deleted_at_once_if_another_scheme_needs_all_its_disks(
     assert chunk(metadata, "x") is None
     assert zero_rows(metadata) == 0
     assert chunk(metadata, "x", Replicated(2)) is not None
+
+
+def marked_chunks(*names):
+    """Metadata in which these chunks are garbage, and the result that has marked them."""
+    metadata = with_bucket(disks=3)
+    metadata.do(put_chunks("k", names, acks(1, 2, 3)))
+    metadata.do(DeleteObject("b", "k"))
+    metadata.do(Dereference(1000))
+    metadata.do(MarkGarbage(0, 1))
+    return metadata, metadata.do(MarkGarbage(metadata.machine.revision(), 1000))
+
+
+def test_one_command_drops_the_holders_of_all_chunks_that_are_still_garbage():
+    metadata, marked = marked_chunks("gone", "partly", "again")
+    metadata.do(put_chunks("k", ["again"], acks(1, 2, seen=marked.horizon)))
+    disks = {"gone": (1, 2, 3), "partly": (1, 3), "again": (1,), "unknown": (1,)}
+    chunks = tuple(GarbageChunk(COPIES, chunk_id(name), tuple(map(disk_id, some))) for name, some in disks.items())
+    assert metadata.do(DropGarbage(0, chunks)).removed == 0
+    assert metadata.do(DropGarbage(marked.horizon, chunks)).removed == 1
+    found = metadata.ask(GetHolders(COPIES, tuple(map(chunk_id, disks)))).chunks
+    assert {name: row.holders for name, row in found.items()} == {
+        chunk_id("partly"): (disk_id(2),),
+        chunk_id("again"): (disk_id(1), disk_id(2)),
+    }
+    revision = metadata.machine.revision()
+    assert (metadata.do(DropGarbage(marked.horizon, chunks)).removed, metadata.machine.revision()) == (0, revision)
+
+
+def test_a_refused_batch_drops_nothing():
+    metadata, marked = marked_chunks("x")
+    for chunks in (marked.chunks * 1001, (*marked.chunks, GarbageChunk(COPIES, b"short", ()))):
+        assert metadata.code(DropGarbage(marked.horizon, chunks)) == "BadCommand"
+    assert metadata.code(DropGarbage(marked.horizon, marked.chunks, epoch=7)) == "StaleSteward"
+    assert metadata.do(MarkGarbage(marked.horizon, 1000)) == marked
+
+
+def test_counting_and_marking_divide_the_garbage_at_a_revision():
+    metadata, marked = marked_chunks("x", "y", "z")
+    first = count_garbage(metadata.rows, 1, CountGarbage(marked.horizon), 2)
+    second = count_garbage(metadata.rows, 1, CountGarbage(marked.horizon, first.cursor), 2)
+    assert (first.chunks, second.chunks, second.cursor) == (2, 1, None)
+    for revision, before in ((first.oldest, 0), (first.oldest + 1, 3)):
+        assert metadata.ask(CountGarbage(revision)).chunks == before
+        assert len(metadata.do(MarkGarbage(marked.horizon, 10, garbage_cursor(revision))).chunks) == 3 - before

@@ -399,6 +399,16 @@ async def a_restored_cluster_fills_its_disks(patch):
         yield w
 
 
+@breaks("garbage", "garbage collection is behind: 1 chunk is due", "disk list", "advice")
+async def a_daemon_keeps_its_garbage(patch):
+    patch.setattr("api.operator.status.garbage.BEHIND_S", -1.0)
+    patch.setattr("chunkd.store.seen_revisions.Seen.of", lambda *_: 2**62)
+    async with watched(objects=1, stewards=1, horizon_s=1.0) as w:
+        await w.cluster.call("DELETE", "/objects/k0")
+        await w.cluster.start("steward-1")
+        yield w
+
+
 @breaks("pause", "garbage collection are paused", "resume", "advice")
 async def a_restored_cluster_has_undelivered_events(patch):
     patch.setattr(backups, "LATE_S", 0)

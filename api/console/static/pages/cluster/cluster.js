@@ -61,10 +61,10 @@ const rate = (perSecond) => (perSecond >= 1 ? `${count(Math.round(perSecond))} a
 const Backlogs = ({ backlogs }) => html`
   <table class="stacked">
     <thead><tr><th scope="col">Work</th><th scope="col">Backlog</th><th scope="col">Rate</th><th scope="col">Time left</th></tr></thead>
-    <tbody>${backlogs.map(({ work, unit, left, left_bytes: bytes, per_s: perSecond, seconds_left: seconds }) => html`
+    <tbody>${backlogs.map(({ work, unit, left, left_bytes: bytes, per_s: perSecond, seconds_left: seconds, oldest_s: oldest }) => html`
       <tr key=${work}>
         <th scope="row">${work}</th>
-        <td data-name="Backlog">${left ? plural(left, unit) : "none"}${bytes > 0 && `, ${size(bytes)}`}</td>
+        <td data-name="Backlog">${left ? plural(left, unit) : "none"}${bytes > 0 && `, ${size(bytes)}`}${oldest > 0 && `, the oldest due for ${duration(oldest)}`}</td>
         <td data-name="Rate">${left && perSecond ? rate(perSecond) : "–"}</td>
         <td data-name="Time left">${!left ? "–" : seconds === null ? "unknown" : `about ${duration(seconds)}`}</td>
       </tr>

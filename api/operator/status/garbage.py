@@ -1,0 +1,34 @@
+"""The backlog of garbage collection in the status, as the steward reports it (`api.steward.garbage_backlog`)."""
+
+import time
+
+from api.http.counters import Row
+from api.operator.schema import BacklogFacts, Severity
+from api.operator.status.report import Report, Survey, listed
+from cluster.text import human_seconds, plural
+
+BEHIND_S = 900.0
+"""Collection is behind when garbage has been due for this time plus `timings.horizon_s` (chosen). A restarted daemon
+deletes nothing for `horizon_s`, which needs no operator."""
+
+_OLDEST: Row[int] = ("trilith_garbage_oldest_due_seconds", "How long the oldest garbage has been due.", float)
+
+
+def read(survey: Survey, report: Report) -> None:
+    """Report the backlog. Falling behind is a problem only if a disk needs the space."""
+    if (state := survey.workers.garbage) is None:
+        return
+    age_s = 0 if state.due_at is None or not state.chunks else max(0, int(time.time() - state.due_at))
+    backlog = BacklogFacts.of("garbage", "chunk", state.chunks, state.per_s or None)
+    backlog.oldest_s = age_s
+    if state.chunks and not survey.serving.keys() >= {*state.skipped_disks}:
+        backlog.seconds_left = None
+    report.backlogs.append(backlog)
+    report.measure([_OLDEST], [age_s])
+    if state.chunks and age_s >= BEHIND_S + survey.config.timings.horizon_s:
+        left = plural(state.chunks, "chunk is", "chunks are")
+        text = f"garbage collection is behind: {left} due, the oldest for {human_seconds(age_s)}"
+        if names := [node.name for node in survey.daemons if node.disk_id in state.skipped_disks]:
+            text += f"; it waits for {listed(names)}"
+        severity: Severity = "degraded" if any(node.nearly_full for node in survey.daemons) else "advice"
+        report.add(severity, text, "disk", "list")

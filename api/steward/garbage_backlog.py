@@ -1,0 +1,80 @@
+"""Measures the garbage that is due and not yet deleted, for the status.
+
+Garbage is due once the horizon has passed it and no backup holds it. The figures travel with the steward's report of
+its workers, so they cost no command. A new steward counts the age from its own first round.
+"""
+
+import math
+from bisect import bisect_right
+from collections import deque
+from operator import itemgetter
+
+import trio
+
+from api.workers.states import GarbageState, WorkerStates
+from api.workers.throttle import throttled
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.queries.chunks import CountGarbage
+
+RATE_S = 120.0
+"""The rate is the average over this time, or since the start of the round (chosen)."""
+
+PAUSE_PER_COUNT = 10
+"""Pause after a count of several pages, in multiples of its duration (chosen)."""
+
+TIMES_MAX = 1000
+"""Remembered times at which garbage became due. Beyond it every second time is dropped."""
+
+
+class Backlog:
+    """Keeps `workers.garbage` current. It is None while the leader runs a release that cannot count garbage."""
+
+    def __init__(self, meta: MetaCalls, workers: WorkerStates) -> None:
+        self._meta = meta
+        self._workers = workers
+        self._state = GarbageState()
+        self._due: list[tuple[int, float]] = []  # garbage below the revision has been due since the time
+        self._removed = 0
+        self._progress = deque[tuple[float, int]]()  # times, and `_removed` at each
+        self._count_at = -math.inf
+
+    def note_due(self, revision: int) -> None:
+        """The chunks that lost their last reference before this revision are due."""
+        if len(self._due) >= TIMES_MAX:
+            del self._due[1::2]
+        self._due.append((revision, trio.current_time()))
+        self.note_removed(0)
+
+    def note_removed(self, chunks: int) -> None:
+        """This number of chunks is gone from all disks."""
+        now = trio.current_time()
+        self._removed += chunks
+        self._progress.append((now, self._removed))
+        while len(self._progress) > 2 and self._progress[1][0] <= now - RATE_S:
+            self._progress.popleft()
+        since, before = self._progress[0]
+        self._state.per_s = (self._removed - before) / (now - since) if now > since else 0.0
+        self._state.chunks = max(0, self._state.chunks - chunks)
+
+    def note_round_ended(self) -> None:
+        """Nothing is deleted until the next round."""
+        self._progress.clear()
+        self._state.per_s = 0.0
+
+    async def count(self, skipped_disks: list[bytes]) -> None:
+        """Count the due garbage. Between two counts of a large backlog, only its age is read."""
+        due, began, state = self._due[-1][0], trio.current_time(), self._state
+        if (first := await self._meta.read_or(CountGarbage(due), None)) is None:
+            self._workers.garbage = None
+            return
+        self._workers.garbage, state.skipped_disks = state, skipped_disks
+        oldest = due if first.oldest is None else first.oldest
+        del self._due[: bisect_right(self._due, oldest, hi=len(self._due) - 1, key=itemgetter(0))]
+        state.due_at = None if first.oldest is None else self._due[0][1]
+        state.chunks = first.chunks if first.cursor is None else max(state.chunks, first.chunks)
+        if first.cursor is not None and began >= self._count_at:
+            chunks, removed = first.chunks, self._removed
+            async for page in self._meta.pages(CountGarbage(due, first.cursor), throttled):
+                chunks += page.chunks
+            state.chunks = max(0, chunks - (self._removed - removed))
+            self._count_at = trio.current_time() + PAUSE_PER_COUNT * (trio.current_time() - began)

@@ -1,0 +1,211 @@
+"""Deletes marked garbage through one bounded queue for each disk, and removes the deleted replicas from their rows.
+
+A replica keeps the horizon of the `MarkGarbage` that returned it, in the daemon's call and in `DropGarbage`. The chunk
+may be referenced again while the replica waits, so a later horizon would not be safe (`api.steward.garbage_collector`).
+"""
+
+from collections import defaultdict
+from contextlib import suppress
+from functools import partial
+from itertools import batched, islice, takewhile
+from typing import NamedTuple
+
+import trio
+
+from api.data.nodes import Nodes
+from api.steward.garbage_backlog import Backlog
+from api.steward.garbage_round import Rest, Round
+from api.workers.worker import note_error
+from chunkd.protocol.client import ChunkClient
+from cluster.errors import TrilithError, suppress_refused
+from cluster.limits import Timings
+from cluster.log import get_logger
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.commands.chunks import DropGarbage, DropHolder
+from metaraft.protocol.model import Scheme
+from metaraft.protocol.results import GarbageChunk, GarbageMarked
+
+DELETED = 100
+"""Replicas in one call of a daemon (chosen: about two seconds for files on a spinning disk)."""
+
+QUEUED_MIN = 300
+"""A disk with fewer replicas in its queue needs more (chosen: some calls)."""
+
+QUEUED_MAX = 3000
+"""Replicas in the queue of one disk (chosen: about 1 MB)."""
+
+DROPPED = 300
+"""Chunks in one `DropGarbage` (chosen: as many as one `MarkGarbage` returns)."""
+
+DROPPED_SINGLY = 50
+"""Concurrent `DropHolder` commands below level 4 (chosen)."""
+
+ALL_DISKS = b""
+"""Stands for a disk id in `Skipped`, for garbage that is marked again whichever disks are up."""
+
+_log = get_logger("steward")
+
+type _Row = tuple[Scheme, bytes]
+
+
+class Mark(NamedTuple):
+    """The horizon that a `MarkGarbage` returned, and the cursor that it was given."""
+
+    horizon: int
+    cursor: bytes
+
+
+class Skipped:
+    """Where marking must begin again, for replicas that were marked and not deleted.
+
+    `failed` has the disks that get no further call in this period, and `errors` the last error code of each disk.
+    """
+
+    def __init__(self) -> None:
+        self.cursors: dict[bytes, bytes] = {}  # by disk
+        self.failed: set[bytes] = set()
+        self.errors: dict[bytes, str] = {}
+        self._revision = 0
+        self._kept: tuple[bytes, int] | None = None  # a cursor, and the newest revision at the first refusal
+
+    def note(self, disk_id: bytes, cursor: bytes) -> None:
+        """A disk has garbage after this cursor."""
+        self.cursors[disk_id] = min(cursor, self.cursors.get(disk_id, cursor))
+
+    def note_kept(self, cursor: bytes) -> None:
+        """A daemon has refused a deletion. It may do so until the horizon has passed the present revision."""
+        first, revision = self._kept or (cursor, self._revision)
+        self._kept = min(first, cursor), revision
+
+    def note_revisions(self, horizon: int, newest: int) -> None:
+        """Note the present horizon and revision, which make refused deletions due again."""
+        self._revision = newest
+        if self._kept is not None and horizon > self._kept[1]:
+            self.note(ALL_DISKS, self._kept[0])
+            self._kept = None
+
+
+class DeletionQueues:
+    """The queues of one round. Each disk with a queue has a task in that round, under the disk's id."""
+
+    def __init__(
+        self, meta: MetaCalls, nodes: Nodes, timings: Timings, round_: Round, skipped: Skipped, backlog: Backlog
+    ) -> None:
+        self._meta = meta
+        self._nodes = nodes
+        self._timings = timings
+        self._round = round_
+        self._skipped = skipped
+        self._backlog = backlog
+        self._queues = defaultdict[bytes, dict[_Row, Mark]](dict)
+        self._deleted: dict[tuple[int, _Row], tuple[bytes, ...]] = {}  # the disks, by horizon and row
+
+    def usable(self) -> dict[bytes, ChunkClient]:
+        """The daemons that can be asked to delete, by disk."""
+        return {node.disk_id: node for node in self._nodes.responding() if node.disk_id not in self._skipped.failed}
+
+    def add(self, page: GarbageMarked, cursor: bytes, rest: Rest) -> set[bytes]:
+        """Queue the replicas of a page, and return the usable disks that it names. A replica is skipped if its disk is
+        not usable or has a full queue."""
+        usable, mark = self.usable(), Mark(page.horizon, cursor)
+        for chunk in page.chunks:
+            row = chunk.scheme, chunk.chunk_id
+            for disk_id in chunk.holders:
+                if disk_id in usable and len(queue := self._queues[disk_id]) < QUEUED_MAX:
+                    queue.setdefault(row, mark)
+                else:
+                    self._skip(disk_id, mark)
+        named = usable.keys() & {disk_id for chunk in page.chunks for disk_id in chunk.holders}
+        for disk_id in sorted(named):
+            self._round.start(disk_id, partial(self._empty_queue, usable[disk_id]), rest)
+        return named
+
+    def needs_more(self, disks: set[bytes]) -> bool:
+        """Whether the next page should be marked, after one that named these disks. The fastest of them decides."""
+        shortest = min((len(self._queues[disk_id]) for disk_id in disks), default=0)
+        return shortest < QUEUED_MIN and len(self._deleted) < QUEUED_MAX
+
+    def drop_deleted(self, rest: Rest) -> None:
+        """Begin to remove the replicas that were deleted so far from their rows."""
+        self._round.start("drop", self._drop, rest)
+
+    def _skip(self, disk_id: bytes, mark: Mark) -> None:
+        self._skipped.note(disk_id, mark.cursor)
+        self._round.tally.waiting += 1
+
+    async def _empty_queue(self, node: ChunkClient, rest: Rest) -> None:
+        queue = self._queues[node.disk_id]
+        while queue:
+            began = trio.current_time()
+            try:
+                await self._delete(node, queue, *next_batch(queue))
+                self._skipped.errors.pop(node.disk_id, None)
+            except TrilithError as error:
+                self._note_failure(node, error)
+                while queue:
+                    self._skip(node.disk_id, queue.popitem()[1])
+            self._round.notify()
+            if len(self._deleted) >= DROPPED or not any(self._queues.values()):
+                self.drop_deleted(rest)
+            await rest.after(trio.current_time() - began)
+
+    async def _delete(self, node: ChunkClient, queue: dict[_Row, Mark], horizon: int, rows: list[_Row]) -> None:
+        deadline = trio.current_time() + self._timings.request_deadline_s
+        results = await node.delete([chunk_id for _, chunk_id in rows], horizon, deadline=deadline)
+        for row, is_gone in zip(rows, results, strict=True):
+            mark = queue.pop(row)
+            if is_gone:
+                self._deleted[horizon, row] = (*self._deleted.get((horizon, row), ()), node.disk_id)
+                self._round.tally.deleted += 1
+            else:
+                self._skipped.note_kept(mark.cursor)
+                self._round.tally.kept += 1
+
+    def _note_failure(self, node: ChunkClient, error: TrilithError) -> None:
+        if self._skipped.errors.get(node.disk_id) != error.code:
+            _log.warning("chunks_not_deleted", node=node.name, code=error.code, reason=error.message)
+        self._skipped.errors[node.disk_id] = error.code
+        self._skipped.failed.add(node.disk_id)
+        note_error(error, node.name)
+
+    async def _drop(self, _rest: Rest) -> None:
+        """This task does not rest, because the rests of marking include its work."""
+        by_horizon = defaultdict[int, list[GarbageChunk]](list)
+        for (horizon, row), disks in self._deleted.items():
+            by_horizon[horizon].append(GarbageChunk(*row, disks))
+        self._deleted.clear()
+        self._round.notify()
+        for horizon, chunks in by_horizon.items():
+            for batch in batched(chunks, DROPPED, strict=False):
+                await self._commit(DropGarbage(horizon, batch, self._round.epoch))
+
+    async def _commit(self, drop: DropGarbage) -> None:
+        with suppress_refused("LevelTooLow"):
+            self._backlog.note_removed((await self._meta.commit(drop)).removed)
+            return
+        replicas = ((chunk.scheme, chunk.chunk_id, disk_id) for chunk in drop.chunks for disk_id in chunk.holders)
+        try:
+            for batch in batched(replicas, DROPPED_SINGLY, strict=False):
+                async with trio.open_nursery() as nursery:
+                    for replica in batch:
+                        nursery.start_soon(self._meta.commit, DropHolder(*replica, drop.horizon, drop.epoch))
+        except* TrilithError as errors:
+            raise errors.exceptions[0] from None
+
+
+def next_batch(queue: dict[_Row, Mark]) -> tuple[int, list[_Row]]:
+    """The horizon of the first replica in a queue, and the first replicas that have this horizon."""
+    horizon = next(iter(queue.values())).horizon
+    return horizon, list(takewhile(lambda row: queue[row].horizon == horizon, islice(queue, DELETED)))
+
+
+async def send_horizon(nodes: list[ChunkClient], horizon: int, deadline: float) -> None:
+    """Let daemons forget old acknowledgements (`chunkd.store.seen_revisions`). Deletes nothing, and raises nothing."""
+
+    async def send(node: ChunkClient) -> None:
+        with suppress(TrilithError):  # the daemon gets the next horizon
+            await node.delete([], horizon, deadline=deadline)
+
+    async with trio.open_nursery() as nursery:
+        for node in nodes if horizon else ():
+            nursery.start_soon(send, node)

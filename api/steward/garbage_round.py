@@ -1,0 +1,80 @@
+"""The tasks of one round of garbage collection, which run side by side, and the rests between their steps."""
+
+from collections.abc import Awaitable, Callable, Hashable
+
+import msgspec
+import trio
+
+from api.workers.throttle import SLEEP_PER_STEP
+from api.workers.worker import note_progress
+from cluster.errors import TrilithError
+
+
+class Tally(msgspec.Struct):
+    """What a round did. Replicas are counted as `deleted`, as `kept` because they were put or renewed too recently, or
+    as `waiting` for a daemon that is down, has failed or is slow."""
+
+    uploads: int = 0
+    references: int = 0
+    deleted: int = 0
+    kept: int = 0
+    waiting: int = 0
+
+
+class Rest:
+    """The rests of a task. They fall from three times the work of a step to none within `period_s`. More work is due by
+    then, so the backlog of a task that still runs is growing."""
+
+    def __init__(self, period_s: float) -> None:
+        self._period_s = period_s
+        self._until = trio.current_time() + period_s
+
+    async def after(self, work_s: float) -> None:
+        """Rest after a step that kept a member or a disk busy for `work_s`."""
+        left_s = max(0.0, self._until - trio.current_time())
+        pause_s = min(left_s, SLEEP_PER_STEP * work_s * left_s / self._period_s)
+        note_progress(pause_s)
+        await trio.sleep(pause_s)
+
+
+type Task = Callable[[Rest], Awaitable[None]]
+
+
+class Round:
+    """Runs at most one task for each name. The first TrilithError of a task cancels all tasks, and stays in `error`."""
+
+    def __init__(self, nursery: trio.Nursery, epoch: int, tally: Tally) -> None:
+        self.epoch = epoch
+        self.tally = tally
+        self.error: TrilithError | None = None
+        self.running: set[Hashable] = set()
+        self._nursery = nursery
+        self._next: dict[Hashable, Task] = {}
+        self._waiting = trio.lowlevel.ParkingLot()
+
+    def start(self, name: Hashable, task: Task, rest: Rest) -> None:
+        """Start a task. If a task of that name is running, the new task follows it and continues its rests."""
+        self._next[name] = task
+        if name not in self.running:
+            self.running.add(name)
+            self._nursery.start_soon(self._run, name, rest)
+
+    async def wait_until(self, condition: Callable[[], bool]) -> None:
+        """Wait for a condition, which is checked whenever a task ends or calls `notify`."""
+        while not condition():
+            await self._waiting.park()
+
+    def notify(self) -> None:
+        """Wake the tasks in `wait_until`."""
+        self._waiting.unpark_all()
+
+    async def _run(self, name: Hashable, rest: Rest) -> None:
+        try:
+            while task := self._next.pop(name, None):
+                await task(rest)
+        except TrilithError as error:
+            self.error = self.error or error
+            self._nursery.cancel_scope.cancel()
+        else:
+            self.running.remove(name)
+            self.notify()
