@@ -72,6 +72,7 @@ nav:
       - Plan space:
           - capacity.md
           - coding.md
+          - compression.md
           - classes.md
   - Failures and rare cases:
       - runbook.md
@@ -107,5 +108,6 @@ nav:
       - internals/disk-budget.md
       - internals/rewrites.md
       - internals/fragments.md
+      - internals/compression-format.md
       - internals/encryption-format.md
       - internals/backup-format.md

@@ -174,6 +174,7 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
         authorizer,
         scheme=scheme,
         coded=config.coded,
+        compress=config.compress,
         limits=limits,
         clock=trio.current_time,
         commit_s=commit_s,

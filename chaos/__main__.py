@@ -10,7 +10,7 @@ def main() -> None:
     """Run benchmarks, inject faults, and simulate the cluster.
 
     \b
-    benchmarks        bench, scaling, stalls, overload, listings, access-checks, encryption, notifications,
+    benchmarks        bench, scaling, stalls, overload, listings, access-checks, encryption, compression, notifications,
                       copy, coding, edge, disks, snapshots
     simulation        sim: metadata; chunks: data and steward; mutants and unguarded test the simulators
     fault injection   run: all kinds at once; kill, pause, net, clock, fsync, disk-full: one kind;

@@ -17,11 +17,11 @@ from api.cli.output import print_json, reporting_errors, say, unwrap_interrupt
 from chaos.bench import (
     access_checks,
     against_limits,
+    bucket_settings,
     coding,
     comparison,
     edge,
     edge_eviction,
-    encryption,
     hosts,
     large_database,
     listings,
@@ -261,21 +261,23 @@ def measure_upkeep(phases: tuple[str, ...], objects: int, folder: Path, json_fil
     _save(report, json_file)
 
 
-@click.command("encryption")
-@click.option("--rounds", type=_COUNT, default=5, show_default=True, help="Turns of each bucket in each workload.")
-@click.option("--seconds", type=_SECONDS, default=1.0, show_default=True, help="Length of a turn.")
-@_benchmark
-def measure_encryption(rounds: int, seconds: float, folder: Path, json_file: Path | None) -> None:
-    """Measure encrypted PUT and GET against plain ones."""
-    report: list[encryption.Cost] = []
+def _measure_setting(subject: bucket_settings.Subject, text: str) -> click.Command:
+    @click.command(subject.setting, help=text)
+    @click.option("--rounds", type=_COUNT, default=5, show_default=True, help="Turns of each bucket in each workload.")
+    @click.option("--seconds", type=_SECONDS, default=1.0, show_default=True, help="Length of a turn.")
+    @_benchmark
+    def measure(rounds: int, seconds: float, folder: Path, json_file: Path | None) -> None:
+        report: list[bucket_settings.Cost] = []
 
-    def done(cost: encryption.Cost) -> None:
-        report.append(cost)
-        _print_row(cost.workload, cost.mode, f"{cost.per_s:,.0f}", f"{cost.ratio:.0%}", f"{cost.cpu_ms:.2f}")
-        _save(report, json_file)
+        def done(cost: bucket_settings.Cost) -> None:
+            report.append(cost)
+            _print_row(cost.workload, cost.mode, f"{cost.per_s:,.0f}", f"{cost.ratio:.0%}", f"{cost.cpu_ms:.2f}")
+            _save(report, json_file)
 
-    _print_head("workload", "encryption", "requests/s", "of plain", "server CPU ms")
-    trio.run(functools.partial(encryption.run, folder, rounds=rounds, seconds=seconds, done=done))
+        _print_head("workload", subject.setting, "requests/s", "of plain", "server CPU ms")
+        trio.run(functools.partial(bucket_settings.run, folder, subject, rounds=rounds, seconds=seconds, done=done))
+
+    return measure
 
 
 @click.command("coding")
@@ -444,7 +446,8 @@ COMMANDS: tuple[click.Command, ...] = (
     measure_upkeep,
     measure_coding,
     measure_edge,
-    measure_encryption,
+    _measure_setting(bucket_settings.ENCRYPTION, "Measure encrypted PUT and GET against plain ones."),
+    _measure_setting(bucket_settings.COMPRESSION, "Measure what a compressing bucket costs for random bytes."),
     measure_notifications,
     measure_mirrors,
     measure_snapshots,

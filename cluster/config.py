@@ -204,6 +204,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     copies: int = 3
     coded: str = ""
     """The coding of new buckets, like `4+2` or `auto`. If it is empty, they get `copies`."""
+    compress: bool = False
+    """Whether new buckets compress their plain objects."""
     run: str = "run"
     member: tuple[MemberConfig, ...] = ()
     chunkd: tuple[ChunkdConfig, ...] = ()
@@ -480,7 +482,7 @@ def dump(config: Config) -> str:
     for name, value in values.items():
         if sections := sections_of(value):
             tables += [dump_section(name, one, is_repeated=one is not value) for one in sections if one]
-        elif value not in ((), []) and (value or name != "coded"):  # earlier releases refuse `coded` and `founders`
+        elif value not in ((), []) and (value or name not in ("coded", "compress")):  # earlier releases refuse these
             lines.append(f"{name} = {toml_value(value)}")
     return "\n".join([*lines, "", *tables])
 

@@ -69,7 +69,7 @@ class Locations:
     def fragments_from(self, page: Page, number: int, responds: Callable[[bytes], bool]) -> Iterator[Replica]:
         """The fragments that a page's segments need from this one on, as far as their stripes are known: their data
         fragments, or the first k on disks that respond if one of those must be decoded."""
-        for segment in page.segments[number : number + _STRIPES_MAX]:
+        for segment in map(Segment.as_stored, page.segments[number : number + _STRIPES_MAX]):
             if not isinstance(scheme := segment.scheme, Coded):
                 return
             if (stripe := self._stripes.get((scheme, segment.chunk_id))) is None:

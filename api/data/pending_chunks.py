@@ -19,6 +19,7 @@ from cluster.errors import TrilithError, Unavailable
 from cluster.limits import CHUNK_BYTES
 from cluster.log import get_logger
 from metaraft.protocol.commands.chunks import StoredChunk
+from metaraft.protocol.compression import FRAMES_BYTES_MAX
 from metaraft.protocol.model import Coded, Scheme, SpaceInfo, scheme_for
 
 _log = get_logger("writer")
@@ -64,14 +65,14 @@ class PendingChunks:
         """The size of the buffer for a whole chunk: under a coded scheme it has room for the parity."""
         return buffer_bytes(self.scheme) if isinstance(self.scheme, Coded) else CHUNK_BYTES
 
-    @property
-    def chunks_max(self) -> int:
+    def chunks_max(self, *, compressed: bool) -> int:
         """About how many chunks fit into one command, with the most acknowledgements that they can have."""
         scheme = self.scheme
         acks, fragments = (
             (max(2 * scheme.k, scheme.disks), scheme.disks) if isinstance(scheme, Coded) else (scheme.n, 0)
         )
-        return self._shared.config.limits.command_bytes_max * 9 // 10 // (100 + 42 * fragments + 25 * acks)
+        each = 100 + 42 * fragments + 25 * acks + FRAMES_BYTES_MAX * compressed
+        return self._shared.config.limits.command_bytes_max * 9 // 10 // each
 
     def fit(self, size: int) -> None:
         """Choose the scheme for a part of this size, before its first chunk."""

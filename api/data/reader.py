@@ -17,6 +17,8 @@ import trio
 
 from api.data.buffers import PIECE_BYTES, Buffer, BufferPool
 from api.data.download import Download, Fetch
+from api.data.frame_sink import FrameSink
+from api.data.frames import FrameReader
 from api.data.locations import Location, Locations
 from api.data.nodes import Nodes
 from api.data.pipe import filled
@@ -89,7 +91,7 @@ class Reader:
         chunks the iterator is a `Download`, which takes back the bytes that a client does not read.
 
         An encrypted version needs its `key`, and fails with Corrupt (BadSeal) if its metadata was changed. With
-        `again` the read outlasts a rewrite of the version.
+        `again` the read outlasts a rewrite of the version. A compressed version may fail with Corrupt (BadFrame).
         """
         body = found.version.body
         if not isinstance(body, Parts | Assembled):
@@ -164,7 +166,7 @@ class Reader:
                 distrust_row=pages.is_encrypted,
             )
 
-        async def read(location: Location, segment: Segment) -> None:
+        async def read(location: Location, segment: Segment, sink: Sink) -> None:
             reader = await reader_at(location, segment)
             try:
                 await reader.read(sink)
@@ -175,13 +177,26 @@ class Reader:
                 await sink.ready()
                 await (await reader_at(await locations.anywhere(rest), rest)).read(sink)
 
+        async def read_content(location: Location, segment: Segment, at: int) -> None:
+            """Read the segment that begins at the byte `at` of the object."""
+            if segment.frames is None:
+                await read(location, segment, sink)
+                return
+            frames = FrameReader(segment.frames, segment.offset, segment.offset + segment.length)
+            decrypt = pages.decryption.of_frames(at - segment.offset, frames.offset)
+            frame_sink = FrameSink(frames, sink, buffers[0].size, decrypt)
+            await read(location, segment.as_stored(), frame_sink)
+            await frame_sink.finish()
+
         with closing(context.ahead):
             while (page := await pages.next()) is not None:
+                at = page.start
                 for number, segment in enumerate(page.segments):
                     location = await locations.of(page, number)
                     if buffers[0].size >= PIECE_BYTES:  # so the pool of buffers also limits the open files
                         context.ahead.expect(locations.fragments_from(page, number, self._nodes.responds))
-                    await read(location, segment)
+                    await read_content(location, segment, at)
+                    at += segment.length
 
     async def _query[T](self, trace_id: str, query: Query[T]) -> T:
         deadline = trio.current_time() + self._timings.metadata_deadline_s

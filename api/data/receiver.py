@@ -4,7 +4,7 @@ The request's task copies packets into buffers. Slower work runs in tasks of the
 `limits.upload_chunks_in_flight_max` chunks are in flight, including the one being filled. The first failure of any task
 ends the request. A chunk starts in a small buffer, and moves to a whole-chunk buffer when the small one is full. If an
 upload has held a whole-chunk buffer for long while other uploads wait, it stores the bytes so far as a shorter chunk.
-Digests are of the plain bytes. An encrypted chunk is named and sent only as ciphertext.
+Digests are of the plain bytes. A chunk is then compressed, encrypted, named and coded, in that order.
 """
 
 from collections import deque
@@ -16,6 +16,7 @@ import trio
 
 from api.data.buffers import SMALL_BYTES, Buffer
 from api.data.chunk_upload import NamedChunk, Resources
+from api.data.frames import SAMPLED_BYTES_MIN, compress, may_shrink
 from api.data.pending_chunks import PendingChunks
 from api.encryption.cipher import PartKey
 from api.http.digests import INLINE_BYTES, ContentDigests, Digester
@@ -23,6 +24,7 @@ from api.http.records import record
 from chunkd.protocol.chunk_format import name_chunk
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
+from metaraft.protocol.compression import Frames
 from metaraft.protocol.model import ChecksumAlgorithm, ChunkRef
 
 _DIGEST_BYTES = MIB
@@ -36,6 +38,9 @@ _NAMED_INLINE_BYTES = 256 * KIB
 
 BLAKE3 takes about 80 us for it, as long as a switch to a thread.
 """
+
+_COMPRESSED_INLINE_BYTES = 64 * KIB
+"""A chunk up to this size is compressed without a thread (chosen)."""
 
 _RENEWED_AFTER_S = 1.0
 """Age at which an upload starts the task that renews its chunks (chosen). Most uploads end sooner."""
@@ -62,13 +67,14 @@ class Received:
     digests: ContentDigests
     inline: bytes | None
     chunks: tuple[ChunkRef, ...]
+    compressed: bool = False
 
 
 class BodyReceiver:
     """One body being received. `receive` is called once; then `close`, whatever happened.
 
     A body of more than `inline_max` bytes goes to chunks. With -1 every body does, even an empty one. With a `key`
-    the body is stored encrypted.
+    the body is stored encrypted. With `compressed` its chunks are compressed where that saves enough.
     """
 
     def __init__(
@@ -79,11 +85,13 @@ class BodyReceiver:
         inline_max: int,
         algorithms: Iterable[ChecksumAlgorithm],
         key: PartKey | None = None,
+        compressed: bool = False,
     ) -> None:
         self._shared = shared
         self._limits = shared.config.limits
         self._pending = pending
         self._key = key
+        self._compressed = compressed
         self._inline_max = inline_max
         self._size = 0
         self._digester = Digester(algorithms)
@@ -136,7 +144,8 @@ class BodyReceiver:
         if buffer is None or buffer.size < CHUNK_BYTES:
             return False
         whole_chunks_max = self._limits.put_bytes_max // CHUNK_BYTES
-        if len(self._refs) >= min(_SHORT_CHUNKS_MAX, self._pending.chunks_max - whole_chunks_max):
+        chunks_max = self._pending.chunks_max(compressed=self._compressed)
+        if len(self._refs) >= min(_SHORT_CHUNKS_MAX, chunks_max - whole_chunks_max):
             return False
         if trio.current_time() < self._held_since + _HELD_S:
             return False
@@ -161,7 +170,7 @@ class BodyReceiver:
                 inline = self._key.apply(0, inline)
         chunks = tuple(ref for ref in self._refs if ref is not None)
         assert inline is not None or sum(ref.length for ref in chunks) == self._size, "chunks do not add up to the body"
-        return Received(self._size, self._digester.digests(), inline, chunks)
+        return Received(self._size, self._digester.digests(), inline, chunks, self._compressed)
 
     async def _expect_chunks(self) -> None:
         """Raises Unavailable (NoSpace, TooFewDisks) if too few disks can take a chunk."""
@@ -284,17 +293,20 @@ class BodyReceiver:
     async def _store(self, buffer: Buffer, length: int, number: int, digest_until: int) -> None:
         """Store one chunk, and wait until it is digested; then its slot is free for the next."""
         try:
-            if self._key is not None:
-                encrypted = await self._encrypt(self._key, buffer, length, digest_until)
+            shrinks, frames = self._compressed, None
+            if shrinks and length >= SAMPLED_BYTES_MIN:
+                shrinks = await trio.to_thread.run_sync(may_shrink, buffer.view[:length], limiter=self._shared.threads)
+            if shrinks or self._key is not None:
+                encoded, frames = await self._encode(buffer, length, digest_until, shrinks=shrinks)
                 buffer.release()
-                buffer = encrypted
-            view = buffer.view[:length]
-            if length <= _NAMED_INLINE_BYTES:
+                buffer = encoded
+            view = buffer.view[: length if frames is None else frames.chunk_bytes]
+            if len(view) <= _NAMED_INLINE_BYTES:
                 chunk_id, hashes = name_chunk(view)
             else:
                 chunk_id, hashes = await trio.to_thread.run_sync(name_chunk, view, limiter=self._shared.threads)
-            self._refs[number] = ChunkRef(chunk_id=chunk_id, offset=0, length=length, chunk_bytes=length)
-            upload = await self._pending.store(NamedChunk(chunk_id, hashes, buffer, length))
+            self._refs[number] = ChunkRef(chunk_id, 0, length, frames or length)
+            upload = await self._pending.store(NamedChunk(chunk_id, hashes, buffer, len(view)))
             await upload.wait_stored()
             while self._digested < digest_until:
                 await self._progress.park()
@@ -303,12 +315,23 @@ class BodyReceiver:
             self._storing -= 1
             self._progress.unpark_all()
 
-    async def _encrypt(self, key: PartKey, plain: Buffer, length: int, digest_until: int) -> Buffer:
-        """A buffer with the ciphertext of a chunk, which the caller must release.
+    async def _encode(
+        self, plain: Buffer, length: int, digest_until: int, *, shrinks: bool
+    ) -> tuple[Buffer, Frames | None]:
+        """Compress a chunk if it `shrinks`, and encrypt it if there is a key. Returns the buffer with the bytes to
+        store, which the caller must release.
 
-        Encrypting in place must wait for the digests, which take longer than storing the chunk. So a second buffer is
+        Working in place must wait for the digests, which take longer than storing the chunk. So a second buffer is
         used while memory is plentiful.
         """
+
+        def encode(content: memoryview, into: memoryview) -> Frames | None:
+            frames = compress(content, into) if shrinks else None
+            if self._key is not None:
+                data = content if frames is None else into[: frames.chunk_bytes]
+                self._key.apply_into(digest_until - length, data, into[: len(data)])
+            return frames
+
         buffers = self._shared.buffers
         spare = self._digested < digest_until and buffers.lent_bytes < buffers.bytes_max // 2
         into = (buffers.maybe_acquire_nowait(plain.size) if spare else None) or plain.keep()
@@ -317,15 +340,14 @@ class BodyReceiver:
                 await into.prepare()
             while into is plain and self._digested < digest_until:
                 await self._progress.park()
-            encrypt = partial(key.apply_into, digest_until - length, plain.view[:length], into.view[:length])
-            if length <= _NAMED_INLINE_BYTES:
-                encrypt()
+            views = plain.view[:length], into.view
+            if length <= (_COMPRESSED_INLINE_BYTES if shrinks else _NAMED_INLINE_BYTES):
+                frames = encode(*views)
             else:
-                await trio.to_thread.run_sync(encrypt, limiter=self._shared.threads)
-        except BaseException:
+                frames = await trio.to_thread.run_sync(encode, *views, limiter=self._shared.threads)
+            return (plain if frames is None and self._key is None else into).keep(), frames
+        finally:
             into.release()
-            raise
-        return into
 
     def _spawn(self, work: Callable[[], Awaitable[None]]) -> None:
         """Run `work` in a background task, until it ends or the upload is closed."""

@@ -15,6 +15,7 @@ from api.encryption.cipher import ObjectKey, parts_of
 from api.encryption.decryption import Decryption
 from api.http.ranges import Span
 from cluster.errors import Refused, Unavailable
+from metaraft.protocol.compression import Frames
 from metaraft.protocol.model import Assembled, ChunkRef, Parts, Scheme, UploadedPart, Version
 from metaraft.protocol.queries.objects import GetParts, ObjectFound, PartsFound
 
@@ -31,13 +32,21 @@ type ReadParts = Callable[[GetParts], Awaitable[PartsFound]]
 
 
 class Segment(NamedTuple):
-    """`length` bytes from `offset` on, of a chunk that has `chunk_bytes`."""
+    """`length` bytes from `offset` on, of the content of a chunk that is stored in `chunk_bytes`."""
 
     chunk_id: bytes
     offset: int
     length: int
     scheme: Scheme
     chunk_bytes: int
+    frames: Frames | None = None
+
+    def as_stored(self) -> "Segment":
+        """The stored bytes that a read of this segment needs."""
+        if self.frames is None:
+            return self
+        start, stop = self.frames.cover(self.offset, self.offset + self.length)
+        return self._replace(offset=start, length=stop - start, frames=None)
 
 
 class PartRange(NamedTuple):
@@ -70,7 +79,8 @@ def _part_segments(chunks: Iterable[ChunkRef], scheme: Scheme, start: int, stop:
             break
         first, last = max(start, at), min(stop, at + ref.length)
         if first < last:
-            found.append(Segment(ref.chunk_id, ref.offset + first - at, last - first, scheme, ref.chunk_bytes))
+            offset = ref.offset + first - at
+            found.append(Segment(ref.chunk_id, offset, last - first, scheme, ref.chunk_bytes, ref.frames))
         at += ref.length
     return found
 

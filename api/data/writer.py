@@ -62,6 +62,7 @@ class Stored:
         self.is_committed = False
         self._inline = received.inline
         self._refs = received.chunks
+        self._compressed = received.compressed
         self._scheme = scheme
         self.pending = chunks
 
@@ -74,7 +75,7 @@ class Stored:
     def part(self) -> Part:
         """The chunks, as a part of an upload has them. Only for a body that is not inline."""
         assert self._inline is None, "this body is not in chunks"
-        return Part(self.size, self._md5, self._refs, self._scheme, self._row_checksums, self._seal)
+        return Part(self.size, self._md5, self._refs, self._scheme, self._row_checksums, self._seal, self._compressed)
 
     def chunks(self) -> tuple[StoredChunk, ...]:
         """The chunks with all acknowledgements so far: call it each time a command is built."""
@@ -172,7 +173,7 @@ class Writer:
         cancelled.
 
         With a `key` the body is encrypted, as the part `number` of that key's object. A `scheme` takes the place of the
-        bucket's.
+        bucket's. The bucket decides whether the body is compressed.
         """
         if self._shared is None:
             raise Unavailable("ShuttingDown", "this process takes no uploads now", retry_after_s=1.0)
@@ -193,6 +194,7 @@ class Writer:
             inline_max=inline_max,
             algorithms=expected.needed(),
             key=None if attempt is None else attempt.key,
+            compressed=bucket.compression.covers(is_encrypted=key is not None),
         )
         stored: Stored | None = None
         is_refused = False

@@ -1,6 +1,8 @@
 """The cipher of an object's content (docs/internals/encryption-format.md). Pure, except that it draws random keys.
 
 * Each attempt to write a part has a random key, which encrypts with AES-256-CTR. Sizes and offsets do not change.
+* A compressed chunk is encrypted from the offset of its content on. It is shorter than that content, so no position of
+  the cipher is used twice.
 * CTR authenticates nothing. The part's seal covers its chunk ids, and a reader verifies each block against these ids
   before it decrypts the block.
 * A seal does not show that a part is missing or repeated. So a tag covers the list of all parts.
@@ -37,6 +39,7 @@ _MD5_BYTES = 16
 _NUMBER = struct.Struct(">I")
 _PART = struct.Struct(">IQ")
 _REFERENCE = struct.Struct(">QQQ")
+_FRAMES = struct.Struct(">QI")
 
 
 class PartKey:
@@ -218,7 +221,15 @@ def _associated(number: int, size: int, where: Where) -> bytes:
     if isinstance(where, bytes):
         return _PART.pack(number, size) + b"\x00" + where
     references = [ref.chunk_id + _REFERENCE.pack(ref.offset, ref.length, ref.chunk_bytes) for ref in where]
-    return _PART.pack(number, size) + b"\x01" + b"".join(references)
+    if not any(ref.frames for ref in where):
+        return _PART.pack(number, size) + b"\x01" + b"".join(references)
+    references = [one + _encode_frames(ref) for one, ref in zip(references, where, strict=True)]
+    return _PART.pack(number, size) + b"\x02" + b"".join(references)
+
+
+def _encode_frames(ref: ChunkRef) -> bytes:
+    ends = b"" if ref.frames is None else ref.frames.ends
+    return _FRAMES.pack(ref.content_bytes, len(ends)) + ends
 
 
 def _encode_list(parts: PartList) -> bytes:

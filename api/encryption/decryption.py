@@ -2,7 +2,8 @@
 returns ciphertext as content."""
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
@@ -16,10 +17,13 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers import CipherContext
 
 
-class _OpenPart(NamedTuple):
-    start: int
+class _Run(NamedTuple):
+    """The bytes of the object up to `stop`, in chunks of one part that all have frames or all have none."""
+
     stop: int
+    part_start: int
     key: PartKey
+    has_frames: bool
 
 
 class Decryption:
@@ -29,7 +33,7 @@ class Decryption:
     def __init__(self, version: Version, key: ObjectKey | None) -> None:
         assert (key is None) == (version.encryption is None), "an encrypted version is read with its key"
         self._key = key
-        self._parts: list[_OpenPart] = []
+        self._runs: list[_Run] = []
         # The cipher of the last piece is kept for the next, because making one is slow in a cold CPU cache.
         self._stream: CipherContext | None = None
         self._at = self._stop = 0  # the bytes of the object that it can still decrypt
@@ -37,25 +41,44 @@ class Decryption:
     def open_part(self, start: int, number: int, size: int, chunks: Sequence[ChunkRef], seal: bytes) -> None:
         """Open the next part, which begins at the byte `start` of the object. Raises Corrupt."""
         if self._key is not None:
-            self._parts.append(_OpenPart(start, start + size, self._key.open_part(number, size, chunks, seal).key))
+            key, stop = self._key.open_part(number, size, chunks, seal).key, start
+            for has_frames, refs in groupby(chunks, lambda ref: ref.frames is not None):
+                stop += sum(ref.length for ref in refs)
+                self._runs.append(_Run(stop, start, key, has_frames))
         elif seal:
             raise bad_seal(f"part {number} has a seal, but its object has no key")
 
+    def of_frames(self, start: int, offset: int) -> Callable[[memoryview], bytes] | None:
+        """The function that decrypts a compressed chunk in order from its stored byte `offset` on, or None for a plain
+        version. The content of the chunk begins at the byte `start` of the object."""
+        if self._key is None:
+            return None
+        run = self._run_at(start)
+        return run.key.stream_at(start - run.part_start + offset).update
+
     def plain(self, offset: int, piece: memoryview) -> memoryview:
-        """The content for stored bytes that begin at `offset` in the object. A writable piece is decrypted in place."""
+        """The content for bytes that begin at `offset` in the object. A writable piece is decrypted in place. Bytes
+        from compressed chunks stay as they are, because they were decrypted before they were decompressed."""
         if self._key is None:
             return piece
         if piece.readonly:
             piece = memoryview(bytearray(piece))
         rest = piece
         while rest:
-            if self._stream is None or offset != self._at or offset == self._stop:
-                part = self._parts[bisect_right(self._parts, offset, key=lambda part: part.start) - 1]
-                assert part.start <= offset < part.stop, "a part is opened before its bytes are read"
-                self._stream, self._stop = part.key.stream_at(offset - part.start), part.stop
+            if offset != self._at or offset == self._stop:
+                run = self._run_at(offset)
+                self._stream = None if run.has_frames else run.key.stream_at(offset - run.part_start)
+                self._stop = run.stop
             some, rest = rest[: self._stop - offset], rest[self._stop - offset :]
-            self._at = offset = offset + self._stream.update_into(some, some)
+            if self._stream is not None:
+                self._stream.update_into(some, some)
+            self._at = offset = offset + len(some)
         return piece
+
+    def _run_at(self, offset: int) -> _Run:
+        run = self._runs[bisect_right(self._runs, offset, key=lambda run: run.stop)]
+        assert run.part_start <= offset, "a part is opened before its bytes are read"
+        return run
 
 
 def inline_content(version: Version, body: Inline, key: ObjectKey | None) -> bytes:

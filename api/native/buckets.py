@@ -19,6 +19,7 @@ from cluster.config import Config
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.commands.edges import SetCaching
+from metaraft.protocol.compression import Compression
 from metaraft.protocol.model import COPIES_MAX, Replicated, Scheme
 
 
@@ -46,6 +47,11 @@ class NewCaching(msgspec.Struct, forbid_unknown_fields=True):
 
     cache_control: str | None = None
     edge_responses: bool | None = None
+
+
+class NewCompression(schema.BucketCompression, forbid_unknown_fields=True):
+    """The JSON body that replaces the compression. The stored length of an `encrypted` object then shows how well its
+    content compresses."""
 
 
 class BucketHandlers:
@@ -151,6 +157,24 @@ class BucketHandlers:
         """Have the plain objects encrypted in the background: 202."""
         await self._rewrites.encrypt_existing(request.bucket, request.call)
         return Response(202, length=0)
+
+    @described(returns=schema.BucketCompression)
+    async def get_compression(self, request: NativeRequest) -> Response:
+        """Which objects a bucket compresses."""
+        found = await self._buckets.find(request.bucket, request.call)
+        return json_response(200, descriptions.bucket_compression(found.bucket))
+
+    @described(body=NewCompression, returns=schema.BucketCompression)
+    async def put_compression(self, request: NativeRequest) -> Response:
+        """Replace the compression. `encrypted` also needs `s3:PutEncryptionConfiguration`. In a bucket with snapshots
+        or a history, `existing` also needs `trilith:ManageSnapshots`."""
+        what = "the compression of a bucket, with the fields compress, encrypted and existing"
+        body = await request.json(NewCompression, 'like {"compress": true}', what)
+        if body.encrypted and not body.compress:
+            raise Refused("InvalidArgument", "encrypted can be true only if compress is true")
+        compression = Compression(body.compress, body.encrypted, body.existing)
+        await self._rewrites.set_compression(request.bucket, compression, request.call)
+        return json_response(200, body)
 
     @described(returns=schema.BucketVersioning)
     async def get_versioning(self, request: NativeRequest) -> Response:

@@ -10,6 +10,7 @@ from api.http.timestamps import iso_time
 from api.http.version_ids import version_id
 from api.native.schema import (
     BucketCaching,
+    BucketCompression,
     BucketCopies,
     BucketEntry,
     BucketMetadata,
@@ -32,6 +33,7 @@ from api.operations.replication.states import replication_status
 from api.operations.rewrites import Plan
 from api.operations.values import PartStored, Written, shown_version, upload_id
 from metaraft.protocol.classes import STANDARD, class_name
+from metaraft.protocol.compression import NO_COMPRESSION
 from metaraft.protocol.encryption import MODE_NAMES, Encryption
 from metaraft.protocol.locks import BucketLock, Lock
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Coded, PartHead, Replicated, Scheme, Upload
@@ -155,7 +157,13 @@ def bucket_entry(bucket: Bucket) -> BucketEntry:
         coded=_coded(bucket.scheme),
         caching=bucket_caching(bucket) if bucket.cache_control or bucket.edge_responses else msgspec.UNSET,
         keeps_past=bool(bucket.snapshot or bucket.history_ms) or msgspec.UNSET,
+        compression=msgspec.UNSET if bucket.compression == NO_COMPRESSION else bucket_compression(bucket),
     )
+
+
+def bucket_compression(bucket: Bucket) -> BucketCompression:
+    """Which objects a bucket compresses."""
+    return BucketCompression(bucket.compression.plain, bucket.compression.encrypted, bucket.compression.existing)
 
 
 def bucket_caching(bucket: Bucket) -> BucketCaching:
@@ -172,6 +180,7 @@ def bucket_metadata(found: BucketFound, disks: int) -> BucketMetadata:
         converting=found.converting,
         disks=disks,
         rewriting=_rewriting(found),
+        compressed_bytes=found.usage.bytes - found.saved_bytes if found.saved_bytes else msgspec.UNSET,
     )
 
 

@@ -335,6 +335,10 @@ def compose_native(
                 "GET": ("s3:ListBucket", buckets.get_copies, ()),
                 "PUT": ("s3:PutReplicationConfiguration", buckets.put_copies, ()),
             },
+            "compression": {
+                "GET": ("s3:ListBucket", buckets.get_compression, ()),
+                "PUT": ("s3:PutReplicationConfiguration", buckets.put_compression, ()),
+            },
             "copies_plan": {"GET": ("s3:ListBucket", buckets.plan, ("copies", "coded", "encrypt"))},
             "existing": {"PUT": ("s3:PutEncryptionConfiguration", buckets.encrypt_existing, ())},
             "encryption": {

@@ -24,6 +24,7 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/replication/check             checks the targets, and retries those versions
     /buckets/{bucket}/replication/verification      compares the bucket with its targets
     /buckets/{bucket}/website                       its website
+    /buckets/{bucket}/compression                   which of its objects it compresses
     /buckets/{bucket}/caching                       its default Cache-Control, and what edges may keep
     /buckets/{bucket}/lock                          its object lock
     /buckets/{bucket}/retention?key=                the retention of an object
@@ -58,6 +59,7 @@ type Target = Literal[
     "buckets",
     "bucket",
     "caching",
+    "compression",
     "changes",
     "copies",
     "copies_plan",
@@ -112,6 +114,7 @@ _IN_BUCKET: dict[bytes, Target] = {
     b"copies": "copies",
     b"copies/plan": "copies_plan",
     b"encryption/existing": "existing",
+    b"compression": "compression",
     b"caching": "caching",
     b"feed": "feed",
     b"changes": "changes",

@@ -124,8 +124,8 @@ class ObjectStored(msgspec.Struct):
 
 
 class BucketEntry(msgspec.Struct):
-    """A bucket in a listing, and after it was created. It has `object_lock`, `feed`, `encrypted`, `coded` and
-    `caching` only if they are enabled."""
+    """A bucket in a listing, and after it was created. It has `object_lock`, `feed`, `encrypted`, `coded`,
+    `caching` and `compression` only if they are enabled."""
 
     name: str
     created: str
@@ -138,6 +138,7 @@ class BucketEntry(msgspec.Struct):
     coded: str | msgspec.UnsetType = msgspec.UNSET
     caching: "BucketCaching | msgspec.UnsetType" = msgspec.UNSET
     keeps_past: bool | msgspec.UnsetType = msgspec.UNSET
+    compression: "BucketCompression | msgspec.UnsetType" = msgspec.UNSET
 
 
 class Rewriting(msgspec.Struct):
@@ -177,13 +178,15 @@ class RewritePlan(msgspec.Struct):
 
 
 class BucketMetadata(BucketEntry, kw_only=True):
-    """A bucket with its exact usage. `converting`, `disks` and `rewriting` as in `BucketCopies`."""
+    """A bucket with its exact usage. `converting`, `disks` and `rewriting` as in `BucketCopies`. If compression
+    saves anything, `compressed_bytes` is what its `bytes` take in each replica."""
 
     objects: int
     bytes: int
     converting: bool
     disks: int
     rewriting: Rewriting | msgspec.UnsetType = msgspec.UNSET
+    compressed_bytes: int | msgspec.UnsetType = msgspec.UNSET
 
 
 class QuotaEntry(msgspec.Struct, omit_defaults=True):
@@ -302,6 +305,15 @@ class UploadMetadata(UploadEntry):
     headers: dict[str, str]
     parts: list[PartEntry]
     cursor: str | None
+
+
+class BucketCompression(msgspec.Struct):
+    """Whether a bucket compresses its new objects, and whether that includes the `encrypted` ones. With `existing`, its
+    other objects are compressed or decompressed in the background to match."""
+
+    compress: bool
+    encrypted: bool = False
+    existing: bool = False
 
 
 class BucketCaching(msgspec.Struct):

@@ -23,12 +23,14 @@ from metaraft.protocol.commands.buckets import (
     DeleteBucket,
     SetBucketEncryption,
     SetBucketSetting,
+    SetCompression,
     SetScheme,
     SetVersioning,
 )
 from metaraft.protocol.commands.edges import SetCaching
 from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.uploads import AbortUpload
+from metaraft.protocol.compression import COMPRESSION_LEVEL, Compression
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Bucket, Coded, Replicated, Scheme, Upload
@@ -51,7 +53,7 @@ from metaraft.protocol.queries.uploads import ListUploads
 CACHE_S = 0.5
 """Maximum age of a cached row, from the start of its read (chosen). Only writes use the cache, because their commit
 checks the bucket again. But when it refuses a plain write, the content has reached the disks or the log. So
-`set_encryption` waits for this long. So does `set_scheme`, because a commit accepts chunks of any scheme."""
+`set_encryption` waits for this long. So do `set_scheme` and `set_compression`, because a commit accepts any chunks."""
 _CACHE_MAX = 1024
 
 KEY_ID_CHARS_MAX = 2048
@@ -69,12 +71,21 @@ class Buckets:
     """Operations on buckets. Their rows are cached for writes; reads always query the metadata."""
 
     def __init__(
-        self, meta: AccessMetadata, scheme: Scheme, clock: Callable[[], float], key: str = "", coded: str = ""
+        self,
+        meta: AccessMetadata,
+        scheme: Scheme,
+        clock: Callable[[], float],
+        key: str = "",
+        coded: str = "",
+        *,
+        compress: bool = False,
     ) -> None:
-        """New buckets get the coding `coded` or else the `scheme`, and are encrypted with the named `key` if any."""
+        """New buckets get the coding `coded` or else the `scheme`, and are encrypted with the named `key` if any.
+        With `compress` they compress their plain objects."""
         self._meta = meta
         self._scheme = scheme
         self._coded = coded
+        self._first_compression = Compression(plain=True) if compress else None
         self.first_encryption: BucketEncryption | None = None
         if key:
             self.first_encryption = BucketEncryption("s3") if key == DEFAULT_KEY else BucketEncryption("kms", key)
@@ -98,10 +109,11 @@ class Buckets:
         InvalidArgument for a default coding that the disks cannot carry).
         """
         check_bucket(name)
+        compression = await self.first_compression()
 
         async def create(scheme: Scheme) -> Bucket:
             command = CreateBucket(
-                name, call.principal.name, scheme, region, settings or {}, lock, self.first_encryption
+                name, call.principal.name, scheme, region, settings or {}, lock, self.first_encryption, compression
             )
             content: object = (scheme, region) if region else scheme
             content = content if lock is None else (content, lock)
@@ -114,6 +126,14 @@ class Buckets:
                 if self._coded != "auto" or error.code not in ("InvalidArgument", "LevelTooLow"):
                     raise
         return await create(scheme or self._scheme)
+
+    async def first_compression(self) -> Compression | None:
+        """The compression of a new bucket. A cluster whose level is too low for it still creates buckets."""
+        if self._first_compression is not None:
+            with suppress_refused("LevelTooLow"):
+                await self._meta.require_level(COMPRESSION_LEVEL, "compression")
+                return self._first_compression
+        return None
 
     async def coding(self, text: str, call: Call) -> Coded:
         """The scheme that `4+2` or `auto` names. Raises Refused (InvalidArgument), which names the schemes that the
@@ -195,6 +215,16 @@ class Buckets:
         command = SetScheme(bucket=name, scheme=scheme)
         content = scheme.n if isinstance(scheme, Replicated) else scheme
         await commit(self._meta, command, call, call.commit_key("SetScheme", name, "", content))
+        await trio.sleep(CACHE_S)
+
+    async def set_compression(self, name: str, compression: Compression, call: Call) -> None:
+        """Replace the compression. It applies to every write that begins after this returns.
+
+        Raises Refused (NoSuchBucket, LevelTooLow).
+        """
+        _check_may_exist(name)
+        commit_key = call.commit_key("SetCompression", name, "", compression)
+        await commit(self._meta, SetCompression(name, compression), call, commit_key)
         await trio.sleep(CACHE_S)
 
     async def set_caching(self, command: SetCaching, call: Call) -> None:

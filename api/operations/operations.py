@@ -63,14 +63,15 @@ class Operations:
         day_s: float = Timings().lifecycle_day_s,
         new_bucket_key: str = "",
         coded: str = "",
+        compress: bool = False,
     ) -> "Operations":
         """Compose the operations.
 
-        `scheme` and `coded` are the defaults for new buckets. `commit_s` is the time that a commit gets after its body
-        is stored.
+        `scheme`, `coded` and `compress` are the defaults for new buckets. `commit_s` is the time that a commit gets
+        after its body is stored.
         `day_s` is the length of a day in lifecycle rules. `new_bucket_key` names the key that encrypts new buckets.
         """
-        buckets = Buckets(meta, scheme, clock, new_bucket_key, coded)
+        buckets = Buckets(meta, scheme, clock, new_bucket_key, coded, compress=compress)
         commits = Commits(meta, clock, commit_s)
         objects = Objects(meta, buckets, writer, reader, commits, keys)
         reads = UploadReads(meta, keys)

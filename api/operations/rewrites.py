@@ -19,6 +19,7 @@ from api.operations.commits import commit, read
 from cluster.errors import Refused
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.rewrites import EncryptExisting
+from metaraft.protocol.compression import Compression
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.model import Bucket, Coded, Scheme
 from metaraft.protocol.queries.chunks import GetSpace
@@ -63,6 +64,17 @@ class Rewrites:
         if bucket.scheme != scheme:
             await self._guard_preserved(bucket, call)
         await self._buckets.set_scheme(name, scheme, call)
+
+    async def set_compression(self, name: str, compression: Compression, call: Call) -> None:
+        """As `Buckets.set_compression`. Compressing encrypted objects weakens their encryption, so it needs the right
+        to configure that. Also raises Refused (AccessDenied)."""
+        bucket = (await self._buckets.find(name, call)).bucket
+        if bucket.compression != compression:
+            if compression.encrypted:
+                await self._authorizer.require("s3:PutEncryptionConfiguration", name, "", call, call.context)
+            if compression.existing or bucket.encrypts_existing:
+                await self._guard_preserved(bucket, call)
+        await self._buckets.set_compression(name, compression, call)
 
     async def require_new_key(self, name: str, call: Call) -> None:
         """Raises Refused (NoSuchBucket, AccessDenied) unless the snapshots and history of a bucket let the caller give

@@ -183,8 +183,8 @@ class UploadParts:
     ) -> PartStored:
         """Make a part that references the chunks of the span.
 
-        The bytes are written again instead if the span is inline, has too many chunks, has chunks under two schemes, or
-        would not survive the loss of a zone.
+        The bytes are written again instead if the span is inline, has too many chunks, has chunks under two schemes, is
+        only partly compressed, or would not survive the loss of a zone.
         """
         algorithms = part_algorithms(target.upload, ())
         expected = ExpectedDigests(algorithms=algorithms)

@@ -50,10 +50,11 @@ class Chunks:
         bucket, version, now = found.bucket, found.version, int(self.tickets.now())
 
         def reference(one: Segment) -> Reference:
-            blocks = one.offset // BLOCK_BYTES, block_count(one.offset + one.length)
+            stored = one.as_stored()
+            blocks = stored.offset // BLOCK_BYTES, block_count(stored.offset + stored.length)
             grant = ChunkGrant(now + TICKET_S, bucket.space, one.chunk_id, one.chunk_bytes, one.scheme, *blocks)
             ticket = self.tickets.issue(request.edge, grant)
-            return Reference(one.chunk_id, one.offset, one.length, one.chunk_bytes, ticket)
+            return Reference(one.chunk_id, one.offset, one.length, one.frames or one.chunk_bytes, ticket)
 
         name = found.alias or bucket.name
         download = DownloadGrant(

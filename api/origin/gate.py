@@ -13,7 +13,7 @@ from api.native.errors import status_of
 from api.operations.object_reads import PlainChunks
 from api.origin.calls import EVICTIONS, REPORT, RegisterCalls
 from api.origin.chunks import Chunks
-from api.origin.protocol import BODY, CALL, CLIENT, CREDENTIAL, ERROR, MESSAGE_BYTES_MAX, PREFIX, TAGS, encode
+from api.origin.protocol import BODY, CALL, CLIENT, CREDENTIAL, ERROR, FRAMES, MESSAGE_BYTES_MAX, PREFIX, TAGS, encode
 from api.origin.registry import Registry
 from cluster.errors import Refused, TrilithError
 
@@ -60,8 +60,8 @@ class EdgeGate:
             await self._registry.check(request.headers[CREDENTIAL], request.deadline, fresh=False)
         if request.notes.cache_tags and response.status in (200, 206, 304):
             response = response.with_headers(((TAGS, " ".join(map(str, request.notes.cache_tags))),))
-        content = response.stream
-        if not isinstance(content, PlainChunks):
+        content, reads_frames = response.stream, request.headers.get(FRAMES) == "zstd"
+        if not isinstance(content, PlainChunks) or (not reads_frames and content.found.version.saved_bytes):
             return response.with_headers(((BODY, "content"),))
         body = encode(await self.chunks.references(request, content.found, content.span))
         return Response(

@@ -12,6 +12,7 @@ import msgspec
 
 from cluster.errors import UNDECODABLE, Refused
 from cluster.limits import MIB
+from metaraft.protocol.model import ChunkRef
 
 PREFIX = "x-trilith-edge"
 
@@ -20,6 +21,9 @@ CREDENTIAL = PREFIX
 
 CLIENT = f"{PREFIX}-client"
 """Request header: the client's address, its scheme and perhaps its version of TLS, separated by spaces."""
+
+FRAMES = f"{PREFIX}-frames"
+"""Request header: `zstd` if the edge reads compressed chunks. Any other edge gets their content, as a client does."""
 
 CALL = f"{PREFIX}-call"
 """Request header: the name of a call. The request is then the edge's own."""
@@ -40,7 +44,7 @@ MESSAGE_BYTES_MAX = MIB
 """Size of the body of a call, and of `References`."""
 
 REFERENCES_MAX = 1024
-"""References in one message: 8 GiB of whole chunks in about 170 KB."""
+"""References in one message: 8 GiB of whole chunks in about 170 KB, or 270 KB if they are compressed."""
 
 TICKET_S = 600
 """How long the ticket of a chunk is valid."""
@@ -49,14 +53,15 @@ DOWNLOAD_S = 86400
 """How long the ticket of a download is valid. A client may pause that long (`limits.send_idle_s`)."""
 
 
-class Reference(msgspec.Struct, frozen=True, array_like=True):
-    """`length` bytes from `offset` on, of a chunk that has `chunk_bytes`. `ticket` allows fetching their blocks."""
+class Reference(ChunkRef, frozen=True, array_like=True):
+    """A reference whose `ticket` allows fetching its blocks. An older edge cannot decode one with frames, and so fails
+    if a version is compressed during its download."""
 
-    chunk_id: bytes
-    offset: int
-    length: int
-    chunk_bytes: int
     ticket: bytes
+
+    def cover(self, start: int, stop: int) -> tuple[int, int]:
+        """The start and stop of the stored bytes that have the bytes [start, stop) of the chunk's content."""
+        return (start, stop) if self.frames is None else self.frames.cover(start, stop)
 
 
 class References(msgspec.Struct, frozen=True, array_like=True):

@@ -73,9 +73,12 @@ class CodedObjects:
         if failure:
             self._site.violation(failure)
 
+    def _content(self, size: int) -> bytes:
+        return self._random.randbytes(size)
+
     async def _put(self, number: int) -> None:
         target = object_path(Name(self.bucket, str(number)))
-        body = self._random.randbytes(self._random.randrange(CODED_BYTES_MIN, 2 * CODED_BYTES_MIN))
+        body = self._content(self._random.randrange(CODED_BYTES_MIN, 2 * CODED_BYTES_MIN))
         if (await self._connection.request("PUT", target, body=body)).status < 300:
             self._bodies[target] = body
             self._site.context.run.count(f"{self.bucket} writes")

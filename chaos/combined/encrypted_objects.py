@@ -1,5 +1,5 @@
-"""Objects in a bucket that encrypts, which a client keeps writing, copying and reading. Each read must return one of
-the contents that its key may have, and no file of the cluster may have their plain text."""
+"""Objects in a bucket that compresses and encrypts, which a client keeps writing, copying and reading. Each read must
+return one of the contents that its key may have, and no file of the cluster may have their plain text."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -12,6 +12,7 @@ from api.client.paths import bucket_path, copy_headers, object_path
 from chaos.combined.checks import RECOVERED_S_MAX
 from chaos.combined.site import Site
 from chaos.harness.http_client import Connection, ConnectionFailed
+from chaos.load.contents import json_logs
 
 KEYS = 8
 SIZES = (100, 5000, 300_000)
@@ -19,6 +20,7 @@ SIZES = (100, 5000, 300_000)
 
 _BUCKET = "encrypted"
 _MARK = b"plain text of an encrypted object"
+_COMPRESSION = b'{"compress": true, "encrypted": true}'
 _PAUSE_S = 0.2
 
 
@@ -34,7 +36,7 @@ class EncryptedObjects:
 
     async def store(self) -> None:
         """Create the bucket, and store all objects."""
-        for path, body in (("", b""), ("/encryption", b'{"mode": "SSE-KMS"}')):
+        for path, body in (("", b""), ("/encryption", b'{"mode": "SSE-KMS"}'), ("/compression", _COMPRESSION)):
             response = await self._connection.request("PUT", bucket_path(_BUCKET) + path, body=body)
             assert response.status < 300, response.body
         for number in range(KEYS):
@@ -68,7 +70,8 @@ class EncryptedObjects:
             self._site.violation(f"{file} has the plain text of an encrypted object")
 
     def _content(self) -> bytes:
-        return _MARK + self._random.randbytes(self._random.choice(SIZES))
+        make = json_logs if self._random.random() < 0.5 else Random.randbytes
+        return _MARK + make(self._random, self._random.choice(SIZES))
 
     async def _write(self, name: Name, contents: set[bytes], body: bytes, headers: dict[str, str]) -> None:
         before, lines = self._undecided[name], "".join(f"{header}: {value}\r\n" for header, value in headers.items())

@@ -18,6 +18,7 @@ from chaos.combined import account, faults, losses
 from chaos.combined.backups import Backups
 from chaos.combined.checks import RECOVERED_S_MAX, compare_usage, wait_recovered
 from chaos.combined.coded_objects import CodedObjects
+from chaos.combined.compressed_objects import CompressedObjects
 from chaos.combined.encrypted_objects import EncryptedObjects
 from chaos.combined.expiring_objects import ExpiringObjects
 from chaos.combined.faults import Inject
@@ -99,9 +100,9 @@ async def run(
         await encrypted.store()
         await expiring.set_rule()
         await locked.store()
-        coded, rewritten = CodedObjects(site), RewrittenObjects(site)
-        await coded.store()
-        await rewritten.store()
+        large = CodedObjects(site), RewrittenObjects(site), CompressedObjects(site)
+        for bucket in large:
+            await bucket.store()
         bank, backups = await _open_bank(site), Backups(site)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(site.watch)
@@ -112,8 +113,8 @@ async def run(
                 loading.start_soon(shared.run, interval_s)
                 loading.start_soon(expiring.run)
                 loading.start_soon(locked.run)
-                loading.start_soon(coded.run)
-                loading.start_soon(rewritten.run)
+                for bucket in large:
+                    loading.start_soon(bucket.run)
                 loading.start_soon(encrypted.run)
                 loading.start_soon(notified.write, 0, max(interval_s, NOTIFIED_S))
                 loading.start_soon(watched.run)
@@ -125,7 +126,7 @@ async def run(
             context.say("waiting for recovery")
             await wait_recovered(site)
             await compare_usage(site)
-            for objects in (permanent, shared, expiring, locked, coded, rewritten, encrypted, backups):
+            for objects in (permanent, shared, expiring, locked, *large, encrypted, backups):
                 await objects.check()
             await notified.check(RECOVERED_S_MAX, site.violation)
             await watched.check()

@@ -32,6 +32,22 @@ class Body:
         return head + filler
 
 
+def json_logs(rng: random.Random, size: int) -> bytes:
+    """Lines of JSON like the access log of a web service, cut to a size."""
+    text, time_ms = bytearray(), rng.randrange(10**12, 2 * 10**12)
+    while len(text) < size:
+        time_ms += rng.randrange(50)
+        method, kind = rng.choice(("GET", "GET", "GET", "POST", "PUT")), rng.choice(("orders", "users", "products"))
+        status = rng.choice((200, 200, 200, 200, 201, 304, 404, 500))
+        text += (
+            f'{{"time": {time_ms}, "level": "{"error" if status == 500 else "info"}", "service": "{kind}", '
+            f'"host": "web-{rng.randrange(8)}", "request_id": "{rng.getrandbits(64):016x}", "method": "{method}", '
+            f'"path": "/api/v1/{kind}/{rng.randrange(10_000)}", "status": {status}, '
+            f'"duration_ms": {rng.expovariate(0.02):.1f}, "message": "request completed"}}\n'
+        ).encode()
+    return bytes(text[:size])
+
+
 class Contents:
     """All values that were sent, by key and ETag."""
 

@@ -36,6 +36,7 @@ from metaraft.rows.lookups import (
     rows_below,
 )
 from metaraft.rows.quotas import wrong_quotas
+from metaraft.rows.savings import saving_key
 from metaraft.rows.schema import (
     SCHEME_BYTES,
     VERSION_HEAD_BYTES,
@@ -71,6 +72,7 @@ def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
     wrong = sorted(group for group, total in sums.items() if total)
     found = WrongCounters(0, [], list(usage.differences(rows, space)), list(wrong_access_rows(rows)))
     found.named_keys = compare_key_uses(rows, space)
+    found.savings += usage.wrong_savings(rows, space)
     found.quotas += wrong_quotas(rows, space)
     found.feeds += wrong_feed_rows(rows, space)
     found.replication += wrong_backlogs(rows, space)
@@ -159,6 +161,7 @@ class _UsageSums:
 
     def __init__(self) -> None:
         self._sums: dict[tuple[bytes, str], list[int]] = {}  # bytes and objects, by bucket and owner
+        self._saved: Counter[int | None] = Counter()  # by bucket id; None stands for all buckets
 
     def add(self, key: bytes, version: Version) -> None:
         """Add a version with its row's key."""
@@ -166,6 +169,17 @@ class _UsageSums:
             total = self._sums.setdefault((key[1:VERSION_HEAD_BYTES], version.owner), [0, 0])
             total[0] += version.size
             total[1] += 1
+        if saved_bytes := version.saved_bytes:
+            self._saved.update({int.from_bytes(key[_SPACE_BYTES:VERSION_HEAD_BYTES]): saved_bytes, None: saved_bytes})
+
+    def wrong_savings(self, rows: Reader, space: int) -> Iterator[str]:
+        """Describe each SAVING row that differs from the sums."""
+        errors = Counter({key: decode_usage(value).bytes for key, value in _scan(rows, space, Kind.SAVING)})
+        errors.subtract({saving_key(space, bucket_id): saved for bucket_id, saved in self._saved.items()})
+        for key, error in sorted(errors.items()):
+            if error:
+                name = "all buckets" if key == saving_key(space) else f"bucket {int.from_bytes(key[_SPACE_BYTES:])}"
+                yield f"the count of the bytes that compression saves in {name} is off by {error:+}"
 
     def differences(self, rows: Reader, space: int) -> Iterator[UsageCount]:
         """The usage rows that differ from the sums. A usage of 0 has no row."""

@@ -54,7 +54,8 @@ class WrongCounters(msgspec.Struct):
     first of these chunks. `access` describes wrong rows of access control, `quotas` wrong quotas, `feeds`
     wrong rows of change feeds, `replication` wrong backlogs, `rewrites` wrong rows of rewrites, `classes` wrong counts
     of storage classes, `past` wrong rows of snapshots and histories, and `lifecycle` buckets whose rows of lifecycle
-    rules are missing or left over. `backups` describes wrong records of backups."""
+    rules are missing or left over. `backups` describes wrong records of backups, and `savings` wrong counts of what
+    compression saves."""
 
     wrong_chunks: int = 0
     chunks: list[ChunkCount] = []
@@ -69,3 +70,4 @@ class WrongCounters(msgspec.Struct):
     classes: list[str] = []
     past: list[str] = []
     backups: list[str] = []
+    savings: list[str] = []

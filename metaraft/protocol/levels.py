@@ -25,8 +25,9 @@ from msgspec.structs import fields, replace
 
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.compression import COMPRESSION_LEVEL
 from metaraft.protocol.iam.model import ADDED_KINDS, EntityKind
-from metaraft.protocol.model import ADDED_ALGORITHMS, CODING_LEVEL, Checksum, ChecksumAlgorithm, Coded
+from metaraft.protocol.model import ADDED_ALGORITHMS, CODING_LEVEL, Checksum, ChecksumAlgorithm, ChunkRef, Coded
 
 type _Getter = Callable[[Struct], tuple[object, ...]]
 
@@ -45,7 +46,7 @@ def _has_one_level(kind: type[Struct]) -> bool:
 
 
 def _may_be_added(annotation: object) -> bool:
-    return annotation is ChecksumAlgorithm or annotation is EntityKind or hasattr(annotation, "added")
+    return annotation in (ChecksumAlgorithm, EntityKind, ChunkRef) or hasattr(annotation, "added")
 
 
 def _level_by_fields(command: AnyCommand) -> int:
@@ -58,6 +59,8 @@ def _level_by_fields(command: AnyCommand) -> int:
         kind: type = type(value)
         if kind is tuple:
             values += value
+        elif kind is ChunkRef:
+            level = max(level, 1 if value.frames is None else COMPRESSION_LEVEL)
         elif (to_check := _fields_to_check(kind)) is not None:
             added, defaults, checksums, nested = to_check
             if added(value) != defaults:
@@ -107,8 +110,7 @@ def fields_containing(kind: type[Struct], wanted: Callable[[object], bool]) -> l
 @cache
 def _fields_to_check(kind: type) -> tuple[_Getter, tuple[object, ...], list[str], _Getter] | None:
     """The added fields of a struct and their defaults, its dicts of checksums, and its other fields that may contain
-    additions; None for other types. The remaining fields are skipped, so the cost does not grow with the number of
-    chunks in a command."""
+    additions; None for other types. The remaining fields are skipped."""
     if not issubclass(kind, Struct):
         return None
     checksums = [field.name for field in fields(kind) if field.type == dict[ChecksumAlgorithm, Checksum]]

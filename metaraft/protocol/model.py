@@ -5,12 +5,13 @@ default, and is named in the struct's `added` (`metaraft.protocol.levels`). Time
 the epoch (UTC).
 """
 
-from typing import ClassVar, Literal
+from typing import ClassVar, Literal, Self
 
 import msgspec
 
 from cluster.limits import MIB
 from metaraft.protocol.clock import Clock
+from metaraft.protocol.compression import NO_COMPRESSION, Compression, Frames
 from metaraft.protocol.encryption import BucketEncryption, Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import BucketLock, Lock
@@ -140,16 +141,40 @@ class Checksum(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ChunkRef(msgspec.Struct, frozen=True, array_like=True):
-    """`length` bytes of a chunk, starting at `offset`. `chunk_bytes` is the length of the whole chunk."""
+    """`length` bytes of a chunk's content, starting at `offset`.
+
+    `stored` is the length of the whole chunk, or its frames if it is compressed. The frames are no added field, which
+    an older program would ignore: that program must fail to decode the reference, or it would take frames for content.
+    """
 
     chunk_id: bytes
     offset: int
     length: int
-    chunk_bytes: int
+    stored: int | Frames
+
+    @property
+    def frames(self) -> Frames | None:
+        return None if isinstance(self.stored, int) else self.stored
+
+    @property
+    def chunk_bytes(self) -> int:
+        """The length of the whole chunk as it is stored."""
+        return self.stored if isinstance(self.stored, int) else self.stored.chunk_bytes
+
+    @property
+    def content_bytes(self) -> int:
+        """The length of the whole chunk's content."""
+        return self.stored if isinstance(self.stored, int) else self.stored.content_bytes
+
+    @property
+    def saved_bytes(self) -> int:
+        """Its share of what compression saves in the chunk. It is rounded up, and so is 0 only without frames."""
+        return self.length - self.length * self.chunk_bytes // self.content_bytes
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True):
-    """A range of an object's bytes with its own digests. If it is encrypted, `seal` has its key."""
+    """A range of an object's bytes with its own digests. If it is encrypted, `seal` has its key. `compressed` says that
+    all its chunks went through the compressor, which may have left them as they were."""
 
     size: int
     md5: bytes
@@ -157,8 +182,14 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
     scheme: Scheme
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
     seal: bytes = b""
+    compressed: bool = False
 
-    added: ClassVar = {"seal": 3}
+    added: ClassVar = {"seal": 3, "compressed": 4}
+
+    @property
+    def saved_bytes(self) -> int:
+        """What compression saves in each replica."""
+        return sum([ref.saved_bytes for ref in self.chunks if not isinstance(ref.stored, int)])
 
 
 class Inline(msgspec.Struct, frozen=True, array_like=True, tag="inline"):
@@ -175,6 +206,14 @@ class Parts(msgspec.Struct, frozen=True, array_like=True, tag="parts"):
 
     parts: tuple[Part, ...]
 
+    @property
+    def compressed(self) -> bool:
+        return all(part.compressed for part in self.parts)
+
+    @property
+    def saved_bytes(self) -> int:
+        return sum([part.saved_bytes for part in self.parts])
+
 
 class DeleteMarker(msgspec.Struct, frozen=True, array_like=True, tag="delete_marker"):
     """A version that marks its key as deleted."""
@@ -182,10 +221,21 @@ class DeleteMarker(msgspec.Struct, frozen=True, array_like=True, tag="delete_mar
 
 class Assembled(msgspec.Struct, frozen=True, array_like=True, tag="assembled"):
     """An object that was completed from an upload. Its parts stay in rows of their own, under the upload's id. `parts`
-    has the number and size of each part in order, which is enough to find the part for an offset."""
+    has the number and size of each part in order, which is enough to find the part for an offset. It is `compressed`
+    if all its parts are, and `saved_bytes` is the sum over them."""
 
     upload_id: bytes
     parts: tuple[tuple[int, int], ...]
+    compressed: bool = False
+    saved_bytes: int = 0
+
+    added: ClassVar = {"compressed": 4, "saved_bytes": 4}
+
+    @classmethod
+    def of(cls, upload_id: bytes, heads: "list[PartHead]") -> Self:
+        """The body that has these parts."""
+        parts = tuple((head.number, head.size) for head in heads)
+        return cls(upload_id, parts, all(head.compressed for head in heads), sum(head.saved_bytes for head in heads))
 
 
 type Body = Inline | Parts | DeleteMarker | Assembled
@@ -233,6 +283,11 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
         "restored_until_ms": 3,
         "ended": 3,
     }
+
+    @property
+    def saved_bytes(self) -> int:
+        """What compression saves in each replica."""
+        return self.body.saved_bytes if isinstance(self.body, Parts | Assembled) else 0
 
     @property
     def is_archived(self) -> bool:
@@ -296,8 +351,13 @@ class PartHead(msgspec.Struct, frozen=True, array_like=True):
     references: int
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
     seal: bytes = b""
+    compressed: bool = False
+    saved_bytes: int = 0
 
-    added: ClassVar = {"seal": 3}
+    added: ClassVar = {"seal": 3, "compressed": 4, "saved_bytes": 4}
+
+    def with_chunks(self, chunks: tuple[ChunkRef, ...]) -> Part:
+        return Part(self.size, self.md5, chunks, self.scheme, self.checksums, self.seal, self.compressed)
 
 
 class UploadedPart(msgspec.Struct, frozen=True, array_like=True):
@@ -344,6 +404,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     """The length of the history in which it keeps every state, or 0 if the history is off."""
     busy: tuple[str, ...] = ()
     """The prefixes whose keys only a running job may change."""
+    compression: Compression = NO_COMPRESSION
 
     added: ClassVar = {
         "region": 2,
@@ -359,6 +420,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
         "snapshot": 3,
         "history_ms": 3,
         "busy": 3,
+        "compression": 4,
     }
 
 

@@ -28,10 +28,20 @@ from metaraft.protocol.slices import Obstacles
 
 
 class Goal(msgspec.Struct, frozen=True, array_like=True):
-    """How a version or an upload should be stored. `encrypt` says that it is plain and must not stay so."""
+    """How a version or an upload should be stored. `encrypt` says that it is plain and must not stay so.
+    `compress` and `decompress` say that its content must be stored anew with compression, or without."""
 
     scheme: Scheme
     encrypt: bool = False
+    compress: bool = False
+    decompress: bool = False
+
+    added: ClassVar = {"compress": 4, "decompress": 4}
+
+    @property
+    def needs_new_chunks(self) -> bool:
+        """Whether the stored bytes must change, and not only their scheme."""
+        return self.encrypt or self.compress or self.decompress
 
     def scheme_of(self, part_bytes: int) -> Scheme:
         """The scheme that a part of this size should have."""
@@ -53,10 +63,17 @@ class Goal(msgspec.Struct, frozen=True, array_like=True):
 
 
 def goal_of(bucket: Bucket, stored: Version | Upload) -> Goal:
-    """How a version or an upload in this bucket should be stored. An upload is encrypted once it is completed."""
+    """How a version or an upload in this bucket should be stored. An upload keeps its chunks until it is completed."""
     has_content = isinstance(stored, Version) and not isinstance(stored.body, DeleteMarker)
     scheme = bucket.scheme if stored.storage_class is None else stored.storage_class.scheme
-    return Goal(scheme, bucket.encrypts_existing and has_content and stored.encryption is None)
+    encrypt = bucket.encrypts_existing and has_content and stored.encryption is None
+    if not (encrypt or bucket.compression.existing) or isinstance(stored, Upload):
+        return Goal(scheme)
+    if not isinstance(stored.body, Parts | Assembled) or stored.encryption_mode == "customer":
+        return Goal(scheme, encrypt)  # an inline body is never compressed, and the steward has no client's key
+    if bucket.compression.covers(is_encrypted=encrypt or stored.encryption is not None):
+        return Goal(scheme, encrypt, compress=encrypt or not stored.body.compressed)
+    return Goal(scheme, encrypt, decompress=stored.saved_bytes > 0)
 
 
 def stays_plain(key_name: str) -> str:

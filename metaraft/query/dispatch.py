@@ -74,6 +74,7 @@ from metaraft.rows.lookups import (
 )
 from metaraft.rows.pause import is_paused
 from metaraft.rows.rewrites import find_progress
+from metaraft.rows.savings import find_saving
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
     Kind,
@@ -142,13 +143,16 @@ def _get_bucket(rows: Reader, space: int, query: queries.buckets.GetBucket, _row
         usage = _usage(rows, view.bucket) if isinstance(snapshot, Failed) else snapshot.usage
         return queries.buckets.BucketFound(view.bucket, usage)
     converting, rewriting = is_converting(rows, bucket), find_progress(rows, bucket)
-    return queries.buckets.BucketFound(bucket, _usage(rows, bucket), converting, rewriting)
+    saved_bytes = find_saving(rows, bucket.space, bucket.bucket_id)
+    return queries.buckets.BucketFound(bucket, _usage(rows, bucket), converting, rewriting, saved_bytes)
 
 
 def _get_usage(rows: Reader, space: int, query: queries.buckets.GetUsage, rows_max: int) -> QueryResult:
     if query.bucket:
         bucket = find_bucket(rows, query.bucket)
-        return bucket if isinstance(bucket, Failed) else queries.buckets.UsageFound(_usage(rows, bucket))
+        if isinstance(bucket, Failed):
+            return bucket
+        return queries.buckets.UsageFound(_usage(rows, bucket), 0, find_saving(rows, bucket.space, bucket.bucket_id))
     size, objects = 0, 0
     owners = space_key(space, Kind.OWNER_USAGE)
     for rows_read, (_, value) in enumerate(rows_below(rows, owners)):
@@ -156,7 +160,7 @@ def _get_usage(rows: Reader, space: int, query: queries.buckets.GetUsage, rows_m
             return refused("TooManyOwners", f"more than {rows_max} accounts own objects")
         usage = decode_usage(value)
         size, objects = size + usage.bytes, objects + usage.objects
-    return queries.buckets.UsageFound(Usage(size, objects), state_of(rows).buckets)
+    return queries.buckets.UsageFound(Usage(size, objects), state_of(rows).buckets, find_saving(rows, space))
 
 
 def _get_bucket_setting(

@@ -54,8 +54,8 @@ FIRST_REFERENCES_MAX = 32
 """Chunk references in the response to `GetObject`: only the first 200 MB or so, to keep short ranges cheap."""
 
 _PART_NUMBERS = range(1, 10_001)
-_PARTS_HEAD = msgspec.msgpack.encode(Parts(()))[:-1]
-_ASSEMBLED_HEAD = msgspec.msgpack.encode(Assembled(b"", ()))[:-3]
+_PARTS_HEAD, _ASSEMBLED_HEAD = (msgspec.msgpack.encode(kind.__struct_config__.tag) for kind in (Parts, Assembled))
+"""The tags of bodies, which follow the byte with the number of their fields."""
 _NO_HOLDERS: dict[bytes, tuple[bytes, ...]] = {}
 
 _decode_body = msgspec.msgpack.Decoder(Body).decode
@@ -124,20 +124,20 @@ def _answer(
     head = decode_head(value)
     body = bytes(head.body)
     offset = query.offset if query.offset >= 0 else max(0, head.size + query.offset)
-    if body.startswith(_ASSEMBLED_HEAD):
+    if body.startswith(_ASSEMBLED_HEAD, 1):
         if query.with_holders or query.part is not None:
             parts, offset = _assembled_parts(rows, bucket.space, _decode_body(body), offset, query.part)
         if query.with_holders:
             holders = _holders_of(rows, bucket.space, parts)
             stripes = first_stripes(rows, bucket.space, parts, offset)
-    elif query.with_holders and body.startswith(_PARTS_HEAD):
+    elif query.with_holders and body.startswith(_PARTS_HEAD, 1):
         decoded = _decode_body(body)
         assert isinstance(decoded, Parts), "the first bytes are those of Parts"
         holders = {}
         for part in decoded.parts:
             note_holders(rows, bucket.space, part.scheme, part.chunks, holders)
         stripes = first_stripes(rows, bucket.space, decoded.parts, offset)
-    name = query.key if body.startswith((_ASSEMBLED_HEAD, _PARTS_HEAD)) else ""
+    name = query.key if body.startswith((_ASSEMBLED_HEAD, _PARTS_HEAD), 1) else ""
     stored = msgspec.Raw(stored_bucket), msgspec.Raw(value)
     return StoredObjectFound(*stored, holders, parts, current, stripes, name, head.restore_end(rows), alias)
 

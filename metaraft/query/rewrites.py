@@ -99,15 +99,18 @@ def survey_bucket(rows: Reader, bucket: Bucket, query: SurveyBucket, rows_max: i
         version = decode_version(value)
         goal, parts = goal_of(planned, version), list(heads_of(rows, bucket.space, version.body))
         survey.content_bytes += version.size
-        if goal.encrypt or any(map(goal.needs_rewrite, parts)):
+        if goal.needs_new_chunks or any(map(goal.needs_rewrite, parts)):
             survey.rewritten += 1
             survey.rewritten_bytes += version.size
             survey.largest_bytes = max(survey.largest_bytes, file_bytes(goal.scheme, version.size) if parts else 0)
         for part in parts:
-            before, after = file_bytes(part.scheme, part.size), file_bytes(goal.scheme_of(part.size), part.size)
+            size = part.size - part.saved_bytes
+            before = file_bytes(part.scheme, size)
+            after = file_bytes(goal.scheme_of(part.size), part.size if goal.decompress else size)
             survey.stored_bytes += before
             survey.planned_bytes += after
-            survey.written_bytes += after if goal.encrypt or goal.needs_rewrite(part) else max(0, after - before)
+            is_new = goal.needs_new_chunks or goal.needs_rewrite(part)
+            survey.written_bytes += after if is_new else max(0, after - before)
         left -= 1 + len(parts)
         if left <= 0:
             survey.cursor = key[:1] + key[VERSION_HEAD_BYTES:]

@@ -219,4 +219,4 @@ def find_part(rows: Reader, space: int, upload_id: bytes, number: int) -> Part |
     head = decode_part_head(row)
     chunks = rows.get(part_key(space, upload_id, number, Kind.PART_CHUNKS))
     assert chunks is not None, "a part has a row of references, though it may be empty"
-    return Part(head.size, head.md5, decode_part_chunks(chunks), head.scheme, head.checksums, head.seal)
+    return head.with_chunks(decode_part_chunks(chunks))

@@ -32,6 +32,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | UNDER_REPLICATED | space | `UnderReplicated`, from the replacement of a disk until all replicas are restored |
 | REPAIR | space | `RepairProgress`, as last reported by a steward |
 | BUCKET_USAGE, OWNER_USAGE | space, and bucket id or owner | `Usage` |
+| SAVING | space, and perhaps bucket id | a `Usage` with the bytes that compression saves, unless they are 0 |
 | QUOTA | space, `b` and bucket name, or `u` and account | `Quota` |
 | TWIN | space, bucket id, revision | the revisions of a version's twins; without a revision, the uncharged `Usage` |
 | SIGN_OUT | hash of a key or of a role's user | `SignOuts` |
@@ -174,6 +175,7 @@ class Kind(enum.IntEnum):
     RESERVATIONS = 0x77
     TWIN = 0x7C
     SIGN_OUT = 0x7D
+    SAVING = 0x80
 
 
 class State(msgspec.Struct, array_like=True):

@@ -9,11 +9,13 @@ from metaraft.protocol.commands.buckets import (
     DeleteBucket,
     SetBucketEncryption,
     SetBucketSetting,
+    SetCompression,
     SetScheme,
     SetVersioning,
 )
 from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.rewrites import EncryptExisting
+from metaraft.protocol.compression import NO_COMPRESSION
 from metaraft.protocol.iam.model import ACCESS_SETTINGS
 from metaraft.protocol.model import COPIES_MAX, Bucket, Replicated, Scheme, invalid_coding
 from metaraft.protocol.results import BucketDone, Failed, Result, refused
@@ -91,6 +93,7 @@ def create_bucket(counters: Counters, space: int, command: CreateBucket) -> Resu
         lock=command.lock,
         limited=counters.rows.get(account_quota_key(space, command.owner)) is not None,
         encryption=command.encryption,
+        compression=command.compression or NO_COMPRESSION,
     )
     counters.add_bucket(bucket)
     for name, value in command.settings.items():
@@ -182,6 +185,16 @@ def encrypt_existing(counters: Counters, bucket: Bucket, _command: EncryptExisti
     purge_responses(counters, bucket)
     counters.put_bucket(msgspec.structs.replace(bucket, encrypts_existing=True))
     convert_bucket(counters, bucket)
+    return Done(counters.revise(bucket.space))
+
+
+def set_compression(counters: Counters, bucket: Bucket, command: SetCompression) -> Result:
+    """Change the compression of new objects, and start a conversion if the goals of existing versions may change."""
+    if bucket.compression == command.compression:
+        return Done(counters.revision(bucket.space))
+    counters.put_bucket(msgspec.structs.replace(bucket, compression=command.compression))
+    if bucket.compression.existing or command.compression.existing or bucket.encrypts_existing:
+        convert_bucket(counters, bucket)
     return Done(counters.revise(bucket.space))
 
 

@@ -9,7 +9,7 @@ Rules:
 * Ended versions are converted like the others, so preserved versions are as durable as current ones.
 * Versions in several buckets may share the parts of a completed upload. Shared parts keep the scheme with the most
   replicas, until only one bucket has the parts and that bucket is converted.
-* Only the number of replicas changes here. A version that needs new files, because it must be encrypted or has a part
+* Only the number of replicas changes here. A version that needs new files, because it needs new chunks or has a part
   that is or should be coded, is queued for `metaraft.state.rewrites`. An upload is queued once it is completed.
 """
 
@@ -146,7 +146,7 @@ class _ConversionStep:
         goal, queued = goal_of(bucket, version), find_queued(self._counters.rows, key)
         if queued is not None and queued.goal != goal:
             self.drafts += unqueue(self._counters, bucket, key)
-        self._needs_rewrite = goal.encrypt
+        self._needs_rewrite = goal.needs_new_chunks
         rest = self._convert_body(bucket, goal, key, version, done)
         if self._needs_rewrite and (queued is None or queued.goal != goal):
             set_queued(self._counters, bucket, key, None, Queued(goal, version.size))

@@ -8,13 +8,14 @@ import msgspec
 
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.iam.changes import Subjects
-from metaraft.protocol.model import Bucket, Disk, Usage
+from metaraft.protocol.model import Bucket, Disk, Usage, Version
 from metaraft.protocol.results import Failed, refused
 from metaraft.protocol.zones import Zones
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.feeds import FeedCache
 from metaraft.rows.lookups import access_changes, bucket_row, decode_bucket, disks_of
 from metaraft.rows.quotas import bucket_quota_key, quotas_of
+from metaraft.rows.savings import saving_key
 from metaraft.rows.schema import (
     ACCESS_CHANGES_KEY,
     DISK_ID_BYTES,
@@ -172,10 +173,16 @@ class Counters:
         self.charge(bucket, size, objects)
 
     def add_preserved(self, key: bytes, size: int, objects: int) -> None:
-        """Add bytes and objects, which may be negative, to the KEPT or TWIN row with this key."""
+        """Add bytes and objects, which may be negative, to the KEPT, TWIN or SAVING row with this key."""
         counted = self._kept.setdefault(key, [0, 0])
         counted[0] += size
         counted[1] += objects
+
+    def add_saving(self, bucket: Bucket, version: Version, sign: int) -> None:
+        """Add what compression saves in a version to the sums of its bucket and its space; with -1, subtract it."""
+        if saved_bytes := version.saved_bytes:
+            for bucket_id in (bucket.bucket_id, None):
+                self.add_preserved(saving_key(bucket.space, bucket_id), sign * saved_bytes, 0)
 
     def charge(self, bucket: Bucket, size: int, objects: int = 0) -> None:
         """Add bytes and objects, which may be negative, to the counts of a bucket's quotas."""

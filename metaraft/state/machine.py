@@ -152,6 +152,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.buckets.CreateBucket: buckets.create_bucket,
     commands.buckets.DeleteBucket: buckets.delete_bucket,
     commands.buckets.SetVersioning: _in_bucket(buckets.set_versioning),
+    commands.buckets.SetCompression: _in_bucket(buckets.set_compression),
     commands.buckets.SetScheme: _in_bucket(buckets.set_scheme),
     commands.buckets.SetBucketEncryption: _in_bucket(buckets.set_bucket_encryption),
     commands.buckets.SetBucketSetting: _in_bucket(buckets.set_bucket_setting),

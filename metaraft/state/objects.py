@@ -140,8 +140,12 @@ def invalid_part(part: Part) -> str | None:
     """Why the references of a part are inconsistent, or None."""
     total = 0
     for ref in part.chunks:
-        if ref.offset < 0 or ref.length < 1 or ref.offset + ref.length > ref.chunk_bytes:
-            return f"bytes {ref.offset} to {ref.offset + ref.length} are not in a chunk of {ref.chunk_bytes} bytes"
+        if (frames := ref.frames) is not None:
+            reason = frames.invalid() if part.compressed else "only a compressed part has frames"
+            if reason is not None:
+                return reason
+        if ref.offset < 0 or ref.length < 1 or ref.offset + ref.length > ref.content_bytes:
+            return f"bytes {ref.offset} to {ref.offset + ref.length} are not in a chunk of {ref.content_bytes} bytes"
         total += ref.length
     return None if total == part.size else f"a part's chunks have {total} bytes, not {part.size}"
 

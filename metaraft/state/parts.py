@@ -7,7 +7,7 @@ Rules:
   references.
 * Each change of an upload's parts raises the upload's generation. A replaced part goes to a trash row.
 * All references of a part have one scheme. A copy of a range with two schemes is refused; the client must upload the
-  bytes instead.
+  bytes instead. The same holds for a range of which only some parts are compressed.
 """
 
 from collections.abc import Iterator
@@ -137,8 +137,7 @@ def copy_part(counters: Counters, bucket: Bucket, command: CopyPart) -> Result:
     piece = _slice_body(counters, bucket, source.body, start, stop)
     if isinstance(piece, Failed):
         return piece
-    scheme, chunks = piece
-    part = Part(stop - start, command.md5, chunks, scheme, command.checksums)
+    part = msgspec.structs.replace(piece, md5=command.md5, checksums=command.checksums)
     assert invalid_part(part) is None, "references cover all bytes of a version"
     return check_shared(counters, bucket, (part,)) or _store(
         counters, into, command.number, command.etag, part, check_copy(counters, bucket.space, (part,))
@@ -156,23 +155,25 @@ def _too_many_references() -> Failed:
     return refused("BadBody", f"a part refers to at most {PART_REFERENCES_MAX} pieces of chunks")
 
 
-def _slice_body(
-    counters: Counters, bucket: Bucket, body: Body, start: int, stop: int
-) -> tuple[Scheme, tuple[ChunkRef, ...]] | Failed:
-    """The references to bytes [start, stop) of a body and their scheme; for an empty range, the bucket's scheme."""
+def _slice_body(counters: Counters, bucket: Bucket, body: Body, start: int, stop: int) -> Part | Failed:
+    """A part without digests for the bytes [start, stop) of a body. An empty range gets the bucket's scheme."""
     if isinstance(body, Inline):
         return refused("BadBody", "the source lies in its row and has no chunks to refer to")
     chunks: list[ChunkRef] = []
     schemes: list[Scheme] = []
+    compressed: set[bool] = set()
     for position, part in _parts_within(counters, bucket.space, body, start, stop):
         chunks.extend(_clipped(part.chunks, start - position, stop - position))
         if part.scheme not in schemes:
             schemes.append(part.scheme)
         if len(schemes) > 1:
             return refused("BadBody", f"the range is stored as {schemes[0]} and as {schemes[1]}; a part has one scheme")
+        compressed.add(part.compressed)
+        if len(compressed) > 1:
+            return refused("BadBody", "only some of the range is compressed; a part is compressed as a whole")
         if len(chunks) > PART_REFERENCES_MAX:
             return _too_many_references()
-    return schemes[0] if schemes else bucket.scheme, tuple(chunks)
+    return Part(stop - start, b"", tuple(chunks), schemes[0] if schemes else bucket.scheme, compressed=any(compressed))
 
 
 def _parts_within(counters: Counters, space: int, body: Body, start: int, stop: int) -> Iterator[tuple[int, Part]]:
@@ -201,7 +202,7 @@ def _clipped(chunks: tuple[ChunkRef, ...], start: int, stop: int) -> Iterator[Ch
     for ref in chunks:
         begin, end = max(start - position, 0), min(stop - position, ref.length)
         if begin < end:
-            yield ChunkRef(ref.chunk_id, ref.offset + begin, end - begin, ref.chunk_bytes)
+            yield ChunkRef(ref.chunk_id, ref.offset + begin, end - begin, ref.stored)
         position += ref.length
 
 
@@ -229,6 +230,8 @@ def _store(
         references=len(part.chunks),
         checksums=part.checksums,
         seal=part.seal,
+        compressed=part.compressed,
+        saved_bytes=part.saved_bytes,
     )
     rows.put(part_key(space, upload.upload_id, number), encode_row(head))
     rows.put(part_key(space, upload.upload_id, number, Kind.PART_CHUNKS), encode_row(part.chunks))

@@ -8,8 +8,8 @@ Rules:
   trash, so no failure of a steward leaks space.
 * `Rewrite` gives the version the draft's parts, and sends the old parts to the trash unless a copy shares them.
   Revision, ETag, digests, date, tags, ACL and lock stay. Usage, quotas and the feed see no change.
-* A draft that does not encrypt must repeat the version's references exactly. So it cannot change the content, and the
-  seals of an encrypted version stay valid.
+* A draft that only changes the scheme must repeat the version's references exactly. So it cannot change the content,
+  and the seals of an encrypted version stay valid.
 * A command checks everything before it writes the first row. Commands of an earlier attempt may arrive at any time, so
   each one must fit the draft as it is then.
 """
@@ -29,7 +29,7 @@ from metaraft.protocol.commands.rewrites import (
 )
 from metaraft.protocol.model import Assembled, Body, Bucket, ChunkRef, Inline, Part, PartHead, Parts, Version
 from metaraft.protocol.results import MESSAGE_CHARACTERS_MAX, Failed, Result, refused
-from metaraft.protocol.rewrites import Draft, Queued, goal_of, part_sizes
+from metaraft.protocol.rewrites import Draft, Goal, Queued, goal_of, part_sizes
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_part_head, find_part
 from metaraft.rows.rewrites import find_queued, find_version
@@ -39,7 +39,7 @@ from metaraft.state.counters import Counters
 from metaraft.state.key_uses import recount, unusable_key
 from metaraft.state.locks import endangered
 from metaraft.state.objects import invalid_part, parts_of
-from metaraft.state.parts import PART_REFERENCES_MAX
+from metaraft.state.parts import PART_REFERENCES_MAX, part_heads
 from metaraft.state.references import ChunkChange, check_copy, check_new, check_shared, write_references
 from metaraft.state.replication_backlog import note_changed
 from metaraft.state.rewrite_queue import obstructed, progress_of, put_progress, release_draft, set_queued
@@ -91,7 +91,7 @@ def stage_part(counters: Counters, bucket: Bucket, command: StagePart) -> Result
     seal = command.seal or head.seal
     begun = None if draft is None else find_part(rows, space, draft.upload_id, command.number)
     kept = _kept(begun, command.start, seal)
-    if kept is None:
+    if kept is None or not _is_in_place(command, kept):
         return _DRAFT_CHANGED
     changes = _check_references(counters, subject, command, source, kept)
     if isinstance(changes, Failed):
@@ -103,7 +103,14 @@ def stage_part(counters: Counters, bucket: Bucket, command: StagePart) -> Result
     add_trash(counters, space, revision, Trash(bucket.bucket_id, command.key, 0, restarted, dropped))
     draft = draft or _begin_draft(counters, subject, command, revision)
     references = kept + command.references
-    head = replace(head, scheme=command.scheme, references=len(references), seal=seal)
+    head = replace(
+        head,
+        scheme=command.scheme,
+        references=len(references),
+        seal=seal,
+        compressed=_is_compressed(subject.queued.goal, source),
+        saved_bytes=head.with_chunks(references).saved_bytes,
+    )
     rows.put(part_key(space, draft.upload_id, head.number), encode_row(head))
     rows.put(part_key(space, draft.upload_id, head.number, Kind.PART_CHUNKS), encode_row(references))
     size = _length(references)
@@ -120,6 +127,16 @@ def _kept(begun: Part | None, start: int, seal: bytes) -> tuple[ChunkRef, ...] |
     if not start:
         return ()
     return begun.chunks if begun is not None and (len(begun.chunks), begun.seal) == (start, seal) else None
+
+
+def _is_in_place(command: StagePart, kept: tuple[ChunkRef, ...]) -> bool:
+    """Whether new chunks begin where the `kept` ones end. Two attempts may cut a part into different chunks, and a
+    plain part has no seal that tells them apart."""
+    return not (command.compress or command.decompress) or command.offset == _length(kept)
+
+
+def _is_compressed(goal: Goal, source: Part) -> bool:
+    return goal.compress if goal.needs_new_chunks else source.compressed
 
 
 def _source(counters: Counters, subject: _Subject, number: int) -> tuple[PartHead, Part]:
@@ -141,17 +158,18 @@ def _check_references(
 ) -> list[ChunkChange] | Failed:
     """The changes to chunk rows for references that follow the `kept` ones, or the refusal."""
     goal, space, references = subject.queued.goal, subject.bucket.space, command.references
-    asked = (command.scheme, bool(command.seal), command.encryption is not None)
-    if asked != (goal.scheme_of(source.size), goal.encrypt, goal.encrypt):
+    asked = Goal(command.scheme, command.encryption is not None, command.compress, command.decompress)
+    needs_seal = goal.encrypt or (goal.needs_new_chunks and bool(source.seal))
+    if asked != replace(goal, scheme=goal.scheme_of(source.size)) or bool(command.seal) != needs_seal:
         return refused("NotQueued", "the version waits for another rewrite than this one")
-    added = Part(_length(references), b"", references, command.scheme)
-    if goal.encrypt:
+    added = Part(_length(references), b"", references, command.scheme, compressed=_is_compressed(goal, source))
+    if goal.needs_new_chunks:
         fits = _length(kept) + added.size <= source.size and len(kept) + len(references) <= PART_REFERENCES_MAX
     else:
         fits = references == source.chunks[len(kept) : len(kept) + len(references)]
     if not fits or invalid_part(added) is not None or (source.size and not references):
         return refused("BadBody", f"these are not the next references of part {command.number}")
-    if not goal.encrypt and goal.has(source):
+    if not goal.needs_new_chunks and goal.has(source):
         return check_copy(counters, space, (added,))
     return check_new(counters, space, command.scheme, (added,), command.chunks)
 
@@ -188,7 +206,8 @@ def rewrite(counters: Counters, bucket: Bucket, command: Rewrite) -> Result:
         return failed
     revision, body = counters.revise(space), command.inline or old.body
     if queued.draft is not None:
-        body = Assembled(queued.draft.upload_id, subject.sizes)
+        upload_id = queued.draft.upload_id
+        body = Assembled.of(upload_id, [*part_heads(counters, space, upload_id).values()])
         if (failed := check_shared(counters, bucket, parts_of(counters, space, body))) is not None:
             _trash(counters, subject, revision, (), release_draft(counters, bucket, queued.draft))
             set_queued(counters, bucket, row_key, queued, replace(queued, draft=None))
@@ -199,6 +218,8 @@ def rewrite(counters: Counters, bucket: Bucket, command: Rewrite) -> Result:
     new = replace(old, body=body, encryption=command.encryption or old.encryption)
     if not new.ended:
         new = note_changed(counters, bucket, command.key, old, new)
+        counters.add_saving(bucket, old, -1)
+        counters.add_saving(bucket, new, 1)
     counters.rows.put(row_key, encode_row(new))
     recount(counters, old, new)
     _trash(counters, subject, revision, *release_body(counters, space, old.body))

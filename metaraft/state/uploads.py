@@ -119,7 +119,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
         size=sum(heads[number].size for number in command.parts),
         etag=command.etag,
         content_type=upload.content_type,
-        body=Assembled(upload.upload_id, tuple((number, heads[number].size) for number in command.parts)),
+        body=Assembled.of(upload.upload_id, [heads[number] for number in command.parts]),
         headers=upload.headers,
         user_metadata=upload.user_metadata,
         checksums=command.checksums,

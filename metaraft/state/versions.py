@@ -294,7 +294,7 @@ def add_version(
     goal = goal_of(place.bucket, version)
     if not isinstance(version.body, Assembled):
         converted = not isinstance(version.body, Parts) or all(map(goal.has, version.body.parts))
-    if (goal.encrypt or not converted) and counters.state.level >= 2:
+    if (goal.needs_new_chunks or not converted) and counters.state.level >= 2:
         convert_version(counters, place.bucket, row_key, version.revision)
     _add_usage(counters, place.bucket, version, 1)
     recount(counters, None, version)
@@ -374,6 +374,7 @@ def release_version(counters: Counters, bucket: Bucket, found: Found) -> Release
 def _add_usage(counters: Counters, bucket: Bucket, version: Version, sign: int) -> None:
     if not isinstance(version.body, DeleteMarker):
         counters.add_usage(bucket, version.owner, sign * version.size, sign)
+        counters.add_saving(bucket, version, sign)
 
 
 def object_done(version: Version, versioning: Versioning, *, existed: bool) -> ObjectDone:

@@ -25,9 +25,10 @@ def trilith(roles, *words, operator=False):
 
 
 class EdgeProcess:
-    """A registered edge; a context manager that runs it. `http` sends requests to it."""
+    """A registered edge; a context manager that runs it. `http` sends requests to it. `source` is a release."""
 
-    def __init__(self, roles, name, size="1GiB"):
+    def __init__(self, roles, name, size="1GiB", source=None):
+        self._environment = os.environ | ({} if source is None else {"PYTHONPATH": str(source)})
         self.folder = roles.folder.with_name(name)
         self.port, self._admin_port = free_ports(2)
         self._options = ("--port", str(self.port), "--admin-port", str(self._admin_port), "--size", size)
@@ -46,7 +47,7 @@ class EdgeProcess:
         with self.folder.with_suffix(".log").open("ab") as log:
             self._process = subprocess.Popen(
                 [*TRILITH, "edge", "run", self.folder, *self._options],
-                env=os.environ | {"TRILITH_EDGE_TOKEN": self._token},
+                env=self._environment | {"TRILITH_EDGE_TOKEN": self._token},
                 stdout=log,
                 stderr=log,
                 preexec_fn=end_with_parent(),  # noqa: PLW1509 - it only calls prctl

@@ -1,6 +1,7 @@
 """`trilith bucket` and `trilith ls`: buckets and listings."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any
 
 import click
@@ -9,13 +10,15 @@ import msgspec
 from api.cli.bucket_snapshots import settings
 from api.cli.bucket_snapshots.removal import remove_with_snapshots, require_removal
 from api.cli.grammar import variant
-from api.cli.objects.bucket_encryption import describe_encryption, set_encryption, takes_default_encryption
-from api.cli.objects.caching import describe_caching, set_caching, takes_caching
-from api.cli.objects.rewrites import describe_rewriting, encrypt_existing, show_plan, takes_rewrite
-from api.cli.objects.watch import describe_feed, switch_feed
+from api.cli.objects.bucket_changes import Changes, takes_changes
+from api.cli.objects.bucket_encryption import describe_encryption
+from api.cli.objects.caching import describe_caching
+from api.cli.objects.compression import describe_compression
+from api.cli.objects.rewrites import describe_rewriting, show_plan
+from api.cli.objects.watch import describe_feed
 from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster
-from api.cli.output import Skipped, print_json
-from api.cli.quotas import describe_quota, quota_body, takes_quota
+from api.cli.output import Skipped, print_json, say
+from api.cli.quotas import describe_quota
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, multipart, names
 from api.client.http import Client, Response, decode
@@ -24,15 +27,10 @@ from api.client.progress import shown
 from api.client.removal import removing
 from api.native.bucket_snapshots_schema import Past
 from api.native.schema import BucketCaching, BucketFeed, ObjectEntry, QuotaEntry, VersionEntry
-from cluster.errors import Refused, suppress_refused
+from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.text import human_bytes, plural
 
 _STATES = {"enable": "enabled", "suspend": "suspended"}
-_MODES = ("private", "public-read", "authenticated-read")
-_COPIES = click.IntRange(min=1)
-_takes_coding = click.option(
-    "--coded", metavar="K+M", help="Erasure coding in place of copies: like 4+2, or auto for one that suits the disks."
-)
 
 
 def put_json(client: Client, path: str, query: dict[str, str] | None = None, /, **fields: object) -> Response:
@@ -42,25 +40,33 @@ def put_json(client: Client, path: str, query: dict[str, str] | None = None, /, 
 
 @click.command()
 @click.argument("bucket", type=BUCKET)
-@click.option("--copies", type=_COPIES, help="Replicas of each object; default: those of the cluster.")
-@_takes_coding
+@takes_changes
 @reaches_cluster
-def mb(
-    bucket: str, copies: int | None, coded: str | None, directory: str | None, endpoint: str | None, as_json: bool
-) -> None:
-    """Create a bucket. It is private until `trilith bucket set --access` opens it."""
-    scheme = _scheme_body(copies, coded)
+def mb(bucket: str, plan: bool, directory: str | None, endpoint: str | None, as_json: bool, **options: Any) -> None:
+    """Create a bucket. It is private unless --access opens it, and has the cluster's defaults for the other options."""
+    changes = Changes(**options)
+    if plan:
+        text = f"{shown(bucket)}: nothing was changed; a new bucket has no objects to rewrite"
+        print_json({"bucket": bucket, "versions": 0, "bytes": 0}) if as_json else click.echo(text)
+        return
     with client_of(directory, endpoint) as client:
-        path = bucket_path(bucket)
+        path, scheme = bucket_path(bucket), changes.scheme
         made = decode(put_json(client, path, **scheme) if scheme else client.call("PUT", path), dict[str, Any])
-    coding = f", coded {shown(made['coded'])}" if "coded" in made else ""
-    print_json(made) if as_json else click.echo(f"made {shown(bucket)}{coding}")
+        found = _set_up(client, bucket, replace(changes, copies=None, coded=None, versioned=changes.versioned or None))
+    coding = f", coded {made['coded']}" if "coded" in made else ""
+    print_json(made | found) if as_json else _print_changes(f"made {bucket}{coding}", found)
 
 
-def _scheme_body(copies: int | None, coded: str | None) -> dict[str, object]:
-    if copies is not None and coded is not None:
-        raise click.UsageError("give either --copies or --coded")
-    return {name: value for name, value in (("copies", copies), ("coded", coded)) if value is not None}
+def _set_up(client: Client, bucket: str, changes: Changes) -> dict[str, Any]:
+    """Give a new bucket its settings. If that fails the bucket is removed, so that nobody uses it without them."""
+    try:
+        return changes.apply(client, bucket)
+    except TrilithError:
+        try:
+            client.call("DELETE", bucket_path(bucket)).body()
+        except TrilithError:
+            say(f"warning: {shown(bucket)} was made without some of its settings; `trilith bucket set` adds them")
+        raise
 
 
 @click.command()
@@ -232,6 +238,7 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
     click.echo(f"{shown(name)}  {plural(found['objects'], 'object')}  {human_bytes(found['bytes'])}")
     _print_quotas(found)
     _print_copies(found)
+    _print_compression(found)
     click.echo(f"  versioning {shown(found['versioning'])}")
     for line in settings.describe_snapshots(msgspec.convert(found["past"], Past)) if "past" in found else ():
         click.echo(f"  {line}")
@@ -264,88 +271,34 @@ def describe_lock(found: dict[str, Any]) -> str:
     return shown(f"object lock is on; new versions get {default['mode'].lower()} retention for {period}")
 
 
-@click.command("set", short_help="Change access, versioning, history, quota, encryption, copies.")
+@click.command("set", short_help="Change access, versioning, history, quota, encryption, compression, copies.")
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
-@click.option("--copies", type=_COPIES, help="Replicas of each object, new or old.")
-@_takes_coding
-@click.option("--access", type=click.Choice(_MODES), help="Who may list and read it besides those with other rights.")
-@click.option(
-    "--versioning/--no-versioning",
-    "versioned",
-    default=None,
-    help="Keep the old version when an object is replaced or deleted.",
-)
-@click.option("--feed/--no-feed", default=None, help="Record its changes, for `trilith watch` and other readers.")
-@settings.takes_keeping
-@takes_caching
-@takes_default_encryption
-@takes_rewrite
-@takes_quota
+@takes_changes
 @reaches_cluster
 def set_bucket(
-    name: str,
-    copies: int | None,
-    coded: str | None,
-    access: str | None,
-    versioned: bool | None,
-    feed: bool | None,
-    history: int | None,
-    every: tuple[int, ...],
-    keep: tuple[int, ...],
-    cache_control: str | None,
-    edge_responses: bool | None,
-    encrypt: bool | None,
-    key: str | None,
-    existing: bool,
-    plan: bool,
-    quota: int | None,
-    quota_objects: int | None,
-    directory: str | None,
-    endpoint: str | None,
-    as_json: bool,
+    name: str, plan: bool, directory: str | None, endpoint: str | None, as_json: bool, **options: Any
 ) -> None:
-    """Change public access, versioning, history, snapshot schedules, quota, encryption or copies of bucket NAME.
+    """Change access, versioning, history, snapshot schedules, quota, encryption, compression or copies of bucket NAME.
 
     public-read: everybody, without a key. authenticated-read: every user. ACLs and other statements of the policy
     stay; the output names those that keep the bucket public.
     """
-    limits, scheme = quota_body(quota, quota_objects), _scheme_body(copies, coded)
-    schedules = settings.schedules_of(every, keep)
-    if (key is not None or existing) and not encrypt:
-        raise click.UsageError(f"{'--existing' if existing else '--key'} needs --encrypt")
-    if plan:
-        with client_of(directory, endpoint) as client:
-            show_plan(client, name, {**scheme, "encrypt": "true" if existing else None}, as_json=as_json)
-        return
-    caches = (cache_control, edge_responses) != (None, None)
-    if not (scheme or limits or caches) and (encrypt, access, feed, versioned, history, schedules) == (None,) * 6:
+    changes = Changes(**options)
+    if plan and changes.sets_compression:
+        raise click.UsageError("--plan cannot predict a change of compression, because it does not read the content")
+    if not plan and changes == Changes():
         raise click.UsageError("nothing to change; give an option such as --copies, --access, --encrypt or --quota")
-    found: dict[str, Any] = {}
     with client_of(directory, endpoint) as client:
-        if limits:
-            found |= decode(put_json(client, f"{bucket_path(name)}/quota", **limits), dict[str, Any])
-        if encrypt is not None:
-            found["encryption"] = set_encryption(client, name, encrypt=encrypt, key=key)
-        if access is not None:
-            found |= decode(put_json(client, f"{bucket_path(name)}/access", access=access), dict[str, Any])
-        if versioned is not None:
-            state = _STATES["enable" if versioned else "suspend"]
-            found |= decode(put_json(client, f"{bucket_path(name)}/versioning", versioning=state), dict[str, Any])
-        found |= settings.set_keeping(client, name, history, schedules)
-        if caches:
-            caching = set_caching(client, name, cache_control, edge_responses=edge_responses)
-            found["caching"] = msgspec.to_builtins(caching)
-        if feed is not None:
-            found["feed"] = msgspec.to_builtins(switch_feed(client, name, on=feed))
-        if scheme:
-            found |= decode(put_json(client, f"{bucket_path(name)}/copies", **scheme), dict[str, Any])
-        if existing:  # after the scheme, so that each object is rewritten once
-            encrypt_existing(client, name)
+        if plan:
+            query = {**changes.scheme, "encrypt": "true" if changes.existing else None}
+            show_plan(client, name, query, as_json=as_json)
+            return
+        found = changes.apply(client, name)
     print_json({"bucket": name, **found}) if as_json else _print_changes(name, found)
 
 
-def _print_changes(name: str, found: dict[str, Any]) -> None:
-    click.echo(shown(name))
+def _print_changes(title: str, found: dict[str, Any]) -> None:
+    click.echo(shown(title))
     if found.get("quotas") == []:
         click.echo("  no quota")
     _print_quotas(found)
@@ -361,6 +314,12 @@ def _print_changes(name: str, found: dict[str, Any]) -> None:
         _print_access(found)
     if "copies" in found:
         _print_copies(found)
+    _print_compression(found)
+
+
+def _print_compression(found: dict[str, Any]) -> None:
+    if "compression" in found or "compressed_bytes" in found:
+        click.echo(f"  {describe_compression(found)}")
 
 
 def _print_feed(found: dict[str, Any]) -> None:

@@ -23,7 +23,8 @@ note: the objects are encrypted in the background; `trilith bucket show` has the
 
 def takes_rewrite[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """The options `existing` and `plan`."""
-    existing = click.option("--existing", is_flag=True, help="With --encrypt: also the objects that it has.")
+    text = "With --encrypt, --compress or --no-compress: also the objects that it has."
+    existing = click.option("--existing", is_flag=True, help=text)
     plan = click.option("--plan", is_flag=True, help="Change nothing; show the space and the time that it takes.")
     return existing(plan(function))
 

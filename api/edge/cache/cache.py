@@ -49,6 +49,7 @@ class Cache:
             at += one.length
             if first >= last:
                 continue
+            first, last = one.cover(first, last)
             if not (has_some or lacks_some) and self._fills.claimed(one.chunk_id) >> first // BLOCK_BYTES & 1:
                 return "collapsed"
             needed, cached = block_set(first // BLOCK_BYTES, block_count(last)), self.store.blocks_of(one.chunk_id)

@@ -2,7 +2,7 @@
 
 Blocks that are in the page cache and have fingerprints are read and verified at once. For all others a thread reads and
 verifies the next piece while the last one is sent. The bytes that are sent are the very bytes that were verified, so
-there is no `sendfile`.
+there is no `sendfile`. A compressed chunk is fetched and cached as it is stored, and decompressed for each client.
 
 A damaged block is fetched again. If the disk cannot store a block, or returns it damaged again, the block goes from the
 origin to the client without the disk.
@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 import trio
 
+from api.data.frames import FrameReader
 from api.edge.cache.files import Read, block_set, read_blocks, read_nowait, run_length
 from api.edge.cache.fills import SLICE_BLOCKS, Counters, Fills, slice_end
 from api.edge.cache.fingerprints import Fingerprints
@@ -28,6 +29,7 @@ from chunkd.protocol.chunk_format import block_count
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BLOCK_BYTES, MIB
 from cluster.log import get_logger
+from metaraft.protocol.compression import Frames
 
 PIECE_BYTES = MIB
 """Size of a piece while memory is plentiful."""
@@ -63,8 +65,8 @@ class Sources:
 
 
 class _Place(NamedTuple):
-    """The bytes [offset, end) of a chunk, which lie in its blocks [first, stop). `cached` are the blocks that the cache
-    had when the download reached the chunk."""
+    """The stored bytes [offset, end) of a chunk, which lie in its blocks [first, stop) and have the span `content` of
+    its content. `cached` are the blocks that the cache had when the download reached the chunk."""
 
     chunk: Chunk
     ticket: bytes
@@ -73,6 +75,7 @@ class _Place(NamedTuple):
     first: int
     stop: int
     cached: int
+    content: Span
 
 
 class Download:
@@ -88,6 +91,7 @@ class Download:
         self._held: dict[int, tuple[Chunk, int]] = {}  # by the number of the reference
         self._next: Future[Read] | None = None
         self._piece: memoryview | None = None
+        self._frames: FrameReader | None = None  # of the reference that is being read
         self._buffer = bytearray()
         self._needs_disk = False  # whether the page cache has lacked blocks of this download
         self._use(references)
@@ -99,7 +103,7 @@ class Download:
 
     def release(self) -> None:
         """Give up the chunks, and the memory for pieces."""
-        self._next, self._buffer = None, bytearray()
+        self._next, self._frames, self._buffer = None, None, bytearray()
         while self._held:
             self._sources.store.release(self._held.popitem()[1][0])
 
@@ -130,8 +134,12 @@ class Download:
 
     async def _read_with_ticket(self) -> memoryview:
         if self._starts[0] <= self._at < self._starts[-1]:
-            with suppress(Refused):  # the ticket has expired
-                return await self._read()
+            try:
+                with suppress(Refused):  # the ticket has expired
+                    return await self._read()
+            except Unavailable as error:
+                if error.code != "ObjectGone":  # else a rewrite may have given the version other chunks
+                    raise
         try:
             call = encode(GetReferences(self._references.ticket, self._at))
             self._use(decode(await self._sources.upstream.call("references", call), References))
@@ -144,25 +152,43 @@ class Download:
         for passed in [one for one in self._held if one < number]:
             self._sources.store.release(self._held.pop(passed)[0])
         place = self._place(self._at)
-        piece = (await self._blocks(place))[place.offset % BLOCK_BYTES :][: place.end - place.offset]
+        frames = self._references.chunks[number].frames
+        piece = await (self._stored(place) if frames is None else self._decompressed(frames, place.content))
         self._at += len(piece)
         new, counters = max(0, self._at - self._counted_to), self._sources.counters
         self._counted_to += new
-        if place.cached >> place.first & 1:
+        if place.cached >> min(place.first, place.stop - 1) & 1:  # the last frames may be in memory already
             counters.hit_bytes += new
         else:
             counters.miss_bytes += new
-        if self._at < min(self._stop, self._starts[-1]):
+        if self._at < min(self._stop, self._starts[-1]) and not (self._frames and self._frames.has_content):
             following = self._place(self._at)
             if self._needs_disk or not self._fingerprints(following):
                 self._next = self._maybe_begin_read(following)
+        return piece
+
+    async def _stored(self, place: _Place) -> memoryview:
+        """The first stored bytes of a place."""
+        return (await self._blocks(place))[place.offset % BLOCK_BYTES :][: place.end - place.offset]
+
+    async def _decompressed(self, frames: Frames, content: Span) -> memoryview:
+        """The first bytes of a span of the present chunk's content."""
+        reader = self._frames = self._frames or FrameReader(frames, *content)
+        while not reader.has_content:
+            reader.feed(await self._stored(self._place(self._at)))
+        piece = await reader.read(self._piece_blocks() * BLOCK_BYTES)
+        if content.start + len(piece) == content.stop:
+            self._frames = None
         return piece
 
     def _place(self, at: int) -> _Place:
         """The rest of the reference that has this byte of the body."""
         number, store = bisect_right(self._starts, at) - 1, self._sources.store
         reference, start = self._references.chunks[number], self._starts[number]
-        offset, end = reference.offset + at - start, reference.offset + min(reference.length, self._stop - start)
+        content = Span(reference.offset + at - start, reference.offset + min(reference.length, self._stop - start))
+        offset, end = reference.cover(*content)
+        if at == self._at and self._frames is not None:
+            offset = self._frames.offset
         first, stop = offset // BLOCK_BYTES, block_count(end)
         if number not in self._held:
             chunk = store.hold(reference.chunk_id, reference.chunk_bytes)
@@ -170,7 +196,7 @@ class Download:
             if at >= self._counted_to and not block_set(first, stop) & ~chunk.blocks:
                 store.count_hit(chunk)
         chunk, cached = self._held[number]
-        return _Place(chunk, reference.ticket, offset, end, first, stop, cached)
+        return _Place(chunk, reference.ticket, offset, end, first, stop, cached, content)
 
     async def _blocks(self, place: _Place) -> memoryview:
         """At least the first block of a place."""
@@ -208,7 +234,7 @@ class Download:
             place = self._place(at)
             stop = slice_end((place.offset + until - at - 1) // BLOCK_BYTES, place.stop)
             self._sources.fills.read_ahead(place.chunk, place.ticket, place.first, stop)
-            at += place.end - place.offset
+            at += place.content.stop - place.content.start
 
     def _maybe_read_nowait(self, place: _Place) -> memoryview | None:
         """The cached blocks at a place, if that needs neither the disk nor their hashes."""

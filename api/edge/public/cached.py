@@ -13,8 +13,8 @@ from api.edge.cache.forwarder import Answer
 from api.http.cache_control import Lifetime
 from api.http.records import record
 
-_ENTRY_BYTES, _HEADER_BYTES, _REFERENCE_BYTES = 1500, 200, 300
-"""Roughly the memory of an entry, a header and a reference, without their texts."""
+_ENTRY_BYTES, _HEADER_BYTES, _REFERENCE_BYTES, _FRAMES_BYTES = 1500, 200, 300, 200
+"""Roughly the memory of an entry, a header, a reference and its frames, without their texts."""
 
 
 @record
@@ -94,5 +94,5 @@ def memory_of(answer: Answer, key_bytes: int) -> int:
     """An estimate of the memory that keeping an answer takes."""
     response, chunks = answer.response, () if answer.references is None else answer.references.chunks
     headers = sum(_HEADER_BYTES + len(name) + len(value) for name, value in response.headers)
-    references = sum(_REFERENCE_BYTES + len(one.ticket) for one in chunks)
+    references = sum(_REFERENCE_BYTES + len(one.ticket) + _FRAMES_BYTES * bool(one.frames) for one in chunks)
     return _ENTRY_BYTES + key_bytes + headers + references + len(response.body)

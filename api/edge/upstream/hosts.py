@@ -19,7 +19,18 @@ import trio
 
 from api.edge.upstream.connection import Broken, Connection, Reply
 from api.http.messages import Request
-from api.origin.protocol import BODY, CALL, CALL_PATH, CLIENT, CREDENTIAL, ERROR, MESSAGE_BYTES_MAX, PREFIX, decode
+from api.origin.protocol import (
+    BODY,
+    CALL,
+    CALL_PATH,
+    CLIENT,
+    CREDENTIAL,
+    ERROR,
+    FRAMES,
+    MESSAGE_BYTES_MAX,
+    PREFIX,
+    decode,
+)
 from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable, WireError, from_wire
 from cluster.log import get_logger
 from cluster.ports import join_listen
@@ -250,7 +261,8 @@ class Upstream:
         for host in hosts:
             if host.is_silent:
                 continue
-            message = _head(method, target, {"host": host.authority, **headers, CREDENTIAL: self._credential}) + body
+            fields = {"host": host.authority, **headers, CREDENTIAL: self._credential, FRAMES: "zstd"}
+            message = _head(method, target, fields) + body
             reply = await self._attempt(host, method, message, upload, is_read=is_read)
             if reply is None:
                 continue

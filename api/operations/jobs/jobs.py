@@ -22,6 +22,7 @@ from metaraft.protocol.bucket_snapshots import parse_alias
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.jobs import RenamePrefix, SetJobState, StartJob
+from metaraft.protocol.compression import Compression
 from metaraft.protocol.jobs import BucketJob, Reserved, Scope, invalid_scope
 from metaraft.protocol.queries.jobs import ListJobs, ListPairs
 
@@ -146,9 +147,11 @@ class Jobs:
         buckets = self._access.buckets
         source = (await buckets.find(scope.bucket, call)).bucket
         encryption = source.encryption or buckets.first_encryption
+        inherited = Compression(plain=True, encrypted=source.compression.encrypted)
+        compression = inherited if source.compression.plain else await buckets.first_compression()
         settings = self._access.first_settings()
         return CreateBucket(
-            scope.to_bucket, call.principal.name, source.scheme, source.region, settings, None, encryption
+            scope.to_bucket, call.principal.name, source.scheme, source.region, settings, None, encryption, compression
         )
 
     async def list(self, bucket: str, acting: Acting, job_id: int | None = None) -> list[BucketJob]:

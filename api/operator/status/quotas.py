@@ -16,10 +16,12 @@ _USAGE: tuple[Row[UsageFound], ...] = (
     ("trilith_buckets", "Buckets.", lambda found: found.buckets),
     ("trilith_objects", "Objects, with all versions.", lambda found: found.usage.objects),
     ("trilith_object_bytes", "Bytes of the objects, each counted once.", lambda found: found.usage.bytes),
+    ("trilith_compression_saved_bytes", "Bytes of the objects that compression saves.", lambda one: one.saved_bytes),
 )
 _BUCKET_USAGE: tuple[Row[UsageFound], ...] = (
     ("trilith_bucket_objects", "Objects of a bucket named in [metrics].", lambda found: found.usage.objects),
     ("trilith_bucket_object_bytes", "Bytes of these objects.", lambda found: found.usage.bytes),
+    ("trilith_bucket_compression_saved_bytes", "Bytes that compression saves in them.", lambda one: one.saved_bytes),
 )
 _QUOTAS: tuple[Row[Quota], ...] = (
     ("trilith_quota_bytes", "Most bytes of a bucket, or of a user's buckets.", lambda one: one.limit.bytes or None),

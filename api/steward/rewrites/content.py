@@ -5,6 +5,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppres
 from typing import Protocol, Self
 
 import trio
+from msgspec.structs import replace
 
 from api.access.call import Call
 from api.access.principal import Principal
@@ -23,10 +24,13 @@ from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import Bucket, ChunkRef, Part, Parts, Scheme, Version
+from metaraft.protocol.named_keys import WrappedKey
 from metaraft.protocol.queries.objects import ObjectFound
 
 _STEWARD = Principal("steward", "root")
 _NO_DIGESTS = ExpectedDigests(algorithms=())
+_OPENED = Encryption("s3", WrappedKey(b""))
+"""Marks a version as encrypted for a reader that gets its object key."""
 
 type Paced = Callable[[int], Awaitable[None]]
 """Waits until so many bytes of content may be stored."""
@@ -41,10 +45,14 @@ class Content(Protocol):
     async def key(self, bucket: Bucket, key: str, drafted: Encryption | None) -> tuple[NewKey, bool]:
         """An object key under the bucket's encryption, and whether it is the `drafted` one. Raises Unavailable."""
 
-    def encrypt(
-        self, bucket: Bucket, source: Part, number: int, scheme: Scheme, key: ObjectKey, paced: Paced
+    async def open_key(self, bucket: Bucket, key: str, version: Version) -> ObjectKey:
+        """The object key of an encrypted version. Raises Refused (KeyUnusable), Corrupt, Unavailable."""
+
+    def store(
+        self, bucket: Bucket, source: Part, number: int, scheme: Scheme, key: ObjectKey | None, paced: Paced
     ) -> AbstractAsyncContextManager[tuple[Part, PendingChunks]]:
-        """Store a plain part encrypted."""
+        """Store a part in new chunks: compressed if the bucket says so, and encrypted with the `key`. A part that is
+        encrypted already must have that key."""
 
     def recode(
         self, bucket: Bucket, source: Scheme, chunk: ChunkRef, scheme: Scheme
@@ -67,7 +75,7 @@ class StoredContent:
 
     async def key(self, bucket: Bucket, key: str, drafted: Encryption | None) -> tuple[NewKey, bool]:
         """See `Content`. The key leaves digests readable, because the version keeps its ETag."""
-        call, name = Call(_STEWARD, trio.current_time() + self._timings.metadata_deadline_s, ""), (bucket.name, key)
+        call, name = self._call(), (bucket.name, key)
         choice, kept = chosen(None, bucket), None
         if choice is None:
             raise Refused("NotQueued", "the bucket has stopped encrypting")
@@ -79,13 +87,26 @@ class StoredContent:
         except (Refused, Corrupt) as error:
             raise Unavailable(error.code, error.message) from error
 
+    async def open_key(self, bucket: Bucket, key: str, version: Version) -> ObjectKey:
+        """See `Content`."""
+        try:
+            opened = await self._keys.open_version(version, (bucket.name, key), None, self._call())
+        except Refused as error:
+            raise Refused("KeyUnusable", error.message) from error
+        assert opened is not None, "the version is encrypted"
+        return opened
+
+    def _call(self) -> Call:
+        return Call(_STEWARD, trio.current_time() + self._timings.metadata_deadline_s, "")
+
     @asynccontextmanager
-    async def encrypt(
-        self, bucket: Bucket, source: Part, number: int, scheme: Scheme, key: ObjectKey, paced: Paced
+    async def store(
+        self, bucket: Bucket, source: Part, number: int, scheme: Scheme, key: ObjectKey | None, paced: Paced
     ) -> AsyncIterator[tuple[Part, PendingChunks]]:
         """See `Content`."""
+        source_key = key if source.seal else None
         async with (
-            self._open(bucket, source.scheme, source.chunks) as pieces,
+            self._open(bucket, source, source_key) as pieces,
             self._writer.store(
                 _PacedPieces(pieces, paced),
                 bucket=bucket,
@@ -98,7 +119,8 @@ class StoredContent:
                 scheme=scheme,
             ) as stored,
         ):
-            yield stored.part, stored.pending
+            part = stored.part if source_key is None else _resealed(source_key, number, source, stored.part)
+            yield part, stored.pending
             stored.committed()
 
     @asynccontextmanager
@@ -111,7 +133,7 @@ class StoredContent:
             buffer = await self._buffers.acquire(pending.buffer_bytes)
             try:
                 await buffer.prepare()
-                async with self._open(bucket, source, (ChunkRef(chunk.chunk_id, 0, size, size),)) as pieces:
+                async with self._open(bucket, _as_stored(chunk, source, size)) as pieces:
                     filled = 0
                     async for piece in pieces:
                         buffer.view[filled : filled + len(piece)] = piece
@@ -127,16 +149,26 @@ class StoredContent:
 
     async def probe(self, bucket: Bucket, scheme: Scheme, chunk: ChunkRef) -> None:
         """See `Content`."""
-        async with self._open(bucket, scheme, (ChunkRef(chunk.chunk_id, 0, 1, chunk.chunk_bytes),)):
+        async with self._open(bucket, _as_stored(chunk, scheme, 1)):
             note_progress()
 
     def _open(
-        self, bucket: Bucket, scheme: Scheme, chunks: tuple[ChunkRef, ...]
+        self, bucket: Bucket, part: Part, key: ObjectKey | None = None
     ) -> AbstractAsyncContextManager[AsyncIterator[memoryview]]:
-        """The bytes of references as they are stored, so without decryption."""
-        size = sum(ref.length for ref in chunks)
-        version = Version(0, 0, size, "", "", Parts((Part(size, b"", chunks, scheme),)))
-        return self._reader.open(ObjectFound(bucket, version), 0, size, trace_id="")
+        version = Version(0, 0, part.size, "", "", Parts((part,)), encryption=None if key is None else _OPENED)
+        return self._reader.open(ObjectFound(bucket, version), 0, part.size, trace_id="", key=key)
+
+
+def _as_stored(chunk: ChunkRef, scheme: Scheme, size: int) -> Part:
+    """A part whose content is the first bytes of a chunk as they are stored, so compressed or encrypted."""
+    return Part(size, b"", (ChunkRef(chunk.chunk_id, 0, size, chunk.chunk_bytes),), scheme)
+
+
+def _resealed(key: ObjectKey, number: int, old: Part, new: Part) -> Part:
+    """The new part with the digests from the seal of the old part, which may be stored nowhere else. Raises Corrupt if
+    the old part was sealed under another number."""
+    before, after = (key.open_part(number, part.size, part.chunks, part.seal) for part in (old, new))
+    return replace(new, seal=key.seal_part(number, new.size, new.chunks, before._replace(key=after.key)))
 
 
 class _PacedPieces:

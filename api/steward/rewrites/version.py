@@ -2,8 +2,8 @@
 
 * A part that only changes its scheme is stored chunk by chunk, and needs no key. A part that has its scheme already is
   staged without moving a byte.
-* A part that is encrypted gets new chunks. They are staged in batches once the part is complete, because its seal
-  covers them all.
+* A part that is to be encrypted, compressed or decompressed gets new chunks. They are staged in batches once the part
+  is complete, because a seal covers them all. An encrypted version keeps its object key.
 * A draft of an earlier attempt is continued after its last complete part, if its chunks are still on the disks. They
   may not be after the metadata was restored from a backup.
 """
@@ -19,7 +19,7 @@ from itertools import batched
 from msgspec.structs import replace
 
 from api.data.pending_chunks import PendingChunks
-from api.encryption.cipher import PartAttempt
+from api.encryption.cipher import ObjectKey, PartAttempt
 from api.kms.object_keys import NewKey
 from api.steward.rewrites.content import Content
 from api.steward.rewrites.room import Room
@@ -31,7 +31,7 @@ from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Inline, Part, P
 from metaraft.protocol.queries.named_keys import GetNamedKey
 from metaraft.protocol.queries.objects import GetParts
 from metaraft.protocol.queries.rewrites import GetQueued, ListedQueued
-from metaraft.protocol.rewrites import Draft, part_sizes, stays_plain
+from metaraft.protocol.rewrites import Draft, goal_of, part_sizes, stays_plain
 
 type _Visit = Callable[[int, Part], Awaitable[None]]
 
@@ -48,6 +48,8 @@ class Rewriter:
     async def rewrite(self, bucket: str, listed: ListedQueued) -> None:
         """Rewrite a version. Raises also the errors of `Content` and `Room`, and Refused (NotQueued)."""
         found = await self.meta.read(GetQueued(bucket, listed.key, listed.revision))
+        if goal_of(found.bucket, found.version) != listed.queued.goal:  # the writer compresses as this bucket says
+            raise Refused("NotQueued", "the version has another goal by now")
         await _Attempt(self, found.bucket, found.version, listed).run()
 
 
@@ -63,6 +65,7 @@ class _Attempt:
         self._goal = listed.queued.goal
         self._name = os.urandom(ATTEMPT_BYTES)
         self._key: NewKey | None = None
+        self._object_key: ObjectKey | None = None
 
     async def run(self) -> None:
         version, draft, sizes = self._version, self._listed.queued.draft, part_sizes(self._version.body)
@@ -70,7 +73,9 @@ class _Attempt:
             await self._refuse_outside_key()
             drafted = None if draft is None else draft.encryption
             self._key, is_kept = await self._content.key(self._bucket, self._listed.key, drafted)
-            draft = draft if is_kept else None
+            self._object_key, draft = self._key.key, draft if is_kept else None
+        elif self._goal.needs_new_chunks and version.encryption is not None:
+            self._object_key = await self._content.open_key(self._bucket, self._listed.key, version)
         left = [number for number, _ in sizes]
         if draft is not None and await self._is_intact(draft, left[: draft.parts]):
             self._name, left = draft.attempt, left[draft.parts :]
@@ -104,7 +109,7 @@ class _Attempt:
             query = GetParts(upload_id, tuple(numbers[:LIST_LIMIT_MAX]), with_holders=False)
             parts = (await self._rewriter.meta.read(query)).parts
             for one in parts:
-                await visit(one.head.number, Part(one.head.size, one.head.md5, one.chunks, one.head.scheme))
+                await visit(one.head.number, one.head.with_chunks(one.chunks))
             numbers = numbers[len(parts) :]
 
     async def _is_intact(self, draft: Draft, numbers: Sequence[int]) -> bool:
@@ -127,9 +132,10 @@ class _Attempt:
         encryption = None if self._key is None else self._key.encryption
         names = (self._bucket.name, listed.key, listed.revision, self._name, number)
         command = StagePart(*names, scheme, 0, (), (), b"", encryption, self._rewriter.epoch)
-        if self._key is not None:
+        if self._goal.needs_new_chunks:
+            command = replace(command, compress=self._goal.compress, decompress=self._goal.decompress)
             paced = partial(room.wait, scheme)
-            storing = self._content.encrypt(self._bucket, source, number, scheme, self._key.key, paced)
+            storing = self._content.store(self._bucket, source, number, scheme, self._object_key, paced)
             async with storing as (part, pending):
                 await self._stage(replace(command, seal=part.seal), part.chunks, pending)
         elif source.scheme == scheme or not source.chunks:
@@ -158,6 +164,8 @@ class _Attempt:
             chunks = tuple(stored[ref.chunk_id] for ref in batch) if stored else ()
             await self._rewriter.meta.commit(replace(command, references=batch, chunks=chunks))
             command = replace(command, start=command.start + len(batch))
+            if command.compress or command.decompress:
+                command = replace(command, offset=command.offset + sum(ref.length for ref in batch))
 
     # ---- swapping
 

@@ -53,7 +53,9 @@ _OVERTAKEN = frozenset(
 )
 """Something has changed during the attempt. The next pass finds the version again if it is still queued."""
 
-_OF_ONE_VERSION = frozenset({"NoCopyReached", "NoRoom", "NotDurable", "BadBody", "EntityTooLarge", "ObjectLocked"})
+_OF_ONE_VERSION = frozenset(
+    {"NoCopyReached", "NoRoom", "NotDurable", "BadBody", "EntityTooLarge", "ObjectLocked", "KeyUnusable"}
+)
 
 _log = get_logger("steward")
 

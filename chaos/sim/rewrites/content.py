@@ -1,4 +1,4 @@
-"""Content without bytes. A chunk is only an id, and an encrypted chunk remembers which plain chunk it stands for and
+"""Content without bytes. A chunk is only an id, and a rewritten chunk remembers which original chunk it stands for and
 under which part key. Seals, uploads and acknowledgements are the product's."""
 
 from collections.abc import AsyncIterator, Sequence
@@ -15,12 +15,13 @@ from api.kms.object_keys import NewKey
 from api.steward.rewrites.content import Paced
 from chaos.sim.chunks.world import World
 from cluster.errors import Unavailable
+from metaraft.protocol.compression import FRAME_BYTES, Frames
 from metaraft.protocol.encryption import Encryption
-from metaraft.protocol.model import Bucket, ChunkRef, Coded, Part, Scheme
+from metaraft.protocol.model import Bucket, ChunkRef, Coded, Part, Scheme, Version
 from metaraft.protocol.named_keys import WrappedKey
 
 type Ciphertexts = dict[bytes, tuple[bytes, bytes]]
-"""By the id of an encrypted chunk: the id of the plain chunk, and the part key."""
+"""By the id of a rewritten chunk: the id of the original chunk, and the part key if it is encrypted."""
 
 
 class SimulatedContent:
@@ -38,7 +39,8 @@ class SimulatedContent:
         async with self._writer.pending(scheme, 1) as pending:
             for ref in chunks:
                 buffer = await self._buffers.acquire(SMALL_BYTES)
-                upload = pending.replicate(NamedChunk(ref.chunk_id, b"", buffer, ref.length, _fragments(ref, scheme)))
+                named = NamedChunk(ref.chunk_id, b"", buffer, ref.chunk_bytes, _fragments(ref, scheme))
+                upload = pending.replicate(named)
                 buffer.release()
                 await upload.wait_stored()
             if self._world.disturbed(0.01):
@@ -54,20 +56,28 @@ class SimulatedContent:
         secret = kept or self._world.random.randbytes(32)
         return NewKey(ObjectKey(secret), Encryption("s3", WrappedKey(secret))), kept is not None
 
+    async def open_key(self, _bucket: Bucket, _key: str, version: Version, /) -> ObjectKey:
+        """The object key in the version's row."""
+        assert version.encryption is not None
+        return ObjectKey(version.encryption.key.sealed)
+
     @asynccontextmanager
-    async def encrypt(
-        self, _bucket: Bucket, source: Part, number: int, scheme: Scheme, key: ObjectKey, paced: Paced, /
+    async def store(
+        self, bucket: Bucket, source: Part, number: int, scheme: Scheme, key: ObjectKey | None, paced: Paced, /
     ) -> AsyncIterator[tuple[Part, PendingChunks]]:
         """Store a new chunk for each chunk of a part."""
         await paced(source.size)
-        secret = self._world.random.randbytes(32)
-        chunks = []
+        secret, compressed = self._world.random.randbytes(32), bucket.compression.covers(is_encrypted=key is not None)
+        chunks, seal = [], b""
         for place, ref in enumerate(source.chunks):
-            chunks.append(ChunkRef(sha256(secret + bytes([place])).digest(), 0, ref.length, ref.length))
-            self._ciphertexts[chunks[-1].chunk_id] = ref.chunk_id, secret
-        seal = key.seal_part(number, source.size, chunks, PartSecret(PartKey(secret), source.md5, b""))
+            stored = _halved(ref.length) if compressed else ref.length
+            chunks.append(ChunkRef(sha256(secret + bytes([place])).digest(), 0, ref.length, stored))
+            original, _ = self._ciphertexts.get(ref.chunk_id, (ref.chunk_id, b""))
+            self._ciphertexts[chunks[-1].chunk_id] = original, b"" if key is None else secret
+        if key is not None:
+            seal = key.seal_part(number, source.size, chunks, PartSecret(PartKey(secret), source.md5, b""))
         async with self.stored(chunks, scheme) as pending:
-            yield Part(source.size, source.md5, tuple(chunks), scheme, seal=seal), pending
+            yield Part(source.size, source.md5, tuple(chunks), scheme, seal=seal, compressed=compressed), pending
 
     @asynccontextmanager
     async def recode(
@@ -88,6 +98,10 @@ def files_of(chunk: ChunkRef, scheme: Scheme) -> list[bytes]:
     if not isinstance(scheme, Coded):
         return [chunk.chunk_id]
     return [sha256(chunk.chunk_id + bytes([scheme.k, scheme.m, index])).digest() for index in range(scheme.disks)]
+
+
+def _halved(size: int) -> Frames:
+    return Frames.of(size, (min(FRAME_BYTES, size - at) // 2 for at in range(0, size, FRAME_BYTES)))
 
 
 def _fragments(chunk: ChunkRef, scheme: Scheme) -> list[Fragment]:

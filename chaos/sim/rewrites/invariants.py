@@ -94,7 +94,7 @@ class CheckedState(State):
             version, bucket = decode_version(row), self.rows.get(prefix(Kind.BUCKET) + key[1:VERSION_HEAD_BYTES])
             assert bucket is not None, "no bucket is deleted"
             goal, parts = goal_of(decode_bucket(bucket), version), self._parts(version)
-            if goal.encrypt or any(map(goal.needs_rewrite, parts)):
+            if goal.needs_new_chunks or any(map(goal.needs_rewrite, parts)):
                 return f"the version of revision {version.revision} has not reached {goal}"
             if isinstance(version.body, Assembled):
                 needed |= {version.body.upload_id + number.to_bytes(2) for number, _ in version.body.parts}
@@ -133,10 +133,9 @@ class CheckedState(State):
             return inline_content(version, version.body, key)
         content = []
         for (number, size), part in zip(part_sizes(version.body), self._parts(version), strict=True):
-            ids = [ref.chunk_id for ref in part.chunks]
-            if key is not None:
-                secret = key.open_part(number, size, part.chunks, part.seal).key.secret
-                ids = [plain if used == secret else b"" for plain, used in map(self._ciphertexts.__getitem__, ids)]
+            secret = b"" if key is None else key.open_part(number, size, part.chunks, part.seal).key.secret
+            origins = (self._ciphertexts.get(ref.chunk_id, (ref.chunk_id, b"")) for ref in part.chunks)
+            ids = [plain if used == secret else b"" for plain, used in origins]
             content.append((number, size, part.md5, ids))
         return content
 

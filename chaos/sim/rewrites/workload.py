@@ -14,7 +14,13 @@ from cluster.errors import TrilithError
 from cluster.limits import KIB, MIB
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.classes import CLASS_NAMES
-from metaraft.protocol.commands.buckets import CreateBucket, SetBucketEncryption, SetScheme, SetVersioning
+from metaraft.protocol.commands.buckets import (
+    CreateBucket,
+    SetBucketEncryption,
+    SetCompression,
+    SetScheme,
+    SetVersioning,
+)
 from metaraft.protocol.commands.classes import AddClass, RemoveClass, SetClassDisks
 from metaraft.protocol.commands.feeds import SwitchFeed
 from metaraft.protocol.commands.lifecycle import Expire, Expiry, SetLifecycle
@@ -22,6 +28,7 @@ from metaraft.protocol.commands.objects import CopyObject, DeleteObject, PutObje
 from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.rewrites import EncryptExisting
 from metaraft.protocol.commands.uploads import CompleteUpload, CreateUpload, PutPart
+from metaraft.protocol.compression import Compression
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.model import ChunkRef, Coded, Inline, Part, Parts, Replicated, Scheme, Which, scheme_for
 from metaraft.protocol.queries.buckets import GetBucket
@@ -85,12 +92,14 @@ class Workload:
                 await self._random.choice(self.acts())(self._random.choice(BUCKETS), self._random.choice(KEYS))
 
     async def _run_operator(self) -> None:
-        """Change the scheme or the encryption of a bucket now and then, until cancelled."""
+        """Change the scheme, the compression or the encryption of a bucket now and then, until cancelled."""
         while True:
             await self._world.clock.sleep(20 * self._random.random())
             name, draw = self._random.choice(BUCKETS), self._random.random()
             with suppress(TrilithError):
-                if draw < 0.6:
+                if draw < 0.2:
+                    await self._meta.commit(SetCompression(name, Compression(draw < 0.14, draw < 0.08, existing=True)))
+                elif draw < 0.6:
                     await self._meta.commit(SetScheme(name, self._random.choice(SCHEMES)))
                 elif draw < 0.8:
                     await self._meta.commit(SetBucketEncryption(name, None))

@@ -3,6 +3,7 @@
 from typing import ClassVar, Literal
 
 from metaraft.protocol.command_and_query import Command, Done
+from metaraft.protocol.compression import Compression
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Scheme
@@ -21,8 +22,9 @@ class CreateBucket(Command[BucketDone], frozen=True, tag="create_bucket"):
     settings: dict[str, bytes] = {}
     lock: BucketLock | None = None
     encryption: BucketEncryption | None = None
+    compression: Compression | None = None
 
-    added: ClassVar = {"region": 2, "settings": 3, "lock": 3, "encryption": 3}
+    added: ClassVar = {"region": 2, "settings": 3, "lock": 3, "encryption": 3, "compression": 4}
     level_min, heavy, grows = 1, False, True
 
 
@@ -68,6 +70,15 @@ class SetBucketEncryption(Command[Done], frozen=True, tag="set_bucket_encryption
     level_min, heavy, grows = 3, False, False
 
 
+class SetCompression(Command[Done], frozen=True, tag="set_compression"):
+    """Replace the compression of a bucket. Refused: NoSuchBucket."""
+
+    bucket: str
+    compression: Compression
+
+    level_min, heavy, grows = 4, False, False
+
+
 class SetBucketSetting(Command[Done], frozen=True, tag="set_bucket_setting"):
     """Write a bucket's setting (its content is defined by the API), or delete it (None). Refused: NoSuchBucket,
     BadSetting (a name of over 64 bytes, a value of over 64 KiB, more than 64 settings).
@@ -89,4 +100,6 @@ class SetBucketSetting(Command[Done], frozen=True, tag="set_bucket_setting"):
         return self.value is not None
 
 
-type BucketCommand = CreateBucket | DeleteBucket | SetVersioning | SetScheme | SetBucketEncryption | SetBucketSetting
+type BucketCommand = (
+    CreateBucket | DeleteBucket | SetVersioning | SetScheme | SetBucketEncryption | SetCompression | SetBucketSetting
+)

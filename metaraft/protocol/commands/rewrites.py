@@ -4,6 +4,8 @@ They name the version by its key and revision. Refused: NoSuchBucket, StaleStewa
 rewritten, or has another goal by now.
 """
 
+from typing import ClassVar
+
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.encryption import Encryption
@@ -33,8 +35,9 @@ class StagePart(Command[Done], frozen=True, tag="stage_part"):
     """Add the references of the part `number`, from its reference `start` on, to the draft `attempt` of a version.
 
     Parts are staged in order. A `start` of 0 begins the part anew, and the first part under a new `attempt` begins a
-    new draft. A draft that encrypts has an `encryption`, and every command has the `seal` of its part. Any other draft
-    repeats the version's references; it needs no `chunks` for a part that has the `scheme` already.
+    new draft. A draft that encrypts has an `encryption`, and encrypted new chunks come with the `seal` of their part.
+    `compress` and `decompress` repeat the goal; with either, `offset` is the position of the references in their part.
+    Any other draft repeats the version's references; it needs no `chunks` for a part that has the `scheme` already.
 
     Refused also: DraftChanged if the draft does not continue here, BadBody, BadCommand. Unavailable: PutAgain.
     """
@@ -51,7 +54,11 @@ class StagePart(Command[Done], frozen=True, tag="stage_part"):
     seal: bytes = b""
     encryption: Encryption | None = None
     epoch: int = 0
+    compress: bool = False
+    decompress: bool = False
+    offset: int = 0
 
+    added: ClassVar = {"compress": 4, "decompress": 4, "offset": 4}
     level_min, heavy, grows = 3, True, True
     changed_keys = ()
 

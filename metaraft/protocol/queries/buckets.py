@@ -8,12 +8,14 @@ from metaraft.protocol.rewrites import RewriteProgress
 
 
 class BucketFound(msgspec.Struct, frozen=True, tag="bucket_found"):
-    """`converting`: some of its objects may still be stored under another scheme, or wait for encryption."""
+    """`converting`: some of its objects may still be stored under another scheme, or wait for a rewrite.
+    `saved_bytes` is the part of the usage that compression saves."""
 
     bucket: Bucket
     usage: Usage
     converting: bool = False
     rewriting: RewriteProgress | None = None
+    saved_bytes: int = 0
 
 
 class BucketAccessFound(msgspec.Struct, frozen=True, tag="bucket_access_found"):
@@ -45,6 +47,7 @@ class UsageFound(msgspec.Struct, frozen=True, tag="usage_found"):
 
     usage: Usage
     buckets: int = 0
+    saved_bytes: int = 0
 
 
 class GetBucket(Query[BucketFound], frozen=True, tag="get_bucket"):

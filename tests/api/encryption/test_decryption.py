@@ -13,7 +13,7 @@ def test_a_piece_may_begin_and_end_anywhere():
     decryption = Decryption(SimpleNamespace(encryption=True), key)
     for number, size in enumerate([100, 0, 37, 163], 1):
         attempt, start = PartAttempt(key, number), len(stored)
-        chunks = [ChunkRef(chunk_id=bytes(32), offset=0, length=size, chunk_bytes=size)]
+        chunks = [ChunkRef(chunk_id=bytes(32), offset=0, length=size, stored=size)]
         _, _, seal = attempt.finish(size, chunks, bytes(16), {})
         decryption.open_part(start, number, size, chunks, seal)
         stored += attempt.key.apply(0, content[start : start + size])

@@ -85,6 +85,7 @@ async def test_the_rest_api_does_what_its_document_says() -> None:
         await call("put_copies", {"copies": 3})
         await call("put_encryption", {"mode": "SSE-S3"})
         await call("encrypt_existing")
+        await call("put_compression", {"compress": True})
         await call("put_website", {"index": "index.html"})
         await call("put_policy", POLICY)
         await call("put_access", {"access": "private"})

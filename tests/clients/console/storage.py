@@ -42,6 +42,21 @@ def code_a_bucket(visitor: Visitor) -> None:
     visitor.see("Each object has 3 copies.")
 
 
+def compress_a_bucket(visitor: Visitor) -> None:
+    """A bucket compresses the object that it has, and shows the saving."""
+    visitor.call("PUT", "rest/buckets/text")
+    visitor.call("PUT", "rest/buckets/text/objects/log", "line\n" * 20_000)
+    visitor.go("settings/text")
+    visitor.see("New objects are stored without compression.")
+    visitor.press("Change the compression")
+    for name in ("compress", "existing"):
+        visitor.page.locator(f"[name={name}]").check()
+    visitor.audit()
+    visitor.finish("Compression", "Save")
+    visitor.see("New and existing objects are compressed, unless they are encrypted.")
+    visitor.see("which saves 99 %")
+
+
 def read_rewrite(visitor: Visitor) -> None:
     """A given rewrite is shown with its progress and with what stops it, until it is over."""
     page, place = visitor.page, "**/buckets/default/copies"

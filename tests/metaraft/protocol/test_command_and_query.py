@@ -32,6 +32,7 @@ AbortUpload           1  light  never      all
 AddEdge               3  light  always     all
 RemoveEdge            3  light  never      all
 ReportEdge            3  light  never      none
+SetCompression        4  light  never      all
 SetCaching            3  light  never      all
 Resume                1  light  never      all
 StartBackup           4  light  never      all

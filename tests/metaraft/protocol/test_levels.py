@@ -56,7 +56,7 @@ AddHolders scheme chunks
 AddUser user key
 Assembled upload_id parts
 Checksum value type
-ChunkRef chunk_id offset length chunk_bytes
+ChunkRef chunk_id offset length stored
 Coded k m
 CompleteUpload bucket key upload_id generation parts etag checksums condition
 Condition if_match if_none_match if_modified_since_ms if_unmodified_since_ms if_made_ms if_size
@@ -257,6 +257,13 @@ FIELDS_OF_3 = {
 
 FIELDS_OF_4 = {
     "Route": ["withholds"],
+    "SetCompression": ["bucket", "compression"],
+    "Compression": ["plain", "encrypted", "existing"],
+    "Frames": ["content_bytes", "ends"],
+    "CreateBucket": ["compression"],
+    "Part": ["compressed"],
+    "Assembled": ["compressed", "saved_bytes"],
+    "StagePart": ["compress", "decompress", "offset"],
     "Delivery": ["origin", "purpose"],
     "NoteDelivery": ["is_missing"],
     "SetTags": ["sender_version"],

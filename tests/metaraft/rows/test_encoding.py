@@ -15,6 +15,7 @@ from metaraft.protocol.feed import Change, ChangedFeeds, Feed, Subscription
 from metaraft.protocol.iam.model import AccessKey, Group, InstanceProfile, ManagedPolicy, Role, User
 from metaraft.protocol.jobs import BucketJob, Counts, JobDone
 from metaraft.protocol.model import (
+    Assembled,
     Bucket,
     Chunk,
     ChunkRef,
@@ -87,7 +88,7 @@ Former=3 Heads=2 Snapshot=5 Schedule=2 Scheduled=3 Era=2 Timeline=7 SnapshotAdde
 BucketJob=16 JobDone=1 Scope=8 Point=3 Starter=3 Counts=8 Skip=3
 Queued=4 Goal=2 Draft=5 RewriteProgress=8
 Shares=2 HeldShare=3 Share=2 ShareGranted=3 TimeReserved=1
-Encryption=7 WrappedKey=4 BucketEncryption=4
+Encryption=7 WrappedKey=4 BucketEncryption=4 Compression=3 Frames=2
 StorageClass=3 DefinedClass=4
 BackupRecord=7 BackupRun=10 BackupProgress=4 BackupSchedule=2
 """
@@ -107,7 +108,9 @@ def without_pools(value: Any) -> Any:
             return ["copies", n]
         case Coded(k, m):
             return ["coded", k, m]
-        case Goal() | Queued() | StorageClass() | DefinedClass() | GarbageChunk():
+        case Goal():
+            return released_fields(value)
+        case Queued() | StorageClass() | DefinedClass() | GarbageChunk():
             return [*map(without_pools, astuple(value))]
         case GarbageMarked():
             return msgspec.structs.replace(value, chunks=[*map(without_pools, value.chunks)])
@@ -133,6 +136,8 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
             return encode(["inline", data])
         case Parts(parts):
             return encode(["parts", [*map(released_fields, parts)]])
+        case Assembled():
+            return encode(["assembled", *released_fields(value)])
         case Trash():
             return encode([*astuple(value)[:3], [*map(released_fields, value.parts)], value.rows])
         case Upload():

@@ -220,7 +220,7 @@ def test_an_inconsistent_body_is_refused() -> None:
     for command in bad:
         assert metadata.code(command) == "BadBody"
     for size in (0, 8 * 1024 * 1024 + 1):
-        sized = replace(ref, chunk_bytes=size, length=size or 1)
+        sized = replace(ref, stored=size, length=size or 1)
         command = replace(good, body=Parts((replace(part, chunks=(sized,), size=size or 1),)), size=size or 1)
         assert metadata.code(replace(command, chunks=(replace(good.chunks[0], size=size),))) == "BadBody"
     short = replace(ref, chunk_id=b"short")
@@ -236,7 +236,7 @@ def test_a_known_chunk_id_with_another_size_is_refused() -> None:
     assert isinstance(good.body, Parts)
     part = good.body.parts[0]
     replace = msgspec.structs.replace
-    ref = replace(part.chunks[0], chunk_bytes=200)
+    ref = replace(part.chunks[0], stored=200)
     other = replace(good, body=Parts((replace(part, chunks=(ref,)),)), chunks=(replace(good.chunks[0], size=200),))
     assert metadata.code(other) == "BadBody"
 

@@ -11,7 +11,7 @@ export function Rewriting({ progress }) {
     <section class="card">
       <h2>Existing objects are being rewritten</h2>
       <p>${text} <progress aria-label=${text} value=${doneBytes} max=${doneBytes + leftBytes || 1} /></p>
-      <p class="soft">They get the bucket's encryption and scheme in the background, and stay readable meanwhile.</p>
+      <p class="soft">They get the bucket's encryption, compression and scheme in the background, and stay readable meanwhile.</p>
       ${obstacle && html`<p class="problem"><${Icon} name="alert" /> It waits: ${obstacle}</p>`}
       ${failed > 0 && html`<p class="problem"><${Icon} name="alert" /> ${count(failed)} failed, such as ${failure}</p>`}
     </section>

@@ -12,6 +12,7 @@ import { go, to } from "../../parts/route.js";
 import { Tags } from "../../parts/tags.js";
 import { BucketEncryption } from "../encryption.js";
 import { Caching } from "./cache.js";
+import { Compression } from "./compression.js";
 import { Copies } from "./copies.js";
 import { OtherSites } from "./cors.js";
 import { Safeguards } from "./safeguards.js";
@@ -167,6 +168,7 @@ export function Settings({ route, session, status }) {
       <//>
       <${Group} name="Space">
         <${Section} title="Quota"><${Quota} path=${bucketPath(bucket, "/quota")} kind="bucket" mayChange=${may(session, "ManageQuotas")} /><//>
+        <${Compression} bucket=${bucket} />
         <${Lifecycle} bucket=${bucket} classes=${status.data?.classes} />
       <//>
       <${Group} name="Web">

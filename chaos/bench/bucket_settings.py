@@ -1,4 +1,4 @@
-"""The cost of encryption: PUT and GET in a plain bucket, and in buckets that encrypt.
+"""The cost of encryption and compression: PUT and GET of random bytes in a plain bucket, and in the others.
 
 The buckets take turns on one cluster, so that their ratios stay valid when the machine's speed changes. An API
 process keeps the keys of the small objects that it has read, so their first and repeated reads are measured apart.
@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from statistics import median
+from typing import NamedTuple
 
 import msgspec
 
@@ -26,12 +27,28 @@ from chaos.bench.throughput import (
 )
 from chaos.harness.http_client import Connection
 from chaos.harness.local_cluster import LocalCluster
-from cluster.limits import CHUNK_BYTES
+from cluster.limits import CHUNK_BYTES, KIB, MIB
 
-MODES = (None, "SSE-S3", "SSE-KMS")
 
-WORKLOADS = (("4 KiB", SMALL_BYTES, 16), ("8 MiB", CHUNK_BYTES, 4))
-"""Name, size of the objects, and number of clients."""
+class Subject(NamedTuple):
+    """A `setting` of buckets with the JSON of each mode, the plain one first. A workload is a name, the size of the
+    objects, and the number of clients."""
+
+    setting: str
+    modes: dict[str, object]
+    workloads: tuple[tuple[str, int, int], ...]
+
+
+ENCRYPTION = Subject(
+    "encryption",
+    {mode or "plain": {"mode": mode} for mode in (None, "SSE-S3", "SSE-KMS")},
+    (("4 KiB", SMALL_BYTES, 16), ("8 MiB", CHUNK_BYTES, 4)),
+)
+COMPRESSION = Subject(
+    "compression",
+    {"plain": {"compress": False}, "zstd": {"compress": True}},
+    (("64 KiB", 64 * KIB, 16), ("1 MiB", MIB, 8), ("8 MiB", CHUNK_BYTES, 4)),
+)
 
 _UNTIL_USED_UP_S = 3600.0
 
@@ -50,25 +67,25 @@ class Cost(msgspec.Struct):
     cpu_ms: float
 
 
-async def run(folder: Path, *, rounds: int, seconds: float, done: Callable[[Cost], None]) -> None:
+async def run(folder: Path, subject: Subject, *, rounds: int, seconds: float, done: Callable[[Cost], None]) -> None:
     """Measure a new cluster in `folder`, and call `done` with each result."""
     cluster = LocalCluster.for_machine(folder / "cluster")
     async with cluster.running():
-        targets = [await _bucket(cluster, mode) for mode in MODES]
+        targets = [await _bucket(cluster, subject, mode) for mode in subject.modes]
         servers = Servers.of(cluster)
 
         async def compare(workload: str, size: int, clients: int, turn_s: float, make: _Turn) -> None:
-            figures: list[list[Figure]] = [[] for _ in MODES]
+            figures: list[list[Figure]] = [[] for _ in subject.modes]
             for number in range(rounds):
-                for turn in range(len(MODES)):
-                    index = (number + turn) % len(MODES)
+                for turn in range(len(subject.modes)):
+                    index = (number + turn) % len(subject.modes)
                     figures[index].append(await timed(workload, clients, size, turn_s, make(index, number), servers))
                     targets[index].close()
-            for mode, own in zip(MODES, figures, strict=True):
+            for mode, own in zip(subject.modes, figures, strict=True):
                 done(_cost(workload, mode, own, figures[0]))
 
         async def measure(name: str, size: int, clients: int) -> None:
-            stored: list[list[str]] = [[] for _ in MODES]
+            stored: list[list[str]] = [[] for _ in subject.modes]
 
             def put(index: int, _round: int) -> MakeClient:
                 return putter(targets[index], "PUT", size, stored[index])
@@ -85,7 +102,7 @@ async def run(folder: Path, *, rounds: int, seconds: float, done: Callable[[Cost
                 await compare(f"first GET {name}", size, clients, _UNTIL_USED_UP_S, get_once)
             await compare(f"repeated GET {name}", size, clients, seconds, get_few)
 
-        for workload in WORKLOADS:
+        for workload in subject.workloads:
             await measure(*workload)
 
 
@@ -100,14 +117,14 @@ def _single_getter(target: Target, keys: list[str], size: int) -> MakeClient:
     return lambda _client: partial(get, target.connection())
 
 
-async def _bucket(cluster: LocalCluster, mode: str | None) -> Target:
-    name = (mode or "plain").lower()
+async def _bucket(cluster: LocalCluster, subject: Subject, mode: str) -> Target:
+    name = mode.lower()
     await send_json(cluster.access(), "PUT", f"/buckets/{name}")
-    await send_json(cluster.access(), "PUT", f"/buckets/{name}/encryption", {"mode": mode})
+    await send_json(cluster.access(), "PUT", f"/buckets/{name}/{subject.setting}", subject.modes[mode])
     return Target(cluster.access(), name, s3=True)
 
 
-def _cost(workload: str, mode: str | None, figures: list[Figure], plain: list[Figure]) -> Cost:
+def _cost(workload: str, mode: str, figures: list[Figure], plain: list[Figure]) -> Cost:
     ratio = median(own.per_s / other.per_s for own, other in zip(figures, plain, strict=True))
     rate, cpu_ms = median(one.per_s for one in figures), median(one.cpu_ms or 0 for one in figures)
-    return Cost(workload, mode or "plain", rate, round(ratio, 3), cpu_ms)
+    return Cost(workload, mode, rate, round(ratio, 3), cpu_ms)

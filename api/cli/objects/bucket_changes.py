@@ -1,0 +1,128 @@
+"""The options that `trilith bucket add` and `trilith bucket set` share, and the requests that apply them."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+import click
+import msgspec
+
+from api.cli.bucket_snapshots import settings
+from api.cli.objects.bucket_encryption import set_encryption, takes_default_encryption
+from api.cli.objects.caching import set_caching, takes_caching
+from api.cli.objects.compression import set_compression, takes_compression
+from api.cli.objects.rewrites import encrypt_existing, takes_rewrite
+from api.cli.objects.watch import switch_feed
+from api.cli.quotas import quota_body, takes_quota
+from api.client.http import Client, decode
+from api.client.paths import bucket_path
+
+_MODES = click.Choice(("private", "public-read", "authenticated-read"))
+
+
+def takes_changes[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    """An option for each field of `Changes`, and the option `plan`."""
+    options: tuple[Callable[[Callable[P, R]], Callable[P, R]], ...] = (
+        click.option("--copies", type=click.IntRange(min=1), help="Replicas of each object, new or old."),
+        click.option(
+            "--coded",
+            metavar="K+M",
+            help="Erasure coding in place of copies: like 4+2, or auto for one that suits the disks.",
+        ),
+        click.option("--access", type=_MODES, help="Who may list and read it besides those with other rights."),
+        click.option(
+            "--versioning/--no-versioning",
+            "versioned",
+            default=None,
+            help="Keep the old version when an object is replaced or deleted.",
+        ),
+        click.option(
+            "--feed/--no-feed", default=None, help="Record its changes, for `trilith watch` and other readers."
+        ),
+        settings.takes_keeping,
+        takes_caching,
+        takes_default_encryption,
+        takes_compression,
+        takes_rewrite,
+        takes_quota,
+    )
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+@dataclass(frozen=True, slots=True)
+class Changes:
+    """What the options change in a bucket. A default changes nothing. Raises UsageError if the options conflict."""
+
+    copies: int | None = None
+    coded: str | None = None
+    access: str | None = None
+    versioned: bool | None = None
+    feed: bool | None = None
+    history: int | None = None
+    every: tuple[int, ...] = ()
+    keep: tuple[int, ...] = ()
+    cache_control: str | None = None
+    edge_responses: bool | None = None
+    encrypt: bool | None = None
+    key: str | None = None
+    compress: bool | None = None
+    compress_encrypted: bool | None = None
+    existing: bool = False
+    quota: int | None = None
+    quota_objects: int | None = None
+
+    def __post_init__(self) -> None:
+        if self.copies is not None and self.coded is not None:
+            raise click.UsageError("give either --copies or --coded")
+        settings.schedules_of(self.every, self.keep)  # refuses a bad schedule before anything is changed
+        if self.existing and not (self.encrypt or self.sets_compression):
+            raise click.UsageError("--existing needs --encrypt, --compress or --no-compress")
+        if self.existing and self.encrypt is False:
+            raise click.UsageError("--existing cannot go with --no-encrypt, because encrypted objects stay encrypted")
+        if self.key is not None and not self.encrypt:
+            raise click.UsageError("--key needs --encrypt")
+        if self.compress_encrypted and self.compress is False:
+            raise click.UsageError("give either --no-compress or --compress-encrypted")
+
+    @property
+    def scheme(self) -> dict[str, object]:
+        """The JSON of the copies or the coding; empty if neither is given."""
+        return {name: value for name, value in (("copies", self.copies), ("coded", self.coded)) if value is not None}
+
+    @property
+    def sets_compression(self) -> bool:
+        return (self.compress, self.compress_encrypted) != (None, None)
+
+    def apply(self, client: Client, bucket: str) -> dict[str, Any]:
+        """Change a bucket, one setting after the other, and return the new settings."""
+
+        def put(setting: str, body: object) -> dict[str, Any]:
+            return decode(client.send_json("PUT", f"{bucket_path(bucket)}/{setting}", body), dict[str, Any])
+
+        found: dict[str, Any] = {}
+        if limits := quota_body(self.quota, self.quota_objects):
+            found |= put("quota", limits)
+        if self.encrypt is not None:
+            found["encryption"] = set_encryption(client, bucket, encrypt=self.encrypt, key=self.key)
+        if self.access is not None:
+            found |= put("access", {"access": self.access})
+        if self.versioned is not None:
+            found |= put("versioning", {"versioning": "enabled" if self.versioned else "suspended"})
+        found |= settings.set_keeping(client, bucket, self.history, settings.schedules_of(self.every, self.keep))
+        if (self.cache_control, self.edge_responses) != (None, None):
+            caching = set_caching(client, bucket, self.cache_control, edge_responses=self.edge_responses)
+            found["caching"] = msgspec.to_builtins(caching)
+        if self.feed is not None:
+            found["feed"] = msgspec.to_builtins(switch_feed(client, bucket, on=self.feed))
+        if self.scheme:
+            found |= put("copies", self.scheme)
+        # These follow the scheme, so that each object is rewritten once.
+        if self.sets_compression:
+            found["compression"] = set_compression(
+                client, bucket, compress=self.compress, encrypted=self.compress_encrypted, existing=self.existing
+            )
+        if self.existing and self.encrypt:
+            encrypt_existing(client, bucket)
+        return found

@@ -1,0 +1,55 @@
+"""The options that set the compression of a bucket, and the line that shows it."""
+
+from collections.abc import Callable
+from typing import Any
+
+import click
+import msgspec
+
+from api.cli.output import say
+from api.client.http import Client, decode
+from api.client.paths import bucket_path
+from api.native.schema import BucketCompression
+from cluster.text import human_bytes
+
+_LENGTHS_SHOW = (
+    "warning: the stored length of an encrypted object shows how well its content compresses; "
+    "somebody who can add text to that content can use the length to guess the rest"
+)
+
+
+def takes_compression[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    """The options `compress` and `compress_encrypted`."""
+    compress = click.option("--compress/--no-compress", default=None, help="Compress its new objects with zstd.")
+    encrypted = click.option(
+        "--compress-encrypted/--no-compress-encrypted",
+        default=None,
+        help="Compress encrypted objects too, whose lengths then reveal something about their content.",
+    )
+    return compress(encrypted(function))
+
+
+def set_compression(
+    client: Client, bucket: str, *, compress: bool | None, encrypted: bool | None, existing: bool
+) -> dict[str, Any]:
+    """Change what is not None, and return the setting. Repeating a setting keeps its `existing`."""
+    path = f"{bucket_path(bucket)}/compression"
+    old = decode(client.call("GET", path), BucketCompression)
+    is_on = bool(encrypted or old.compress) if compress is None else compress
+    new = BucketCompression(is_on, is_on and (old.encrypted if encrypted is None else encrypted), old.existing)
+    new.existing = existing or (old.existing and new == old)
+    found = decode(client.send_json("PUT", path, new), dict[str, Any])
+    if encrypted:
+        say(_LENGTHS_SHOW)
+    return found
+
+
+def describe_compression(found: dict[str, Any]) -> str:
+    """One line for the compression and the saving in the description of a bucket."""
+    setting = msgspec.convert(found.get("compression", {"compress": False}), BucketCompression)
+    line = f"{'' if setting.compress else 'no '}compression of new {'and existing ' * setting.existing}objects"
+    if setting.compress:
+        line += ", also if they are encrypted" if setting.encrypted else ", unless they are encrypted"
+    if (stored := found.get("compressed_bytes")) is not None:
+        line += f"; stored in {human_bytes(stored)}, {100 * (found['bytes'] - stored) // found['bytes']} % saved"
+    return line

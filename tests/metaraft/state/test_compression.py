@@ -1,0 +1,64 @@
+"""What the state machine accepts of compressed parts, and its count of the saving."""
+
+import pytest
+from msgspec.structs import replace
+
+from metaraft.check.references import compare
+from metaraft.protocol.commands.buckets import SetCompression
+from metaraft.protocol.compression import Compression, Frames
+from metaraft.protocol.model import Part
+from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.rewrites import goal_of
+from metaraft.rows.savings import saving_key
+from metaraft.state.objects import invalid_part
+from tests.metaraft.metadata import COPIES, with_bucket
+from tests.metaraft.state.rewrite_commands import ENCRYPTION, change, done, put_large, queued, ref, stage, swap
+from tests.metaraft.versions import versions
+
+COMPRESS = SetCompression("b", Compression(plain=True, encrypted=True, existing=True))
+
+
+def framed(name, size):
+    return replace(ref(name, size), stored=Frames.of(size, [10]))
+
+
+def compressing(metadata, one, start=0, offset=0):
+    return replace(stage(metadata, [one], start=start, scheme=COPIES), compress=True, offset=offset)
+
+
+@pytest.mark.parametrize(
+    ("size", "lengths"),
+    [(100, []), (100, [0]), (100, [100]), (100, [5, 5]), (99, [5]), (-1, []), (262_145, [5, 2]), (1 << 40, [5])],
+)
+def test_a_part_with_impossible_frames_is_invalid(size, lengths):
+    part = Part(100, b"", (framed("a", 100),), COPIES, compressed=True)
+    assert invalid_part(part) is None
+    assert invalid_part(replace(part, chunks=(replace(part.chunks[0], stored=Frames.of(size, lengths)),)))
+
+
+def test_a_draft_takes_only_compressed_chunks_that_continue_at_its_offset():
+    metadata = with_bucket(disks=3)
+    put_large(metadata, "k", [ref("plain", 1000)])
+    change(metadata, COMPRESS)
+    assert metadata.code(stage(metadata, [ref("plain", 1000)], scheme=COPIES)) == "NotQueued"
+    done(metadata, compressing(metadata, framed("a", 400)))
+    assert metadata.code(compressing(metadata, framed("late", 500), 1, 500)) == "DraftChanged"
+    done(metadata, compressing(metadata, framed("b", 600), 1, 400), swap(metadata))
+    change(metadata, SetCompression("b", Compression()), COMPRESS)
+    assert (queued(metadata), metadata.ask(GetBucket("b")).saved_bytes) == ([], 980)
+    metadata.rows.delete(saving_key(1))
+    assert compare(metadata.rows).savings == [
+        "the count of the bytes that compression saves in all buckets is off by -980"
+    ]
+
+
+def test_no_version_waits_after_the_switch_off_or_for_the_key_of_a_client():
+    metadata = with_bucket(disks=3)
+    put_large(metadata, "k", [ref("plain", 1000)])
+    change(metadata, COMPRESS)
+    bucket, (version,) = metadata.ask(GetBucket("b")).bucket, versions(metadata, "k")
+    for mode in ("s3", "customer"):
+        assert goal_of(bucket, replace(version, encryption=replace(ENCRYPTION, mode=mode))).compress == (mode == "s3")
+    done(metadata, compressing(metadata, framed("a", 400)))
+    change(metadata, SetCompression("b", Compression()))
+    assert not metadata.ask(GetBucket("b")).converting
