@@ -107,6 +107,7 @@ nav:
       - internals/repair.md
       - internals/disk-budget.md
       - internals/rewrites.md
+      - internals/slices.md
       - internals/fragments.md
       - internals/compression-format.md
       - internals/encryption-format.md

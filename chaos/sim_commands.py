@@ -21,6 +21,7 @@ from chaos.sim import (
     simulate_feeds,
     simulate_lifecycle,
     simulate_rewrites,
+    simulate_slices,
     simulate_voters,
 )
 from chaos.sim.cluster.transcript import Transcript
@@ -230,6 +231,12 @@ past = _simulation(
     "0-19",
     "Simulate snapshots, transactions and restores against writers, rewrites and garbage collection.\n\n",
 )
+slices = _simulation(
+    "slices",
+    simulate_slices.simulate,
+    "0-49",
+    f"Simulate how stewards divide their work and hand it over, also during an upgrade.\n\n{_REPEATABLE}",
+)
 voters = _simulation(
     "voters",
     simulate_voters.simulate,
@@ -262,4 +269,4 @@ bare = copy.copy(unguarded)
 """The name of the command in earlier releases."""
 bare.name, bare.hidden = "bare", True
 
-COMMANDS = (chunks, feeds, lifecycle, mutants, past, rewrites, sim, unguarded, voters, bare)
+COMMANDS = (chunks, feeds, lifecycle, mutants, past, rewrites, sim, slices, unguarded, voters, bare)

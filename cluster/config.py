@@ -108,7 +108,7 @@ class ApiConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
 
 
 class StewardConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One steward, the background worker. It has no listener; if there are several, one works and the others wait."""
+    """One steward, the background worker. It has no listener. Several stewards divide the work."""
 
     name: str
     host: str = "localhost"

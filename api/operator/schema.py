@@ -155,12 +155,14 @@ class UnderReplicatedFacts(msgspec.Struct):
 
 
 class ServiceFacts(msgspec.Struct):
-    """An API process or a steward of any host. `role` is `api` or `steward`; `state` is `up`, `down` or `unknown`."""
+    """An API process or a steward of any host. `role` is `api` or `steward`; `state` is `up`, `down` or `unknown`.
+    From level 4 on, a steward works on some of the 64 `slices`."""
 
     name: str
     role: str
     state: str
     host: str
+    slices: int | None = None
 
 
 class WorkerFacts(msgspec.Struct):

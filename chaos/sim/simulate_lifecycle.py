@@ -47,13 +47,13 @@ def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript 
     return simulate_with(_play, seed, operations, transcript)
 
 
-def simulate_with(play: Play, seed: int, operations: int, transcript: Transcript | None) -> Outcome:
+def simulate_with(play: Play, seed: int, operations: int, transcript: Transcript | None, stewards: int = 2) -> Outcome:
     """Run one seed of a simulation in a world with clocks."""
     world = ClockedWorld(seed, transcript or Transcript(), VirtualClock())
     world.operations = operations
     with patch.object(scan, "STEP_ROWS", (50, 12, 5)[seed % 3]):  # so that steps end within a key
         run_seed(world, partial(play, world))
-    return outcome_of(world, 2, "stewards")
+    return outcome_of(world, stewards, "stewards")
 
 
 async def run_clients(world: World, client: Task, *disturbances: Task) -> None:

@@ -22,6 +22,7 @@ from metaraft.check.iam import wrong_access_rows
 from metaraft.check.named_keys import compare_key_uses
 from metaraft.check.replication import wrong_backlogs
 from metaraft.check.rewrites import wrong_rewrites
+from metaraft.check.slices import wrong_shares
 from metaraft.protocol.check import ChunkCount, UsageCount, WrongCounters
 from metaraft.protocol.model import DEFAULT_SPACE, DeleteMarker, Part, Parts, Usage, Version
 from metaraft.rows.lookups import (
@@ -80,6 +81,7 @@ def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
     found.classes += wrong_classes(rows, space)
     found.rewrites += wrong_rewrites(rows, space)
     found.backups += wrong_backups(rows, space)
+    found.slices += wrong_shares(rows)
     found.past += wrong_snapshot_rows(rows, space)
     for groups in batched(wrong, max(1, _AT_ONCE_MAX * len(sums) // max(1, chunks)), strict=False):
         for one in _count_each(rows, space, frozenset(groups)):

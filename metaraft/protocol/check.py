@@ -55,7 +55,7 @@ class WrongCounters(msgspec.Struct):
     wrong rows of change feeds, `replication` wrong backlogs, `rewrites` wrong rows of rewrites, `classes` wrong counts
     of storage classes, `past` wrong rows of snapshots and histories, and `lifecycle` buckets whose rows of lifecycle
     rules are missing or left over. `backups` describes wrong records of backups, and `savings` wrong counts of what
-    compression saves."""
+    compression saves. `slices` describes overlapping shares of stewards."""
 
     wrong_chunks: int = 0
     chunks: list[ChunkCount] = []
@@ -71,3 +71,4 @@ class WrongCounters(msgspec.Struct):
     past: list[str] = []
     backups: list[str] = []
     savings: list[str] = []
+    slices: list[str] = []

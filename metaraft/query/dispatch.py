@@ -22,6 +22,7 @@ from metaraft.protocol.queries.quotas import CheckRoom, GetQuotas, ListQuotas
 from metaraft.protocol.queries.replication import GetReplication, ListBacklog, ListDifferences, ListLinks
 from metaraft.protocol.queries.rewrites import GetQueued, ListQueued, ListRewrites, SurveyBucket
 from metaraft.protocol.queries.sign_outs import GetSignOuts
+from metaraft.protocol.queries.slices import ListShares
 from metaraft.protocol.queries.targets import GetTarget, ListTargets
 from metaraft.protocol.results import Failed, refused
 from metaraft.query import (
@@ -53,6 +54,7 @@ from metaraft.query.jobs import list_jobs, list_pairs
 from metaraft.query.list_objects import list_objects
 from metaraft.query.list_versions import list_versions
 from metaraft.query.objects import StoredObjectFound
+from metaraft.query.slices import list_shares
 from metaraft.query.stripes import get_stripes, list_codings
 from metaraft.rows.bucket_snapshots.snapshots import snapshot_at
 from metaraft.rows.bucket_snapshots.view import View, view_of_alias
@@ -336,6 +338,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     CheckRoom: _in_bucket(quotas.check_room),
     ListQuotas: quotas.list_quotas,
     GetSignOuts: lambda rows, _space, query, _rows_max: sign_outs_of(rows, query.owner),
+    ListShares: list_shares,
     ListRewrites: rewrites.list_rewrites,
     ListQueued: _in_bucket(rewrites.list_queued),
     GetQueued: _in_bucket(rewrites.get_queued),

@@ -48,7 +48,7 @@ def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
     share = Share(epoch + 1, 0) if own is None else own.share
     held[command.holder] = own = HeldShare(command.holder, share, now_ms)
     fair = share.slices if _awaits_lease_holder(counters, [*held]) else _fair_slices([*held.values()], own)
-    if (fair or share.slices) and _may_change(command):
+    if (fair or share.slices) and not command.is_working:
         share = Share(epoch + 1, fair)
         held[command.holder] = HeldShare(command.holder, share, now_ms)
     counters.rows.put(SHARES_KEY, encode_row(Shares(tuple(held.values()), max(epoch, share.epoch))))
@@ -63,7 +63,7 @@ def fenced_by_share[C: WithEpoch](apply: Callable[[Counters, int, C], Result]) -
     def apply_fenced(counters: Counters, space: int, command: C) -> Result:
         if counters.state.level < SLICES_LEVEL:
             return by_lease(counters, space, command)
-        if not command.epoch or (command.epoch > LEASE_EPOCH_MAX and slices_of(counters.rows, command.epoch)):
+        if not command.epoch or _has_slices(counters, command.epoch):
             return apply(counters, space, command)
         if command.epoch == lease_of(counters).epoch:
             return refused("NoSlices", "from level 4 on this work needs slices, and the steward holds none")
@@ -102,8 +102,8 @@ def _is_named(one: HeldShare, command: RenewShare) -> bool:
     return (one.holder, one.share.epoch) == (command.holder, command.epoch)
 
 
-def _may_change(command: RenewShare) -> bool:
-    return not command.is_working
+def _has_slices(counters: Counters, epoch: int) -> bool:
+    return epoch > LEASE_EPOCH_MAX and slices_of(counters.rows, epoch) != 0
 
 
 def _awaits_lease_holder(counters: Counters, stewards: Sequence[str]) -> bool:

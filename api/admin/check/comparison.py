@@ -113,7 +113,8 @@ class Report(msgspec.Struct):
         of_chunks = self.faulty or self.beyond or self.crowded or self.orphans or self.disagreeing
         of_jobs = counters.feeds or counters.replication or counters.rewrites or counters.classes or counters.past
         of_keys = counters.named_keys.any or (self.read and self.read.keys.failed)
-        return not (of_chunks or wrong or of_jobs or of_keys or counters.backups or counters.savings or self.mirrors)
+        others = counters.backups or counters.savings or counters.slices or self.mirrors
+        return not (of_chunks or wrong or of_jobs or of_keys or others)
 
 
 class Comparison:

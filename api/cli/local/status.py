@@ -28,6 +28,7 @@ from cluster.local.supervisor import PID_FILE, RUN_NAME, STOPPED_SUFFIX
 from cluster.ports import is_taken
 from cluster.process import read_pid
 from cluster.text import human_bytes, human_seconds, plural
+from metaraft.protocol.slices import SLICES
 
 WATCH_S = 2.0
 
@@ -175,7 +176,9 @@ def _nodes(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iterator[
             yield f"  {node.name:<10} {state}{f'  on {node.host}' if is_spread and node.host else ''}"
     for service in facts.services:
         if in_full or service.state != "up":
-            yield f"  {service.name:<10} {service.state:<10}{f' on {service.host}' if service.host else ''}".rstrip()
+            host = f" on {service.host}" if service.host else ""
+            share = f"  {service.slices} of {SLICES} slices" if 0 < (service.slices or 0) < SLICES else ""
+            yield f"  {service.name:<10} {service.state:<10}{host}{share}".rstrip()
 
 
 def _backups(facts: StatusFacts) -> Iterator[str]:

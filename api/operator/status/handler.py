@@ -49,6 +49,7 @@ from api.operator.status import (
     replication,
     rewrites,
     services,
+    slices,
     workers,
 )
 from api.operator.status.report import Memory, Report, Survey, Table
@@ -83,6 +84,7 @@ OF_METADATA = {
     "bucket_snapshots": bucket_snapshots.read,
     "jobs": jobs.read,
     "rewrites": rewrites.read,
+    "slices": slices.read,
     "quotas": quotas.read,
     "host_sync": host_sync.read,
     "edges": edges.read,

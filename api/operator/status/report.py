@@ -151,10 +151,12 @@ class Report:
         place = (host, folders.get((host, node), base)) if has_place else ("", "")
         self.findings.append(Finding(severity, text, self._subject, *place, since, seen, command))
 
-    def add_stalled(self, text: str, since_ms: int | None = None) -> None:
-        """Add a finding about work of the steward that stands still without an error."""
+    def add_stalled(self, text: str, since_ms: int | None = None, holder: str | None = None) -> None:
+        """Add a finding about work that stands still without an error. `holder` is the steward that has this work; by
+        default it is the holder of the lease."""
+        holder = holder or self._survey.workers.steward
         stewards = [one for one in self._survey.facts.services if one.role == "steward"]
-        if steward := max(stewards, key=lambda one: one.name == self._survey.workers.steward, default=None):
+        if steward := max(stewards, key=lambda one: one.name == holder, default=None):
             self.add("degraded", text, "process", "restart", steward.name, host=steward.host, since_ms=since_ms)
         else:
             self.add("degraded", f"{text}; the cluster has no steward", since_ms=since_ms)

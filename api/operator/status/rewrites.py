@@ -6,9 +6,10 @@ from msgspec.structs import asdict
 from api.http.counters import Row
 from api.operator.schema import RewriteFacts, Severity
 from api.operator.status.report import Report, Survey
+from api.operator.status.slices import read_shares
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
-from metaraft.protocol.queries.rewrites import ListRewrites, RewritesFound
+from metaraft.protocol.queries.rewrites import ListQueued, ListRewrites, RewritesFound
 
 _BUCKETS: Row[int] = ("trilith_rewrite_buckets", "Buckets with versions that must be stored anew.", float)
 _SUMS: tuple[Row[RewriteFacts], ...] = (
@@ -27,7 +28,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
             severity: Severity = "degraded" if report.is_failing(one.bucket) else "advice"
             report.add(severity, _describe(one), "bucket", "show", one.bucket)
         elif report.is_stalled(one.bucket, one.done, one.staged_bytes):
-            report.add_stalled(f"{_describe(one)}; it does not advance")
+            report.add_stalled(f"{_describe(one)}; it does not advance", holder=await _next_holder(survey, one.bucket))
         else:
             report.add("fact", _describe(one))
     if space.converting:
@@ -43,6 +44,14 @@ async def read_rewrites(survey: Survey) -> list[RewriteFacts]:
     return [
         msgspec.convert(asdict(one) | {"bucket": name}, RewriteFacts) for name, one in sorted(found.buckets.items())
     ]
+
+
+async def _next_holder(survey: Survey, bucket: str) -> str | None:
+    """A steward that has versions of the bucket to rewrite."""
+    for holder, share in (await survey.shared(read_shares) or {}).items():
+        if (await survey.calls.read(ListQueued(bucket, limit=1, epoch=share.epoch))).versions:
+            return holder
+    return None
 
 
 def _describe(facts: RewriteFacts) -> str:

@@ -50,9 +50,9 @@ class WatchedRows(MemoryRows):
 class State:
     """The metadata. `on_change` gets the keys of the changed rows of chunks and disks, and the command."""
 
-    def __init__(self, world: World, on_change: Callable[[list[bytes], AnyCommand], None]) -> None:
+    def __init__(self, world: World, on_change: Callable[[list[bytes], AnyCommand], None], level: int = LEVEL) -> None:
         self.rows = WatchedRows()
-        initialize(self.rows, LEVEL)
+        initialize(self.rows, level)
         self.available_from = -math.inf
         self._machine = Machine(self.rows)
         self._world = world

@@ -22,6 +22,7 @@ from metaraft.protocol.queries.quotas import QuotaQuery, QuotasFound
 from metaraft.protocol.queries.replication import ReplicationQuery, ReplicationResult
 from metaraft.protocol.queries.rewrites import RewriteQuery, RewriteResult
 from metaraft.protocol.queries.sign_outs import GetSignOuts, SignOuts
+from metaraft.protocol.queries.slices import ListShares, SharesFound
 from metaraft.protocol.queries.stripes import StripeQuery, StripeResult
 from metaraft.protocol.queries.targets import TargetQuery, TargetsFound
 from metaraft.protocol.queries.uploads import UploadQuery, UploadResult
@@ -47,6 +48,7 @@ type AnyQuery = (
     | JobQuery
     | QuotaQuery
     | GetSignOuts
+    | ListShares
     | RewriteQuery
     | LifecycleQuery
     | ReplicationQuery
@@ -72,6 +74,7 @@ type QueryResult = (
     | JobResult
     | QuotasFound
     | SignOuts
+    | SharesFound
     | RewriteResult
     | Failed
 )

@@ -191,8 +191,8 @@ class Site:
 
 
 @asynccontextmanager
-async def site(*, foreign=False, **options):
-    async with running_cluster(stewards=1, **options) as cluster, served(cluster) as access:
+async def site(*, foreign=False, stewards=1, **options):
+    async with running_cluster(stewards=stewards, **options) as cluster, served(cluster) as access:
         key_file = cluster.config.path(cluster.config.identity.cluster_key)
         key_file.touch(0o600)
         key_file.write_bytes(ClusterKeys(CLUSTER_KEY).encode())

@@ -23,6 +23,7 @@ from api.operator.status import backups, bucket_snapshots, jobs, lifecycle, repo
 from api.operator.status.handler import FINDINGS_MAX, OF_METADATA, SUBJECTS
 from api.origin import facts as edge_facts
 from api.server import audit_log
+from api.steward.lease import StewardLease
 from api.workers import states
 from chunkd import pollers
 from cluster.errors import Unavailable
@@ -183,6 +184,17 @@ async def a_worker_of_the_steward_always_fails(_patch):
         found, worker = await scrape(w.cluster), {"service": "steward-1", "worker": "lifecycle"}
         assert value(found, "trilith_worker_failing", **worker) == 1
         assert value(found, "trilith_worker_error_timestamp_seconds", **worker) > 0
+
+
+@breaks("slices", "no steward works on 64 of 64 slices", "process restart steward-1")
+async def the_only_steward_knows_no_slices(patch):
+    hold = StewardLease.hold
+    patch.setattr(StewardLease, "hold", lambda lease, work, _share_workers: hold(lease, work))
+    async with watched(stewards=1) as w:
+        await w.cluster.start("steward-1")
+        yield w
+        await w.shows("degraded", 0, "steward-1 may need an upgrade")
+        assert value(await scrape(w.cluster), "trilith_steward_slices", service="steward-1") == 0
 
 
 @breaks("replicas", "1 chunk has too few replicas", "check --repair")

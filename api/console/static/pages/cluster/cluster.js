@@ -42,12 +42,15 @@ const Services = ({ services }) => html`
   <section class="card">
     <h2>API processes and stewards</h2>
     <table class="stacked">
-      <thead><tr><th scope="col">Name</th><th scope="col">State</th><th scope="col">Host</th></tr></thead>
+      <thead><tr>
+        <th scope="col">Name</th><th scope="col">State</th><th scope="col">Host</th><th scope="col">Slices of work</th>
+      </tr></thead>
       <tbody>${services.map((service) => html`
         <tr key=${service.name}>
           <th scope="row">${service.name}</th>
           <td data-name="State"><${Badge} kind=${SERVICE_KINDS[service.state]}>${service.state}<//></td>
           <td data-name="Host">${service.host || "–"}</td>
+          <td data-name="Slices of work">${service.slices ?? "–"}</td>
         </tr>
       `)}</tbody>
     </table>

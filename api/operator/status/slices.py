@@ -1,0 +1,33 @@
+"""How the stewards divide repair, rewrites and replication, in the status."""
+
+from api.http.counters import Row
+from api.operator.schema import ServiceFacts
+from api.operator.status.report import Report, Survey, listed
+from metaraft.protocol.model import SpaceInfo
+from metaraft.protocol.queries.slices import ListShares, SharesFound
+from metaraft.protocol.slices import NO_SHARE, SLICES, Share
+
+_SLICES: Row[ServiceFacts] = ("trilith_steward_slices", "Slices that it works on, of 64.", lambda one: one.slices)
+
+
+async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+    """Report the slices that no steward takes. A steward that is down is a finding of its own."""
+    if (shares := await survey.shared(read_shares)) is None:
+        return
+    stewards = [one for one in survey.facts.services if one.role == "steward"]
+    for one in stewards:
+        one.slices = 0 if one.state == "down" else shares.get(one.name, NO_SHARE).slices.bit_count()
+    report.measure([_SLICES], stewards, service="name")
+    running = [one for one in stewards if one.state == "up"]
+    free = SLICES - sum(share.slices.bit_count() for share in shares.values())
+    if running and free and report.is_failing(*shares.values(), age_s=0.0):  # a hand-over takes seconds
+        steward = min(running, key=lambda one: one.slices or 0)
+        text = f"no steward works on {free} of {SLICES} slices, so their repair, rewrites and replication wait"
+        if absent := [one.name for one in running if one.name not in shares]:
+            text += f"; {listed(absent)} may need an upgrade"
+        report.add("degraded", text, "process", "restart", steward.name, host=steward.host)
+
+
+async def read_shares(survey: Survey) -> dict[str, Share] | None:
+    """The share of each steward; None below level 4."""
+    return (await survey.calls.read_or(ListShares(), SharesFound(None))).shares

@@ -1,0 +1,91 @@
+"""Simulates the division of work for one seed: four stewards die, pause and return, one of them runs an earlier
+release, and the cluster is raised to level 4 while they work."""
+
+from functools import partial
+
+import trio
+
+from chaos.sim.chunks.metadata import MetadataClient
+from chaos.sim.chunks.world import TIMINGS, Process, World
+from chaos.sim.cluster.transcript import Transcript
+from chaos.sim.simulate import Outcome
+from chaos.sim.simulate_lifecycle import begin_fault, simulate_with
+from chaos.sim.slices.invariants import CheckedState
+from chaos.sim.slices.steward import EARLIER, FAILING, KEYS_PER_S, run_steward
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
+from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.commands.replication import SetReplication
+from metaraft.protocol.commands.steward import RaiseLevel
+from metaraft.protocol.commands.targets import SetTarget
+from metaraft.protocol.model import Replicated
+from metaraft.protocol.queries.replication import ListLinks
+from metaraft.protocol.queries.slices import ListShares
+from metaraft.protocol.replication import Link, Route, Rules
+from metaraft.protocol.slices import SLICES_LEVEL
+from metaraft.protocol.targets import Target
+
+OPERATIONS = 100
+"""Steps of the workers that one seed has under faults (chosen: some four simulated minutes)."""
+
+KEYS = 16
+
+SETTLE_S = 60
+"""How long it may take until the shares are fair (chosen: a pause, a lease, and several hand-overs)."""
+
+_STEWARDS = (EARLIER, FAILING, "steward1", "steward2")
+
+
+def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
+    """Run one seed. A violation is part of the outcome, not an exception."""
+    return simulate_with(_play, seed, operations, transcript, len(_STEWARDS))
+
+
+async def _play(world: World, nursery: trio.Nursery) -> None:
+    state, random = CheckedState(world), world.random
+    meta = MetaCalls(MetadataClient(world, Process(world, "api"), state), TIMINGS)
+    link = await _fill_backlog(meta)
+    stewards = [Process(world, name) for name in _STEWARDS]
+    for steward in random.sample(stewards, len(stewards)):
+        nursery.start_soon(steward.run, partial(run_steward, world, state, link.link_id))
+        await trio.sleep(random.uniform(0, 5))
+    await meta.commit(RaiseLevel(SLICES_LEVEL))
+    world.is_faulty, until = True, trio.current_time() + 10 * world.operations
+    while world.operations and trio.current_time() < until:
+        await trio.sleep(random.uniform(0, 20))
+        begin_fault(world, kind := random.choice(("kill", "pause", "no leader")), stewards)
+        if kind == "no leader":
+            state.available_from = trio.current_time() + random.uniform(0, 12)
+    world.is_faulty = False
+    await trio.sleep(SETTLE_S)
+    await _check_settled(world, state, meta)
+
+
+async def _fill_backlog(meta: MetaCalls) -> Link:
+    await meta.commit(CreateBucket("data", "root", Replicated(3)))
+    await meta.commit(SetVersioning("data", "enabled"))
+    await meta.commit(SetTarget(Target("far", "s3", "http://127.0.0.1", bucket="data")))
+    await meta.commit(SetReplication("data", Rules(b"rules", ("far",), (Route("far", markers=True),))))
+    for key in range(KEYS):
+        await meta.commit(DeleteObject("data", str(key)))
+    return await _link(meta)
+
+
+async def _link(meta: MetaCalls) -> Link:
+    [(link, _)] = (await meta.read(ListLinks())).links
+    return link
+
+
+async def _check_settled(world: World, state: CheckedState, meta: MetaCalls) -> None:
+    shares = (await meta.read(ListShares())).shares or {}
+    if sorted(share.slices.bit_count() for share in shares.values()) != [21, 21, 22] or state.lease_holder == EARLIER:
+        world.fail("convergence", f"{state.lease_holder} holds the lease, and the shares are {shares}")
+    state.sent, began = [], trio.current_time()
+    for _ in range(SETTLE_S):
+        await trio.sleep(1)
+        if (error := (await _link(meta)).error) != f"no route (on {FAILING})":
+            world.fail("obstacles", f"the error of the link is {error!r}")
+    if len(set(state.sent)) < KEYS:
+        world.fail("convergence", f"only the keys {sorted(set(state.sent))} are sent")
+    if len(state.sent) > KEYS_PER_S * (trio.current_time() - began) + KEYS:
+        world.fail("rate", f"{len(state.sent)} keys were sent in {trio.current_time() - began:.0f} s")

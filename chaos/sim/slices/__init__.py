@@ -1,0 +1,1 @@
+"""The parts of `chaos.sim.simulate_slices`."""

@@ -1,0 +1,70 @@
+"""A steward with the product's lease, queries and pace, whose worker sends the keys of a backlog again and again."""
+
+from typing import Any
+
+import trio
+
+from api.steward.lease import StewardLease
+from api.workers.throttle import SharedPace
+from api.workers.worker import Worker, run_workers
+from chaos.sim.chunks.metadata import MetadataClient
+from chaos.sim.chunks.world import TIMINGS, Process, World
+from chaos.sim.slices.invariants import CheckedState
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.command_and_query import Command
+from metaraft.protocol.commands.replication import NoteLinkError
+from metaraft.protocol.queries.replication import ListBacklog
+from metaraft.protocol.retry import level_too_low
+from metaraft.protocol.slices import Share
+from metaraft.rows.lookups import feature_level
+
+EARLIER = "earlier"
+"""The name of the steward of a release that knows no slices."""
+
+FAILING = "failing"
+"""The name of the steward that reports an error of the target."""
+
+KEYS_PER_S = 4.0
+REQUEST_S_MAX = 5.0
+
+
+async def run_steward(world: World, state: CheckedState, link: int, process: Process) -> None:
+    """Work until cancelled."""
+    client = _LevelledClient(world, process, state)
+
+    def workers(share: Share) -> list[Worker]:
+        meta, sending = MetaCalls(client, TIMINGS), trio.Lock()
+        pace = SharedPace(meta, share, "target")
+
+        async def step() -> float:
+            page = await meta.read(ListBacklog(link, epoch=None if process.name == EARLIER else share.epoch))
+            await pace.wait(len(page.waiting), KEYS_PER_S)
+            async with sending:
+                ends_at = trio.current_time() + world.random.uniform(0, REQUEST_S_MAX)
+                for waiting in page.waiting:
+                    state.note_request(waiting.key, share.epoch, ends_at)
+                await trio.sleep_until(ends_at)
+            await meta.commit(NoteLinkError(link, "no route" if process.name == FAILING else "", share.epoch))
+            world.take_operation()
+            return 0.0
+
+        return [Worker("replication", step, 1.0, finish=sending.acquire)]
+
+    lease = StewardLease(process.name, client, TIMINGS)
+    if process.name == EARLIER:
+        await lease.hold(lambda epoch: run_workers(workers(Share(epoch)), TIMINGS))
+    else:
+        await lease.hold(_rest, workers)
+
+
+async def _rest(_epoch: int) -> None:
+    await trio.sleep_forever()
+
+
+class _LevelledClient(MetadataClient):
+    """Refuses a command of a higher level, as a leader does."""
+
+    async def commit[R](self, command: Command[R], *, deadline: float, **more: Any) -> R:
+        if command.level_min > feature_level(self._state.rows):
+            raise level_too_low(command.level_min)
+        return await super().commit(command, deadline=deadline, **more)

@@ -1,0 +1,14 @@
+"""Reads the slices that each steward holds. Pure reads."""
+
+from metaraft.protocol.model import STEWARD_LEASE_MS
+from metaraft.protocol.queries.slices import ListShares, SharesFound
+from metaraft.protocol.slices import SLICES_LEVEL
+from metaraft.rows.lookups import state_of
+from metaraft.rows.schema import Reader
+from metaraft.rows.slices import shares_of
+
+
+def list_shares(rows: Reader, _space: int, _query: ListShares, _rows_max: int) -> SharesFound:
+    state = state_of(rows)
+    current = [one for one in shares_of(rows).held if state.state_time_ms - one.renewed_ms < STEWARD_LEASE_MS]
+    return SharesFound({one.holder: one.share for one in current} if state.level >= SLICES_LEVEL else None)
