@@ -25,6 +25,7 @@ from chaos.sim import (
     simulate_voters,
 )
 from chaos.sim.cluster.transcript import Transcript
+from chaos.sim.garbage import scenarios as garbage_scenarios
 from chaos.sim.mutants import search
 from chaos.sim.simulate import Outcome
 from chaos.sim.unguarded import campaign as unguarded_campaign
@@ -219,6 +220,12 @@ feeds = _simulation(
     "0-49",
     f"Simulate change feeds, their delivery and their cap, while stewards and targets fail.\n\n{_REPEATABLE}",
 )
+garbage = _simulation(
+    "garbage",
+    garbage_scenarios.simulate,
+    "0-49",
+    f"Simulate garbage collection with slow and absent disks, restarts, backups and late messages.\n\n{_REPEATABLE}",
+)
 rewrites = _simulation(
     "rewrites",
     simulate_rewrites.simulate,
@@ -269,4 +276,4 @@ bare = copy.copy(unguarded)
 """The name of the command in earlier releases."""
 bare.name, bare.hidden = "bare", True
 
-COMMANDS = (chunks, feeds, lifecycle, mutants, past, rewrites, sim, slices, unguarded, voters, bare)
+COMMANDS = (chunks, feeds, garbage, lifecycle, mutants, past, rewrites, sim, slices, unguarded, voters, bare)

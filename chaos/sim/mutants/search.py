@@ -15,6 +15,7 @@ from chaos.sim.mutants import (  # noqa: F401 - they register their mutants
     consensus,
     direct_reads,
     feeds,
+    garbage,
     lifecycle,
     locks,
     rewrites,

@@ -1,0 +1,1 @@
+"""Simulates whether garbage collection frees what is due, in time and without needless work."""

@@ -1,0 +1,130 @@
+"""Mutants of the rules by which garbage collection keeps pace. The scenarios of `chaos.sim.garbage` must find them."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import msgspec
+import trio
+
+from api.steward import garbage_collector, garbage_queues
+from api.steward.garbage_collector import GarbageCollector
+from api.steward.garbage_queues import DeletionQueues, Skipped
+from api.steward.garbage_round import Rest, Round
+from chaos.sim.garbage import overwrites, scenarios
+from chaos.sim.mutants.mutant import Faulty, mutant
+from chunkd.store.seen_revisions import SHARDS, Shard
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.commands.chunks import MarkGarbage
+from metaraft.state import chunks
+
+_SOURCE = "garbage collection"
+_TWO_HOURS = partial(overwrites.simulate, seconds=7200, horizon_s=3600, shards=1)
+
+
+def _found_by(scenario: scenarios.Scenario, name: str, owner: Any, attribute: str) -> Callable[[Faulty], Faulty]:
+    return mutant(name, owner, attribute, _SOURCE, simulator=partial(scenarios.simulate, scenario=scenario))
+
+
+@mutant("forgets the newest puts", Shard, "note", _SOURCE, simulator=_TWO_HOURS)
+def _(original: Any, self: Shard, prefix: bytes, seen: int) -> None:
+    """after a million puts a daemon raises its floor to the newest revision"""
+    original(self, prefix, seen)
+    if len(self.revisions) > 1_000_000 // SHARDS:
+        self.drop_oldest(len(self.revisions))
+
+
+@_found_by(scenarios.late_deletion, "forgets without a floor", Shard, "drop_oldest")
+def _(_: Any, self: Shard, count: int) -> None:
+    """a daemon drops old acknowledgements and does not raise its floor"""
+    self._remove(0, count)
+
+
+@_found_by(scenarios.late_deletion, "shares the last revision", Shard, "note")
+def _(original: Any, self: Shard, prefix: bytes, seen: int) -> None:
+    """chunks with equal prefixes share the last revision, and not the higher one"""
+    if (index := self._index(prefix)) is not None:
+        self._remove(index, index + 1)
+    original(self, prefix, seen)
+
+
+@_found_by(scenarios.late_deletion, "drops a batch unchecked", chunks, "_drop_holders")
+def _(original: Any, counters: Any, space: int, dropped: Any, _horizon: int) -> Any:
+    """`DropGarbage` removes holders of a chunk that was referenced again"""
+    return original(counters, space, dropped, None)
+
+
+@_found_by(scenarios.reuse_in_queue, "deletes under the newest horizon", garbage_queues, "next_batch")
+def _(original: Any, queue: Any) -> Any:
+    """a queued replica is deleted under a later horizon than it was marked with"""
+    return max(mark.horizon for mark in queue.values()), original(queue)[1]
+
+
+@_found_by(scenarios.no_garbage, "sends the horizon only with garbage", garbage_collector, "send_horizon")
+async def _(*_: Any) -> None:
+    """a daemon without garbage never forgets"""
+
+
+@_found_by(scenarios.pause, "sends no horizon in the pause", GarbageCollector, "step_in_pause")
+async def _(*_: Any) -> None:
+    """the daemons of a paused cluster never forget"""
+
+
+@_found_by(scenarios.long_marking, "holds the horizon while marking", MetaCalls, "commit")
+async def _(original: Any, self: MetaCalls, command: Any) -> Any:
+    """the horizon stands still during a large backlog"""
+    only_raises = isinstance(command, MarkGarbage) and command.limit == 1
+    return await original(self, msgspec.structs.replace(command, horizon=0) if only_raises else command)
+
+
+@_found_by(scenarios.slow_disk, "waits for the slowest disk", DeletionQueues, "needs_more")
+def _(original: Any, self: DeletionQueues, disks: set[bytes]) -> bool:
+    """marking waits until all disks need more"""
+    return all(original(self, {disk_id}) for disk_id in disks)
+
+
+@_found_by(scenarios.slow_disk, "works in turns", GarbageCollector, "_run_period")
+async def _(original: Any, self: GarbageCollector, round_: Round, queues: DeletionQueues) -> bool:
+    """lowering references and marking wait until all deletions have ended"""
+    await original(self, round_, queues)
+    await round_.wait_until(lambda: not round_.running)
+    return True
+
+
+@_found_by(scenarios.slow_disk, "forgets skipped replicas", DeletionQueues, "_skip")
+def _(*_: Any) -> None:
+    """garbage that did not fit into a queue is not marked again"""
+
+
+@_found_by(scenarios.backlog, "rests despite a backlog", Rest, "after")
+async def _(_: Any, _self: Rest, work_s: float) -> None:
+    """each rest takes three times as long as its step"""
+    await trio.sleep(3 * work_s)
+
+
+@_found_by(scenarios.down_disk, "keeps no cursor", garbage_collector, "garbage_cursor")
+def _(*_: Any) -> bytes:
+    """each round marks the garbage of a disk that is down"""
+    return b""
+
+
+@_found_by(scenarios.down_disk, "ignores a returning disk", GarbageCollector, "_unusable")
+def _(_: Any, self: GarbageCollector, _queues: DeletionQueues) -> set[bytes]:
+    """the garbage of a disk is not marked again when the disk returns"""
+    return self._registered
+
+
+@_found_by(scenarios.backup, "passes a backup's hold", GarbageCollector, "_holds")
+async def _(*_: Any) -> list[int]:
+    """the cursor passes the garbage that a backup holds"""
+    return []
+
+
+@_found_by(scenarios.restart, "forgets refused deletions", Skipped, "note_kept")
+def _(*_: Any) -> None:
+    """a deletion that a daemon has refused is not repeated under a later horizon"""
+
+
+@_found_by(scenarios.late_acknowledgement, "never marks all garbage", GarbageCollector, "_maybe_mark_all")
+async def _(*_: Any) -> None:
+    """the cursor does not return to its start once an hour"""

@@ -1,0 +1,60 @@
+"""Garbage collection keeps pace in the simulator, and the simulator finds the absence of each rule."""
+
+import click
+import pytest
+import trio
+
+from api.steward import garbage_backlog
+from chaos.sim.garbage import overwrites, scenarios
+from chaos.sim.garbage.scenarios import make_garbage
+from tests.chaos.sim.mutant_lists import mutants_of
+
+DAY_S = 86_400
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scenario", scenarios.SCENARIOS)
+def test_a_scenario_violates_nothing(scenario):
+    assert scenarios.simulate(0, scenario=scenario).broken == ""
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("mutant", mutants_of("garbage"), ids=lambda mutant: mutant.name)
+def test_a_planted_fault_is_found_by_its_scenario(mutant):
+    with mutant.planted():
+        broken = mutant.simulate(0).broken
+    assert broken.startswith(("pace", "memory", "needless work", "dangling reference", "lost holder"))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("seconds", "horizon_s", "shards"), [(DAY_S, 3600, 1), (DAY_S, 3600, 10), (20, 2, 4096), (200, 20, 4096)]
+)
+def test_a_disk_with_2000_puts_a_second_frees_what_is_due(seconds, horizon_s, shards):
+    outcome = overwrites.simulate(0, seconds=seconds, horizon_s=horizon_s, shards=shards)
+    click.echo(outcome.counts)
+    assert outcome.broken == ""
+    assert outcome.counts["puts"] == pytest.approx(2000 * seconds * shards / 4096, rel=0.02)
+
+
+def test_the_steward_reports_backlog_rate_and_age(monkeypatch):
+    monkeypatch.setattr("chaos.sim.chunks.metadata.ROWS_MAX", 500)
+    monkeypatch.setattr(garbage_backlog, "TIMES_MAX", 4)
+
+    async def scenario(site):
+        site.call_s.update(dict.fromkeys(site.daemons, 1.0))
+        make_garbage(site, 1100)
+        await trio.sleep_until(25)
+        state, slow = site.nodes.workers.garbage, site.daemons[0]
+        assert (state.chunks, state.due_at) == (0, None)
+        site.steward.disconnect(slow.name, 48)
+        await trio.sleep_until(47)
+        assert (state.chunks, state.per_s, state.skipped_disks) == (1100, 0, [slow.disk.disk_id])
+        assert 30 < state.due_at < 34
+        await trio.sleep_until(57)
+        assert state.chunks == pytest.approx(len(slow.disk.replicas), abs=100)
+        assert 60 < state.per_s <= 100
+        await trio.sleep_until(68)
+        assert (state.chunks, state.due_at, state.skipped_disks) == (0, None, [])
+
+    assert scenarios.simulate(0, scenario=scenario).broken == ""
