@@ -28,6 +28,7 @@ from chaos.bench import (
     mirrors,
     notifications,
     overload,
+    overwrites,
     snapshots,
     stalls,
     upkeep,
@@ -261,6 +262,22 @@ def measure_upkeep(phases: tuple[str, ...], objects: int, folder: Path, json_fil
     _save(report, json_file)
 
 
+@click.command("overwrites")
+@click.option("--seconds", type=_SECONDS, default=1200.0, show_default=True, help="Length of the run.")
+@_benchmark
+def measure_overwrites(seconds: float, folder: Path, json_file: Path | None) -> None:
+    """Measure whether disk use, database and memory level off while objects are overwritten.
+
+    16 clients overwrite 2,000 objects of 5 to 200 KiB, and garbage is kept for ten seconds. Exits with 1 if a size
+    still grows in the last third of the run. Logs and caches need some minutes to reach their limits.
+    """
+    report = trio.run(overwrites.run, folder, seconds, say)
+    print_json(report)
+    _save(report, json_file)
+    if report.growing:
+        raise click.ClickException(f"still growing: {', '.join(report.growing)}")
+
+
 def _measure_setting(subject: bucket_settings.Subject, text: str) -> click.Command:
     @click.command(subject.setting, help=text)
     @click.option("--rounds", type=_COUNT, default=5, show_default=True, help="Turns of each bucket in each workload.")
@@ -444,6 +461,7 @@ COMMANDS: tuple[click.Command, ...] = (
     measure_disks,
     measure_stalls,
     measure_upkeep,
+    measure_overwrites,
     measure_coding,
     measure_edge,
     _measure_setting(bucket_settings.ENCRYPTION, "Measure encrypted PUT and GET against plain ones."),

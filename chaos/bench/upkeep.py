@@ -139,11 +139,14 @@ async def _syncs_per_replica(folder: Path, sizes: Sequence[int]) -> float:
 
 def _file_sizes(roles: Roles) -> list[list[int]]:
     """For each disk, the space that each of its files takes."""
-    disks: list[list[int]] = []
-    for node in roles.config.chunkd:
-        disks.append([])
-        for parent, _, names in roles.config.path(node.directory).walk():
-            for name in names:
-                with suppress(FileNotFoundError):  # the daemon has just removed it
-                    disks[-1].append(512 * (parent / name).stat().st_blocks)
-    return disks
+    return [file_sizes(roles.config.path(node.directory)) for node in roles.config.chunkd]
+
+
+def file_sizes(folder: Path) -> list[int]:
+    """The space that each file below a folder takes."""
+    sizes = []
+    for parent, _, names in folder.walk():
+        for name in names:
+            with suppress(FileNotFoundError):  # its process has just removed it
+                sizes.append(512 * (parent / name).stat().st_blocks)
+    return sizes

@@ -1,0 +1,77 @@
+"""Whether disk use, database and memory level off while 16 clients overwrite small objects at full speed."""
+
+import itertools
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from pathlib import Path
+from random import Random
+
+import msgspec
+import trio
+
+from chaos.bench.throughput import Target, content, for_each, send
+from chaos.bench.upkeep import file_sizes
+from chaos.harness.processes import Roles, private_bytes
+from cluster.limits import KIB, MIB
+from metaraft.rows.lmdb import DATA_FILE
+
+OBJECTS = 2000
+HORIZON_S = 10.0
+SAMPLES = 120
+
+GROWTH_MAX = 1.2
+"""A size has levelled off if its peak in the last third of the run is at most this multiple of its earlier peak
+(chosen: steady growth from zero gives 1.5)."""
+
+
+class Report(msgspec.Struct):
+    """`peaks_mib` has the peak of each size in each third of the run. `growing` names the sizes that have not levelled
+    off."""
+
+    puts_per_s: int
+    peaks_mib: dict[str, list[float]]
+    growing: list[str]
+
+
+async def run(folder: Path, seconds: float, say: Callable[[str], None]) -> Report:
+    """Overwrite objects on a new cluster in `folder`. Raises RuntimeError if a request fails."""
+    roles, random, puts = Roles(folder), Random(0), itertools.count()
+    timings = msgspec.structs.replace(roles.config.timings, horizon_s=HORIZON_S, trash_s=0)
+    roles.configure(msgspec.structs.replace(roles.config, timings=timings))
+    samples: list[dict[str, int]] = []
+
+    async def overwrite() -> None:
+        with closing(Target(roles.access(), s3=True)) as target:
+            paths = (target.path(f"k{number % OBJECTS}") for number in puts)
+            await for_each(target, paths, lambda to, path: send(to, "PUT", path, content(random.randint(5, 200) * KIB)))
+
+    async with roles.running(), trio.open_nursery() as nursery:
+        nursery.start_soon(overwrite)
+        began = trio.current_time()
+        for number in range(1, SAMPLES + 1):
+            await trio.sleep_until(began + seconds * number / SAMPLES)
+            samples.append(sizes := await trio.to_thread.run_sync(_sizes, roles))
+            if number % 10 == 0:
+                say(f"{trio.current_time() - began:.0f} s: {sizes['disks'] // MIB} MiB on the disks")
+        puts_per_s = next(puts) / (trio.current_time() - began)
+        nursery.cancel_scope.cancel()
+    return judge(samples, round(puts_per_s))
+
+
+def judge(samples: Sequence[dict[str, int]], puts_per_s: int) -> Report:
+    """The report of samples in bytes, whose number is a multiple of three."""
+    thirds = list(itertools.batched(samples, len(samples) // 3, strict=True))
+    peaks = {name: [round(max(one[name] for one in third) / MIB, 1) for third in thirds] for name in samples[0]}
+    growing = [name for name, (*earlier, last) in peaks.items() if last > GROWTH_MAX * max(earlier)]
+    return Report(puts_per_s, peaks, growing)
+
+
+def _sizes(roles: Roles) -> dict[str, int]:
+    config = roles.config
+    members = [config.path(member.directory) for member in config.member]
+    return {
+        "disks": sum(sum(file_sizes(config.path(node.directory))) for node in config.chunkd),
+        "database": max(file.stat().st_size for member in members for file in member.rglob(DATA_FILE)),
+        "folder of a member": max(sum(file_sizes(member)) for member in members),
+        **{f"memory of {name}": private_bytes(process.pid) for name, process in roles.processes.items()},
+    }
