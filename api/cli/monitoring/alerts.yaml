@@ -90,6 +90,13 @@ groups:
         annotations:
           summary: Lifecycle scans do not advance, or take more than a day, so data expires late. Check that a steward runs, and read its log.
           runbook_url: docs/lifecycle.md#watch-it
+      - alert: TrilithGarbageBehind
+        expr: max without (instance) (trilith_garbage_oldest_due_seconds) > 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Deleted content has been due for more than a day, and its space is not free. Run trilith status, which names the disks that garbage collection waits for.
+          runbook_url: docs/capacity.md#when-space-is-freed
       - alert: TrilithSnapshotsLate
         expr: >-
           max without (instance) (trilith_snapshots_late_seconds) > 300
