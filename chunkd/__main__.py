@@ -32,6 +32,9 @@ from cluster.rpc.catch_up import catch_up
 
 _M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD = -1, -2, -3  # malloc.h
 
+LISTED_S = 0.05
+"""A start waits this long for the list of the chunks, so that a small disk reports their number at once (chosen)."""
+
 _log = get_logger("chunkd")
 
 
@@ -79,6 +82,7 @@ async def run(node: ChunkdConfig, config: Config) -> None:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             async with trio.open_nursery() as nursery:
                 server = ChunkServer(store, node, config, me)
+                await trio.to_thread.run_sync(store.wait_loaded, LISTED_S)
                 listening = await nursery.start(server.run)
                 state, reason, total, free = store.state()
                 _log.info(
@@ -87,6 +91,7 @@ async def run(node: ChunkdConfig, config: Config) -> None:
                     disk=store.disk_id.hex(),
                     state=state,
                     reason=reason,
+                    loading=store.is_loading,
                     chunks=store.count,
                     bytes_total=total,
                     bytes_free=free,

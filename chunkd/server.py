@@ -19,9 +19,10 @@ from chunkd.store.short_chunks import ShortChunks
 from chunkd.store.store import Store
 from chunkd.threads import Threads
 from chunkd.transfers import Transfers
+from chunkd.upkeep import Upkeep
 from chunkd.verifier import Verifier
 from cluster.config import Address, ChunkdConfig, Config, address
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Refused
 from cluster.identity import NodeIdentity
 from cluster.log import get_logger
 from cluster.node_keys.host_keys import report_host_keys
@@ -32,9 +33,6 @@ from cluster.tracing.spans import open_exporter, traced
 
 WATCH_S = 1.0
 """Interval of the check that the disk is still mounted."""
-
-UPKEEP_S = 60.0
-"""Interval of emptying the trash."""
 
 QUARANTINED_SHOWN_MAX = 1000
 
@@ -59,6 +57,8 @@ class ChunkServer:
         self._background = BackgroundTransfers(store, node, config, me, self._threads)
         self._transfers = Transfers(store, node, config, self._threads, self._background)
         self._verifier = Verifier(store, config.path(node.directory), config, self._threads)
+        self._upkeep = Upkeep(store, self._threads, self._background.close)
+        store.packs.note_level(config.founding_level)
         self._short = ShortChunks()
         self._pollers = Pollers(config, node)
 
@@ -104,7 +104,7 @@ class ChunkServer:
         )
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._upkeep)
+                nursery.start_soon(self._upkeep.run)
                 nursery.start_soon(self._verifier.run)
                 nursery.start_soon(self._watch_disk)
                 await serve_node(service, listen, self._me, self._config, task_status=task_status)
@@ -156,7 +156,10 @@ class ChunkServer:
         names = chunk_names(request, body.ids)
         self._verifier.note_deleted(names)
         self._store.seen.note_horizon(space_of(request), body.horizon)
-        return _results(await self._threads.write(self._store.delete, names, body.horizon))
+        deleted = await self._threads.write(self._store.delete, names, body.horizon)
+        if any(deleted):
+            self._upkeep.wake_compaction()
+        return _results(deleted)
 
     async def _list(self, request: Request) -> bytes:
         body = decode(request, messages.ListRequest)
@@ -206,6 +209,7 @@ class ChunkServer:
     async def _present(self, request: Request) -> bytes:
         body = decode(request, messages.PresentRequest)
         self._store.seen.set_current_revision(space_of(request), body.boot, body.revision)
+        self._store.packs.note_level(body.level)
         return b""
 
     async def _set_capacity(self, request: Request) -> bytes:
@@ -221,6 +225,7 @@ class ChunkServer:
         body = decode(request, messages.StatusRequest)
         pollers = self._pollers.note_poll(request.peer, trio.current_time(), body.workers)
         state, reason, total, free = await self._threads.read(self._store.state)
+        loading = self._store.is_loading  # read before the figures, which are complete only afterwards
         bad, capacity, scrub = self._store.quarantined(), self._store.capacity, self._verifier.scrub
         return _encode(
             messages.NodeStatus(
@@ -248,6 +253,8 @@ class ChunkServer:
                 volume_free=capacity.volume_space[1],
                 pollers=pollers,
                 verifier=self._verifier.status(),
+                packs=self._store.compaction.usage(),
+                loading=loading,
             )
         )
 
@@ -261,17 +268,6 @@ class ChunkServer:
         while not await self._threads.read(self._store.is_gone):  # noqa: ASYNC110 - no event reports an unmount
             await trio.sleep(WATCH_S)
         raise DiskGone(f"{self._config.path(self._node.directory)} is no longer a disk")
-
-    async def _upkeep(self) -> None:
-        while True:
-            try:
-                count = await self._threads.write(self._store.empty_trash)
-                if count:
-                    _log.info("trash_emptied", files=count)
-            except Unavailable as error:
-                _log.error("trash_not_emptied", reason=error.message)
-            self._background.close()  # a daemon takes a limited number of connections
-            await trio.sleep(UPKEEP_S)
 
 
 def _results(results: list[bool]) -> bytes:

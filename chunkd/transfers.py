@@ -16,7 +16,7 @@ from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import PIECE_BYTES
 from chunkd.protocol.pieces import piece_buffer
 from chunkd.requests import check_disk, chunk_name, covered_range, decode
-from chunkd.store.reader import OpenChunk
+from chunkd.store.reader import FileChunk, OpenChunk
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
 from chunkd.store.writer import ChunkWriter
@@ -157,11 +157,11 @@ class Transfers:
         with self._counted(), closing(await self._open(request, body)) as chunk:
             start, stop = covered_range(body, chunk.length)
             hashes = chunk.hashes if body.with_hashes else b""
-            if not (body.as_file and stream.passes_files):
+            if not (isinstance(chunk, FileChunk) and body.as_file and stream.passes_files):
                 await self._send(stream, _encode(messages.GetResponse(chunk.length, hashes)), chunk, start, stop)
                 return
             with ExitStack() as files:
-                opened = (self._store.open_nowait(chunk_name(request, chunk_id)) for chunk_id in body.ahead)
+                opened = (self._store.open_file_nowait(chunk_name(request, chunk_id)) for chunk_id in body.ahead)
                 more = [None if one is None else files.enter_context(closing(one)) for one in opened]
                 ahead = tuple(None if one is None else messages.GetResponse(one.length, one.hashes) for one in more)
                 await stream.send_response(_encode(messages.GetResponse(chunk.length, hashes, True, ahead)))

@@ -139,12 +139,12 @@ class Verifier:
         return verdicts, time.monotonic() - began
 
     def _verify(self, name: Name) -> Verdict:
-        """Raises Unavailable (Overloaded)."""
+        """Raises Unavailable (Loading, Overloaded)."""
         errors = self._store.health.errors
         try:
             verdict = self._store.report(name)
         except Unavailable as error:
-            if error.code == "Overloaded":
+            if error.code in ("Loading", "Overloaded"):
                 raise
             verdict = "bad"  # the disk could not move it to quarantine
         self._counts.verified += verdict != "missing"

@@ -31,6 +31,7 @@ _INODES_MIN = 1000
 
 _SYNC_FILE_RANGE_WRITE = 2  # linux/fs.h
 _RWF_NOWAIT = 8
+_PUNCH_HOLE = 3  # linux/falloc.h, with KEEP_SIZE
 
 type Bytes = bytes | memoryview
 type StrPath = str | Path
@@ -121,7 +122,11 @@ class Disk:
 
     def open_readonly(self, path: Path) -> int:
         """Open a file or folder for reading; a symbolic link is refused."""
-        return os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+        flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
+        try:
+            return os.open(path, flags | os.O_NOATIME)  # otherwise a read may cost a write of the inode
+        except PermissionError:  # only the owner may use that flag
+            return os.open(path, flags)
 
     def close(self, fd: int) -> None:
         """Close a descriptor."""
@@ -166,6 +171,10 @@ class Disk:
         if not allocate(fd, offset, length):
             for start in range(offset, offset + length, MIB):
                 write_all(self, fd, bytes(min(MIB, offset + length - start)), start)
+
+    def punch(self, fd: int, offset: int, length: int) -> None:
+        """Free a range of a file, which then reads as zeros. Does nothing if the file system cannot."""
+        allocate(fd, offset, length, _PUNCH_HOLE)
 
     def truncate(self, fd: int, size: int) -> None:
         """Cut a file to `size` bytes."""
@@ -266,7 +275,7 @@ def _lacks_inodes(found: os.statvfs_result) -> bool:
     return found.f_files > 0 and found.f_favail < _INODES_MIN  # btrfs has no inode limit, and reports 0 for both
 
 
-def allocate(fd: int, offset: int, length: int) -> bool:
+def allocate(fd: int, offset: int, length: int, mode: int = 0) -> bool:
     """Preallocate bytes [offset, offset + length), keeping existing content; False if the file system cannot.
 
     Not `os.posix_fallocate`: where the file system cannot, glibc writes a byte into every block, and so overwrites what
@@ -274,7 +283,7 @@ def allocate(fd: int, offset: int, length: int) -> bool:
     """
     code = errno.EINTR
     while code == errno.EINTR:
-        if _libc.fallocate(fd, 0, ctypes.c_int64(offset), ctypes.c_int64(length)) == 0:
+        if _libc.fallocate(fd, mode, ctypes.c_int64(offset), ctypes.c_int64(length)) == 0:
             return True
         code = ctypes.get_errno()
     if code in _NO_FALLOCATE:

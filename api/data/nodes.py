@@ -134,7 +134,7 @@ class Nodes:
         self._answered_at = defaultdict[str, float](trio.current_time)
         self._status: dict[bytes, NodeStatus] = {}
         self._status_connection: dict[bytes, int] = {}
-        self._introduced: dict[bytes, bytes] = {}
+        self._introduced: dict[bytes, tuple[bytes, int]] = {}  # boot id and feature level
         self._registered: set[bytes] = set()
         self._unused: set[str] = set()
         self._all_registered = trio.Event()
@@ -418,7 +418,10 @@ class Nodes:
         disk, status = self._disks.get(node.disk_id), self.last_status(node)
         if len(self._nodes) <= POLLS_MAX or disk is None or status is None or disk.down_since_ms is not None:
             return False
-        is_same = status.disk_id == node.disk_id and self._introduced.get(node.disk_id) == status.boot
+        is_same = status.disk_id == node.disk_id and self._introduced.get(node.disk_id) == (
+            status.boot,
+            self.space.level,
+        )
         if not is_same or not self._is_up(node) or self.is_failing(node):
             return False
         self._answered_at[node.name] = now = trio.current_time()
@@ -501,8 +504,8 @@ class Nodes:
         return status
 
     async def _introduce(self, node: ChunkClient, boot: bytes) -> None:
-        """Send a daemon the present revision, once after each of its starts."""
-        if self._introduced.get(node.disk_id) != boot:
+        """Send a daemon the present revision and the feature level, after each of its starts and each new level."""
+        if self._introduced.get(node.disk_id) != (boot, self.space.level):
             info = await self.space.read(since=trio.current_time())
-            await node.present(boot, info.revision, deadline=self._meta.deadline())
-            self._introduced[node.disk_id] = boot
+            await node.present(boot, info.revision, info.level, deadline=self._meta.deadline())
+            self._introduced[node.disk_id] = boot, info.level

@@ -91,6 +91,11 @@ class SpaceView:
         finally:
             self._lock.release()
 
+    @property
+    def level(self) -> int:
+        """The feature level at the last read; 0 if it is unknown."""
+        return 0 if self._info is None else self._info.level
+
     async def is_paused(self) -> bool:
         """Whether the cluster waits for `trilith resume`. A pause never returns, so this reads nothing after its end.
         Raises Unavailable."""

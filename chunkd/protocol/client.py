@@ -419,12 +419,14 @@ class ChunkClient:
         body = messages.DeleteRequest(tuple(ids), horizon, self.disk_id)
         return await self._results(Method.DELETE, body, deadline, trace_id, space)
 
-    async def present(self, boot: bytes, revision: int, *, deadline: float, trace_id: str = "", space: int = 1) -> None:
-        """Send the current revision of the space, read after `status` returned this `boot`.
+    async def present(
+        self, boot: bytes, revision: int, level: int = 0, *, deadline: float, trace_id: str = "", space: int = 1
+    ) -> None:
+        """Send the current revision of the space, read after `status` returned this `boot`, and the feature level.
 
-        It replaces what the daemon forgot at its start. Raises Refused (StaleBoot) if it has restarted since.
+        The revision replaces what the daemon forgot at its start. Raises Refused (StaleBoot) after another start.
         """
-        await self._send(Method.PRESENT, messages.PresentRequest(boot, revision), deadline, trace_id, space)
+        await self._send(Method.PRESENT, messages.PresentRequest(boot, revision, level), deadline, trace_id, space)
 
     async def set_capacity(self, bytes_max: int, *, deadline: float, trace_id: str = "", space: int = 1) -> None:
         """Limit the bytes of all chunk files, durably; 0: no limit. For a first limit the daemon sums up its files."""

@@ -266,10 +266,11 @@ class Verdicts(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PresentRequest(msgspec.Struct, frozen=True, array_like=True):
-    """The current revision of a space, read after a status response with this boot id."""
+    """The current revision of a space, read after a status response with this boot id, and the feature level."""
 
     boot: bytes
     revision: Revision
+    level: Count = 0
 
 
 class FilesRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -361,13 +362,27 @@ class VerifierStatus(msgspec.Struct):
     scrub_late_s: int = 0
 
 
+class PackUsage(msgspec.Struct, frozen=True):
+    """The packs of a disk. Of their `bytes`, the `trash_bytes` can be restored, and the `expired_bytes` wait for
+    compaction. `compactions` counts the packs removed since the start. `error` says why a pack was not compacted."""
+
+    packs: int = 0
+    chunks: int = 0
+    bytes: int = 0
+    trash_bytes: int = 0
+    expired_bytes: int = 0
+    compactions: int = 0
+    error: str = ""
+
+
 class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """A daemon and its disk. `boot` changes at each start; `bad` has the first 1,000 of `bad_count` replicas in
     quarantine, `missing` some that a reader did not find. `nearly_full`: garbage on the disk must be deleted soon
     (`cluster.limits.Limits.is_nearly_full`). `scrubbed_ms`: the end of the last complete scrub (0: none), and
     `scrub_share` how much of the present one is done. `errors`: failed disk calls and corrupt replicas since the
     start. `short`: the number of chunks that writers have reported here; `short_dropped` grows whenever such a report
-    is lost. `volume_total` and `volume_free` are the bytes of the whole file system, whatever the disk's capacity."""
+    is lost. `volume_total` and `volume_free` are the bytes of the whole file system, whatever the disk's capacity.
+    `loading`: the daemon is still listing its chunks, so their number is too low."""
 
     name: str
     disk_id: bytes
@@ -393,3 +408,5 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     volume_free: int = 0
     pollers: PollerReport = PollerReport()
     verifier: VerifierStatus = msgspec.field(default_factory=VerifierStatus)
+    packs: PackUsage = PackUsage()
+    loading: bool = False

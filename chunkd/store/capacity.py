@@ -1,14 +1,16 @@
 """The space of one disk: that of its file system, or less if an operator has set a capacity.
 
-With a capacity, the sizes of all chunk files are summed up, with those in quarantine and trash: at the start, which
-costs a `stat` for each, and from then on as files come and go. So they are renamed and erased only here. A file that
-changes while a first capacity is set may be counted wrongly until the next start. Members write the mirrors of the
-metadata, so those files are measured each second.
+With a capacity, the sizes of all chunk files and packs are summed up, with the files in quarantine and trash: after
+the start, which costs a `stat` for each, and from then on as files change. So they are renamed, resized and erased only
+here. Until that sum is complete, the last sum of the process before stands in for it. A file that changes while its
+folder is measured may be counted wrongly until the next start. Members write the mirrors of the metadata, so those
+files are measured each second.
 """
 
 import threading
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from chunkd.store.layout import Layout, spaces
@@ -30,25 +32,60 @@ class Capacity:
         self._disk = disk
         self._layout = layout
         self._used_bytes = 0
+        self._saved_bytes = 0
+        self._unmeasured: set[Path] = set()  # the folders that `measure` has still to read
+        self._changed_bytes = 0  # in the other folders, since `measure` began
         self._mirrors = (-1, 0)  # the second of the measurement, and the bytes
         self._guard = threading.Lock()
         self._setting = threading.Lock()
+        self._measuring = threading.Lock()
 
     def load(self) -> None:
-        """Apply the stored capacity, if there is one. Raises Refused (BadFormat), OSError."""
+        """Apply the stored capacity, if there is one. `measure` must follow. Raises Refused (BadFormat), OSError."""
         try:
             text = self._layout.capacity.read_bytes().strip()
         except FileNotFoundError:
             return
         if not text.isdigit():
             raise Refused("BadFormat", f"{self._layout.capacity} has no number of bytes; delete it, and set it again")
-        self._apply(int(text))
+        self.bytes_max = int(text)
+        with suppress(OSError, ValueError):
+            self._used_bytes = self._saved_bytes = int(self._layout.used.read_bytes())
+
+    def measure(self) -> Iterator[None]:
+        """Sum up the sizes if there is a capacity, one file in each step. Raises OSError."""
+        with self._measuring:
+            if not self.bytes_max:
+                return
+            layout = self._layout
+            parents = layout.trash, *map(layout.space, spaces(self._disk, layout))
+            folders = [layout.packs, layout.quarantine, *(one for parent in parents for one in parent.glob("*/"))]
+            with self._guard:
+                self._unmeasured, self._changed_bytes = set(folders), 0
+            found = 0
+            for folder in folders:
+                files = list(folder.glob("*"))
+                self._unmeasured.remove(folder)
+                for file in files:
+                    found += file_size(file)
+                    yield
+            with self._guard:
+                self._used_bytes = found + self._changed_bytes
+
+    def save_used(self) -> None:
+        """Store the sum for the next start."""
+        if self.bytes_max and (used := self._used_bytes) != self._saved_bytes:
+            with suppress(OSError):
+                write_file(self._layout.used, b"%d\n" % used)
+                self._saved_bytes = used
 
     def set(self, bytes_max: int) -> None:
         """Store another capacity durably, and apply it. Raises OSError."""
         with self._setting:
             write_file(self._layout.capacity, b"%d\n" % bytes_max)
-            self._apply(bytes_max)
+            is_first, self.bytes_max = not self.bytes_max, bytes_max
+            for _ in self.measure() if is_first else ():
+                pass
 
     def space(self) -> tuple[int, int]:
         """Total and free bytes. Raises OSError."""
@@ -69,26 +106,26 @@ class Capacity:
 
     def rename(self, source: Path, target: Path, *, is_new: bool = False) -> None:
         """Move a chunk file, perhaps in place of another one. `is_new`: it is not counted yet."""
-        change = (self._size(source) if is_new else 0) - self._size(target)
+        size, replaced = self._size(source), self._size(target)
         self._disk.rename(source, target)
-        self._add(change)
+        self._add(target, size - replaced)
+        self._add(source, 0 if is_new else -size)
 
     def erase(self, path: Path) -> None:
-        """Erase a chunk file."""
+        """Erase a file."""
         size = self._size(path)
         self._disk.unlink(path)
-        self._add(-size)
+        self._add(path, -size)
 
-    def _apply(self, bytes_max: int) -> None:
-        is_first = bytes_max and not self.bytes_max
-        if is_first:
-            self._used_bytes = 0
-        self.bytes_max = bytes_max
-        if is_first:
-            layout = self._layout
-            for top in (layout.quarantine, layout.trash, *map(layout.space, spaces(self._disk, layout))):
-                for folder, _, names in top.walk():
-                    self._add(sum(file_size(folder / name) for name in names))
+    @contextmanager
+    def resizing(self, path: Path) -> Iterator[None]:
+        """Wraps the calls that change the size of a file."""
+        before = file_size(path) if self.bytes_max else None
+        try:
+            yield
+        finally:
+            if before is not None:
+                self._add(path, file_size(path) - before)
 
     def _mirror_bytes(self) -> int:
         if (second := int(time.monotonic())) != self._mirrors[0]:
@@ -98,9 +135,11 @@ class Capacity:
     def _size(self, path: Path) -> int:
         return file_size(path) if self.bytes_max else 0
 
-    def _add(self, count: int) -> None:
+    def _add(self, path: Path, count: int) -> None:
         with self._guard:
             self._used_bytes += count
+            if count and path.parent not in self._unmeasured:
+                self._changed_bytes += count
 
 
 def file_size(path: Path) -> int:

@@ -93,7 +93,7 @@ def _restore_records(disk: Disk, layout: Layout, pack: PackId, wanted: set[Name]
                 restored.add(record)
     if restored:
         kept = b"".join(encode_mark(pack, mark) for mark in marks if mark.record not in restored)
-        replace_file(disk, layout, layout.pack(pack, ".log"), kept)
+        replace_file(disk, layout, layout.pack(pack, ".log"), [kept])
 
 
 def _file(name: Name, state: State, path: Path) -> Replica:

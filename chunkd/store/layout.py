@@ -1,7 +1,8 @@
 """The folder of one disk: its layout, its format file, and how a new disk is prepared.
 
     format                  JSON: format version, cluster id, disk id; on a disk that replaced another one, its node
-    capacity                the most bytes that chunk files may take, as a decimal number; no limit if 0 or missing
+    capacity                the most bytes that chunks may take, as a decimal number; no limit if 0 or missing
+    used                    the bytes that counted towards the capacity a short time ago; may be lost
     temp/                   files being written; emptied at every start
     space-N/00 ... ff/      chunk files of space N, named by the chunk id's 64 hex digits
     packs/                  small chunks, in `NUMBER-SALT.pack` with `.index` and `.log` (`chunkd.store.pack_format`)
@@ -17,9 +18,11 @@ replicas of the old disk under the old id. Paths are built here, from integers a
 from the network is ever part of one.
 """
 
+import errno
 import os
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
@@ -68,6 +71,7 @@ class Layout:
         self.temp = root / "temp"
         self.quarantine = root / "quarantine"
         self.capacity = root / "capacity"
+        self.used = root / "used"
         self.trash = root / "trash"
         self.packs = root / "packs"
         self.table = self.packs / "table"
@@ -81,13 +85,17 @@ class Layout:
             self._spaces[space] = self.root / f"{_SPACE_PREFIX}{space}"
         return self._spaces[space]
 
+    def chunk_folder(self, space: int, first_byte: int) -> str:
+        """Folder of the chunk files whose ids begin with one byte. Raises Refused (BadSpace)."""
+        return f"{self.space(space)}/{_PREFIXES[first_byte]}"
+
     def chunk(self, name: Name) -> Path:
         """Path of a chunk's file. Raises Refused (BadSpace, BadChunkId)."""
         return _chunk_path(self.space(name[0]), name[1])
 
     def pack(self, pack: PackId, suffix: str = ".pack") -> Path:
         """Path of a pack, of its `.index` or of its `.log`."""
-        return self.packs / f"{pack}{suffix}"
+        return _pack_path(self.packs, pack, suffix)
 
     def quarantined(self, name: Name) -> Path:
         """Path of a corrupt replica. Raises Refused (BadChunkId)."""
@@ -122,6 +130,11 @@ def _chunk_path(space: Path, chunk_id: bytes) -> Path:
     return Path(f"{space}/{text[:2]}/{text}")
 
 
+@lru_cache(maxsize=1024)
+def _pack_path(packs: Path, pack: PackId, suffix: str) -> Path:
+    return packs / f"{pack}{suffix}"
+
+
 def _hex(chunk_id: bytes) -> str:
     if len(chunk_id) != ID_BYTES:
         raise Refused("BadChunkId", f"a chunk id has {ID_BYTES} bytes, this has {len(chunk_id)}")
@@ -140,6 +153,19 @@ def make_space(disk: Disk, layout: Layout, space: int) -> None:
         disk.make_new_directory(os.path.join(fresh, prefix))
     disk.sync_directory(fresh)
     disk.rename(fresh, target)
+    disk.sync_directory(layout.root)
+
+
+def make_pack_folder(disk: Disk, layout: Layout) -> None:
+    """Set the format with packs and create their folder, both durably."""
+    try:
+        found = read_format(layout.root)
+    except Refused as error:
+        raise OSError(errno.ENODEV, error.message) from error
+    if found.format != PACKS_FORMAT:
+        _replace_format(disk, layout, msgspec.structs.replace(found, format=PACKS_FORMAT))
+    if not disk.exists(layout.packs):
+        disk.make_new_directory(layout.packs)
     disk.sync_directory(layout.root)
 
 
@@ -183,21 +209,30 @@ def require_empty(directory: Path, disk: Disk | None = None) -> None:
 def write_format(disk: Disk, layout: Layout, cluster_id: str, disk_id: str, node: str = "") -> None:
     """Replace the format file atomically, and make everything on the disk durable with it."""
     version = PACKS_FORMAT if disk.exists(layout.packs) else FORMAT
-    facts = FolderFormat(format=version, cluster_id=cluster_id, disk_id=disk_id, node=node)
-    replace_file(disk, layout, layout.format, msgspec.json.encode(facts) + b"\n")
+    _replace_format(disk, layout, FolderFormat(format=version, cluster_id=cluster_id, disk_id=disk_id, node=node))
     disk.sync_filesystem(layout.root)
 
 
-def replace_file(disk: Disk, layout: Layout, path: Path, content: bytes) -> None:
+def _replace_format(disk: Disk, layout: Layout, facts: FolderFormat) -> None:
+    replace_file(disk, layout, layout.format, [msgspec.json.encode(facts) + b"\n"])
+
+
+def replace_file(disk: Disk, layout: Layout, path: Path, parts: Iterable[bytes]) -> None:
     """Replace a file atomically. The change is durable once the file's folder is synced."""
-    fresh = layout.temp / path.name
+    fresh, offset = layout.temp / path.name, 0
     fd = disk.create(fresh)
     try:
-        write_all(disk, fd, content, 0)
+        for part in parts:
+            write_all(disk, fd, part, offset)
+            offset += len(part)
         disk.fdatasync(fd)
+        disk.rename(fresh, path)
+    except OSError:
+        with suppress(OSError):  # the next start removes it
+            disk.unlink(fresh)
+        raise
     finally:
         disk.close(fd)
-    disk.rename(fresh, path)
 
 
 def check(directory: Path, cluster_id: str, disk_id: str, node: str = "") -> str:
@@ -240,18 +275,21 @@ def spaces(disk: Disk, layout: Layout) -> list[int]:
 
 def chunk_ids(disk: Disk, layout: Layout, space: int, first_byte: int) -> list[bytes]:
     """Chunk ids of a space that begin with one byte, in order."""
-    names = [parse_chunk(text) for text in disk.names(os.path.join(layout.space(space), _PREFIXES[first_byte]))]
+    names = [parse_chunk(text) for text in disk.names(layout.chunk_folder(space, first_byte))]
     return sorted(name for name in names if name is not None and name[0] == first_byte)
+
+
+def chunk_folders(disk: Disk, layout: Layout) -> Iterator[tuple[int, int]]:
+    """Space and first byte of each folder of chunk files."""
+    for space in spaces(disk, layout):
+        found = set(disk.names(layout.space(space)))
+        yield from ((space, first_byte) for first_byte, prefix in enumerate(_PREFIXES) if prefix in found)
 
 
 def chunk_names(disk: Disk, layout: Layout) -> Iterator[Name]:
     """All chunks of a disk that are files."""
-    for space in spaces(disk, layout):
-        found = set(disk.names(layout.space(space)))
-        for first_byte, prefix in enumerate(_PREFIXES):
-            if prefix in found:
-                for name in chunk_ids(disk, layout, space, first_byte):
-                    yield space, name
+    for space, first_byte in chunk_folders(disk, layout):
+        yield from ((space, chunk_id) for chunk_id in chunk_ids(disk, layout, space, first_byte))
 
 
 def sweep(disk: Disk, folder: Path, erase: Callable[[Path], None] | None = None) -> int:

@@ -6,9 +6,11 @@ Both use memory only for chunks and folders in use.
 import errno
 import os
 import threading
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+from chunkd.store.seen_revisions import Name
 
 
 class NameLocks:
@@ -16,24 +18,26 @@ class NameLocks:
 
     def __init__(self) -> None:
         self._guard = threading.Lock()
-        self._locks: dict[Hashable, tuple[threading.Lock, int]] = {}
+        self._locks: dict[Name, tuple[threading.Lock, int]] = {}
 
     @contextmanager
-    def hold(self, name: Hashable) -> Iterator[None]:
-        """Hold the lock of a name."""
+    def hold(self, *names: Name) -> Iterator[None]:
+        """Hold the locks of names. They are taken in order, so that two callers never wait for each other."""
+        locks = {}
         with self._guard:
-            lock, users = self._locks.get(name) or (threading.Lock(), 0)
-            self._locks[name] = (lock, users + 1)
+            for name in sorted(set(names)):
+                locks[name], users = self._locks.get(name) or (threading.Lock(), 0)
+                self._locks[name] = (locks[name], users + 1)
+        for lock in locks.values():
+            lock.acquire()
         try:
-            with lock:
-                yield
+            yield
         finally:
             with self._guard:
-                lock, users = self._locks[name]
-                if users == 1:
-                    del self._locks[name]
-                else:
-                    self._locks[name] = (lock, users - 1)
+                for name, lock in locks.items():
+                    lock.release()
+                    if users := self._locks.pop(name)[1] - 1:
+                        self._locks[name] = (lock, users)
 
     def __len__(self) -> int:
         return len(self._locks)

@@ -29,6 +29,7 @@ PAGE_BYTES = 4096
 """Each batch ends on such a boundary, so a torn write cannot damage an earlier batch."""
 
 MARKER = b"TRIREC"
+SALT_BYTES = 8
 
 _HEAD = struct.Struct("<6sH32sII")
 _ENTRY = struct.Struct("<H32sII")

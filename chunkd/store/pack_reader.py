@@ -24,12 +24,16 @@ SCAN_BYTES = 2 * MIB
 
 @dataclass
 class PackContents:
-    """The records of a pack in their order. Only a scan finds `corrupt` records and `has_unreadable` sectors."""
+    """The records of a pack in their order. The `corrupt` ones are cut off, or a scan found them damaged."""
 
     records: list[Record]
     was_scanned: bool = False
     corrupt: list[Record] = field(default_factory=list)
     has_unreadable: bool = False
+
+    @property
+    def record_bytes(self) -> int:
+        return sum(record.size for record in self.records)
 
 
 class PackFile:
@@ -87,7 +91,7 @@ def pack_ids(disk: Disk, layout: Layout, suffix: str = ".pack") -> list[PackId]:
 
 def read_contents(disk: Disk, layout: Layout, pack: PackId, size: int) -> PackContents:
     """The records that begin in a pack of `size` bytes. Raises OSError if a scan cannot open the pack."""
-    index = pack_format.decode_index(pack, _read_whole(disk, layout.pack(pack, ".index")))
+    index = pack_format.decode_index(pack, _read_rest(disk, layout.pack(pack, ".index"), 0) or b"")
     if index is not None and index[0] >= size:
         records = [record for record in index[1] if record.offset < size]
         return PackContents(records, corrupt=[record for record in records[-1:] if record.end > size])
@@ -104,20 +108,28 @@ def read_contents(disk: Disk, layout: Layout, pack: PackId, size: int) -> PackCo
     )
 
 
-def read_marks(disk: Disk, layout: Layout, pack: PackId, start: int = 0) -> list[Mark]:
-    """The marks in a pack's log, from the offset `start` on."""
-    return list(pack_format.decode_marks(pack, _read_whole(disk, layout.pack(pack, ".log"), start)))
+def read_marks(disk: Disk, layout: Layout, pack: PackId) -> list[Mark]:
+    """The valid marks in a pack's log."""
+    return read_log(disk, layout, pack, 0)[0]
 
 
-def _read_whole(disk: Disk, path: Path, start: int = 0) -> bytes:
-    """An index or a log. Both may be lost, so a file that cannot be opened counts as empty."""
+def read_log(disk: Disk, layout: Layout, pack: PackId, start: int) -> tuple[list[Mark], bool]:
+    """The valid marks from the offset `start` on, and whether the log is that long and has no other marks there."""
+    data = _read_rest(disk, layout.pack(pack, ".log"), start)
+    marks = list(pack_format.decode_marks(pack, data or b""))
+    return marks, data is not None and len(marks) == len(data) // pack_format.MARK_BYTES
+
+
+def _read_rest(disk: Disk, path: Path, start: int) -> bytes | None:
+    """An index or a log from an offset on. None: it is shorter, or cannot be opened. A missing file is empty."""
     try:
         with PackFile(disk, path) as file:
-            return bytes(file.read(start, max(0, disk.size(file.fd) - start)))
+            size = disk.size(file.fd)
+            return bytes(file.read(start, size - start)) if size >= start else None
     except OSError as error:
         if error.errno in OUT_OF_RESOURCES:
             raise
-        return b""
+        return b"" if error.errno == errno.ENOENT and not start else None
 
 
 def _scan(file: PackFile, pack: PackId, size: int) -> Iterator[tuple[Record, int, bool]]:

@@ -1,19 +1,22 @@
-"""Reads chunk files: ranges of them, and full verification.
+"""Reads ranges of chunks, and verifies chunk files in full.
 
-Opening a file checks its header against the chunk id. Data is returned unverified: the reader checks each block against
-the hash list.
+Opening a chunk checks its header against the chunk id. Data is returned unverified: the reader checks each block
+against the hash list.
 """
 
 import threading
 from pathlib import Path
 
 from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, decode_header, first_wrong, invalid
+from chunkd.store.pack_format import Record, split_record
 from cluster.disk import Disk
 from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES
 
+type OpenChunk = FileChunk | PackedChunk
 
-class OpenChunk:
+
+class FileChunk:
     """An open chunk file whose header matches its id. Close it."""
 
     def __init__(self, disk: Disk, fd: int, name: bytes, *, wait: bool = True) -> None:
@@ -68,6 +71,36 @@ class OpenChunk:
             self._disk.close(fd)
 
 
+class PackedChunk:
+    """A record in memory whose hash list matches its id, with the methods of `FileChunk`."""
+
+    def __init__(self, record: Record, data: memoryview) -> None:
+        """Raises Corrupt (BadHeader)."""
+        self.name, self.length = record.name[1], record.length
+        self.hashes, self._data = split_record(record, data)
+        reason = invalid(self.name, self.length, self.hashes)
+        if reason is not None:
+            raise Corrupt("BadHeader", reason)
+
+    def read_into(self, view: memoryview, offset: int) -> None:
+        if not self.read_nowait(view, offset):
+            raise Corrupt(
+                "ChunkShort", f"the pack of chunk {self.name.hex()} ends after {len(self._data)} of its bytes"
+            )
+
+    def read_nowait(self, view: memoryview, offset: int) -> bool:
+        if offset + len(view) > len(self._data):
+            return False
+        view[:] = self._data[offset : offset + len(view)]
+        return True
+
+    def read_ahead(self, offset: int, length: int) -> None:
+        """All bytes were read already."""
+
+    def close(self) -> None:
+        """The pack was closed already."""
+
+
 def verify_replica(disk: Disk, path: Path, name: bytes, *, sync: bool) -> str | None:
     """Read a chunk file in full, from the disk and not from the page cache; returns what is wrong with it, or None.
 
@@ -83,7 +116,7 @@ def verify_replica(disk: Disk, path: Path, name: bytes, *, sync: bool) -> str | 
         was_cached = _is_cached(disk, fd, file_bytes // 2)
         disk.drop_cache(fd)
         try:
-            _verify(OpenChunk(disk, fd, name), file_bytes)
+            _verify(FileChunk(disk, fd, name), file_bytes)
         except Corrupt as error:
             return error.message
         if not was_cached:
@@ -100,7 +133,7 @@ def _is_cached(disk: Disk, fd: int, offset: int) -> bool:
         return False
 
 
-def _verify(chunk: OpenChunk, file_bytes: int) -> None:
+def _verify(chunk: FileChunk, file_bytes: int) -> None:
     if file_bytes != DATA_OFFSET + chunk.length:
         raise Corrupt("ChunkShort", f"the file has {file_bytes} bytes and should have {DATA_OFFSET + chunk.length}")
     buffer = _thread_buffer()

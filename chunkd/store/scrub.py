@@ -1,6 +1,8 @@
 """Verifies all replicas of a disk in the background, each once in `timings.chunk_scrub_s`.
 
 `chunkd.verifier` runs the steps within the disk's budget, and `chunkd.store.scrub_pace` says when one is due.
+The packs come first, each from its start to its end. They go from the newest to the oldest, so that new puts cannot
+keep a scrub from ending. The chunk files follow in the order of their ids.
 A scrub continues where the last process stopped: the position is in the file `scrub`, which may be lost.
 """
 
@@ -14,6 +16,7 @@ import msgspec
 
 from chunkd.protocol.messages import Verdict
 from chunkd.store.layout import SCRUB
+from chunkd.store.pack_format import Record
 from chunkd.store.scrub_pace import ScrubPace
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
@@ -38,11 +41,14 @@ _log = get_logger("chunkd")
 
 
 class Position(msgspec.Struct, frozen=True):
-    """The last chunk that was verified, and when the last complete scrub ended, in milliseconds since 1970."""
+    """The last chunk file that was verified, or before the first one the last record of a pack. `done_ms` is the end of
+    the last complete scrub, in milliseconds since 1970."""
 
     space: int = 0
     chunk_id: bytes = b""
     done_ms: int = 0
+    pack: int | None = None
+    offset: int = 0
 
 
 class Scrub:
@@ -63,7 +69,7 @@ class Scrub:
         self._clock = clock
         self._saved_at = clock()
         self.pace = ScrubPace(interval_s, clock())
-        self._names: deque[Name] = deque()
+        self._names: deque[Name | Record] = deque()
         self._bad = 0
         self._position = Position()
         with suppress(OSError, *UNDECODABLE):
@@ -77,7 +83,11 @@ class Scrub:
     @property
     def share(self) -> float:
         """How much of the present scrub is done, from 0 to 1: chunk ids are spread evenly."""
-        return int.from_bytes(self._position.chunk_id[:4].ljust(4, b"\0")) / 2**32
+        position, packs = self._position, self._store.packs
+        packed = min(1.0, packs.table.count / max(1, self._store.count))
+        if position.chunk_id:
+            return packed + (1 - packed) * int.from_bytes(position.chunk_id[:4].ljust(4, b"\0")) / 2**32
+        return 0.0 if position.pack is None else packed * packs.share_before(position.pack, position.offset)
 
     def step(self, is_repairing: bool = False) -> float:
         """Verify the replicas that are due, for one turn; returns how long to wait for the next step. Raises
@@ -97,9 +107,14 @@ class Scrub:
         return min(max(-pace.late_s, gather_s), IDLE_S)
 
     def _verify_next(self) -> None:
-        name = self._names.popleft()
+        following, done_ms = self._names[0], self._position.done_ms
+        if isinstance(following, Record):
+            name, position = following.name, Position(done_ms=done_ms, pack=following.pack, offset=following.offset)
+        else:
+            name, position = following, Position(*following, done_ms)
         self._bad += self._verify(name) == "bad"
-        self._position = Position(*name, self._position.done_ms)
+        self._names.popleft()
+        self._position = position
         if self._clock() > self._saved_at + SAVE_S:
             self.save()
 
@@ -113,15 +128,19 @@ class Scrub:
 
     def _read_page(self) -> bool:
         """Read the next names, from the start again after the last one. False: there are none."""
+        if not self._position.chunk_id:
+            self._names.extend(self._store.packs.records_after(self._position.pack, self._position.offset))
+            if self._names:
+                return True
         for space in self._store.spaces():
             if space < self._position.space:
                 continue
             after = self._position.chunk_id if space == self._position.space else b""
-            ids, _ = self._store.page(space, after, PAGE)
+            ids = self._store.file_page(space, after, PAGE)
             if ids:
                 self._names.extend((space, chunk_id) for chunk_id in ids)
                 return True
-        if self._position.chunk_id:
+        if self._position.chunk_id or self._position.pack is not None:
             _log.info("scrub_done", corrupt=self._bad)
             self._position, self._bad = Position(done_ms=int(time.time() * 1000)), 0
             return self._read_page()

@@ -2,9 +2,10 @@
 
 Rules:
 
-* A put writes a temporary file, then fdatasync, rename, fsync of the folder, and only then is acknowledged.
-* A chunk's name is the hash of its bytes, verified block by block before the rename.
-* An existing replica is synced and read in full before it counts as the result of a put.
+* A put writes a temporary file, then fdatasync, rename, fsync of the folder, and only then is acknowledged. Once packs
+  are enabled, a small chunk goes to a pack instead (`chunkd.store.packs`).
+* A chunk's name is the hash of its bytes, verified block by block before it is stored.
+* An existing replica is durable and is read in full before it counts as the result of a put.
 * Between its rename and the fsync of its folder a chunk is neither listed (`have`, `page`) nor acknowledged.
 * Put, renew, delete and report of one chunk exclude each other; `delete` needs `seen < horizon`
   (`chunkd.store.seen_revisions`).
@@ -18,25 +19,32 @@ import stat
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Generator, Sequence
+from contextlib import closing, suppress
 from itertools import compress
 from pathlib import Path
 
-from chunkd.protocol.chunk_format import DATA_OFFSET, invalid
+from chunkd.protocol.chunk_format import DATA_OFFSET
 from chunkd.protocol.messages import DiskState, ReplicaFile, Verdict
 from chunkd.store import layout
 from chunkd.store.capacity import Capacity, file_size
+from chunkd.store.compaction import Compaction
+from chunkd.store.file_table import FileTable
 from chunkd.store.health import OUT_OF_RESOURCES, Health
 from chunkd.store.layout import Layout
 from chunkd.store.locks import GroupFsync, NameLocks
-from chunkd.store.reader import OpenChunk, verify_replica
+from chunkd.store.pack_folder import PackFolder
+from chunkd.store.pack_table import PackTable
+from chunkd.store.pack_writer import Chunk
+from chunkd.store.packs import Packs
+from chunkd.store.reader import FileChunk, OpenChunk, verify_replica
 from chunkd.store.seen_revisions import Name, Seen
 from chunkd.store.trash import Trash
-from chunkd.store.writer import ChunkWriter
+from chunkd.store.writer import ChunkWriter, FileWriter, MemoryWriter, check_blocks, check_header
 from cluster.disk import Disk, lock_folder
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.limits import CHUNK_BYTES, Limits, Timings
+from cluster.log import get_logger
 
 OPENED_MAX = 4096
 """Number of recently opened chunks that are remembered."""
@@ -44,6 +52,13 @@ OPENED_MAX = 4096
 MISSING_MAX = 1000
 MISSING_S = 3600.0
 """Chunks that are listed as missing, and for how long (chosen); the steward also finds the others, later."""
+
+COMPACT_FOR_PUT_S = 2.0
+"""A put that finds no room compacts packs for at most this time (chosen)."""
+
+LOAD_RETRY_S = 5.0
+
+_log = get_logger("chunkd")
 
 
 class Store:
@@ -63,7 +78,7 @@ class Store:
         wall: Callable[[], float] = time.time,
     ) -> None:
         """Open a prepared disk, empty its temporary folder and sync its file system. It must be `disk_id`, or a later
-        disk of `node`.
+        disk of `node`. A thread then lists the chunks, while the store already serves.
 
         Raises Refused (NoDisk, WrongDisk, BadFormat, DiskInUse), or OSError if the disk cannot be read.
         """
@@ -74,6 +89,10 @@ class Store:
         self.seen = Seen(os.urandom(16))
         self.capacity = Capacity(self._disk, self._layout)
         self._trash = Trash(self._disk, self._layout, self.capacity, timings.trash_s, wall)
+        self._files = FileTable(self._disk, self._layout)
+        self._table = PackTable(timings.trash_s, wall)
+        self._closing = threading.Event()
+        self._loading = threading.Thread(target=self._load, name="load", daemon=True)
         self._wall = wall
         self._started_at = wall()
         self._locks = NameLocks()
@@ -93,7 +112,7 @@ class Store:
         try:
             self._start()
         except BaseException:
-            self.close()
+            self._disk.close(self._lock)
             raise
 
     def _start(self) -> None:
@@ -106,11 +125,45 @@ class Store:
         self._quarantined = {name: file_size(self._layout.quarantined(name)) for name in quarantined if name}
         self.capacity.load()
         self._spaces = set(layout.spaces(self._disk, self._layout))
-        self._count = sum(1 for _ in layout.chunk_names(self._disk, self._layout))
+        folder = PackFolder(self._disk, self._layout, self.capacity, self.health, self._table)
+        self.packs = Packs(folder, self.note_missing)
+        self.compaction = Compaction(self.packs)
+        self._loading.start()
+
+    def _load(self) -> None:
+        while not self._closing.is_set():
+            try:
+                with closing(self._load_steps()) as steps:
+                    for _ in steps:
+                        if self._closing.is_set():
+                            break
+            except OSError as error:
+                _log.error("chunks_not_listed", reason=str(error))
+                self._closing.wait(LOAD_RETRY_S)
+            else:
+                return
+
+    def _load_steps(self) -> Generator[None]:
+        yield from self.packs.load()
+        yield from self._files.load()
+        yield from self.capacity.measure()
+
+    @property
+    def is_loading(self) -> bool:
+        """Whether the chunks are still being listed, so that `count` is too low."""
+        return self._loading.is_alive() or not self.packs.is_loaded
+
+    def wait_loaded(self, timeout_s: float | None = None) -> None:
+        """Wait until the chunks are listed."""
+        self._loading.join(timeout_s)
 
     def close(self) -> None:
-        """Unlock the disk. May be repeated."""
+        """Close the open pack, and unlock the disk. May be repeated."""
         if self._lock >= 0:
+            self._closing.set()
+            self.wait_loaded()
+            self.packs.close()
+            self.capacity.save_used()
             self._disk.close(self._lock)
             self._lock = -1
 
@@ -121,10 +174,10 @@ class Store:
 
         Raises Refused (ChunkMismatch), or Unavailable (DiskFull, DiskFailed, DiskReadOnly).
         """
-        reason = invalid(name[1], length, hashes)
-        if reason is not None:
-            raise Refused("ChunkMismatch", reason)
+        check_header(name, length, hashes)
         self.health.check_writable()
+        if self.packs.takes(length):
+            return MemoryWriter(name, length, hashes)
         with self._locks.hold(name):
             if self._renew_verified(name, seen):
                 return None
@@ -132,15 +185,16 @@ class Store:
         try:
             self._make_space(name[0])
             path = self._layout.temp / f"{next(self._numbers)}-{os.getpid()}"
-            return ChunkWriter(self._disk, self.health, path, name, length, hashes)
+            return FileWriter(self._disk, self.health, path, name, length, hashes)
         except BaseException:
             self._release(length)
             raise
 
     def put(self, name: Name, data: memoryview, hashes: bytes, seen: int) -> None:
-        """Put a chunk whose bytes are in memory. Raises as `begin`, `ChunkWriter.write` and `finish`."""
-        writer = self.begin(name, len(data), hashes, seen)
-        if writer is not None:
+        """Put a chunk whose bytes are in memory. Raises as `begin`, `FileWriter.write` and `finish`."""
+        if self.packs.takes(len(data)):
+            self._put_packed([_verified(name, data, hashes)], seen)
+        elif (writer := self.begin(name, len(data), hashes, seen)) is not None:
             try:
                 writer.write(data)
                 self.finish(writer, seen)
@@ -148,21 +202,56 @@ class Store:
                 self.discard(writer)
 
     def put_many(self, chunks: Sequence[tuple[Name, memoryview, bytes]], seen: int) -> list[TrilithError | None]:
-        """Put chunks, each given by name, bytes and hash list. Returns for each None, or the error of `put`."""
-        results: list[TrilithError | None] = []
-        for chunk in chunks:
+        """Put chunks, each given by name, bytes and hash list, with one sync for all that go to a pack. Returns for
+        each chunk None, or the error of `put`."""
+        errors: dict[int, TrilithError] = {}
+        packed: dict[int, Chunk] = {}
+        for index, (name, data, hashes) in enumerate(chunks):
             try:
-                self.put(*chunk, seen)
-                results.append(None)
+                if self.packs.takes(len(data)):
+                    packed[index] = _verified(name, data, hashes)
+                else:
+                    self.put(name, data, hashes, seen)
             except TrilithError as error:
-                results.append(error)
-        return results
+                errors[index] = error
+        try:
+            self._put_packed(list(packed.values()), seen)
+        except TrilithError as error:
+            errors |= dict.fromkeys(packed, error)
+        return [errors.get(index) for index in range(len(chunks))]
+
+    def _put_packed(self, chunks: Sequence[Chunk], seen: int) -> None:
+        self.health.check_writable()
+        by_name = {chunk.name: chunk for chunk in chunks}
+        with self._locks.hold(*by_name):
+            if new := [chunk for name, chunk in by_name.items() if not self._has_verified(name, seen)]:
+                length = sum(len(chunk.data) for chunk in new)
+                self._reserve(length)
+                try:
+                    for space in {chunk.name[0] for chunk in new}:
+                        self._make_space(space)
+                    self.packs.append(new)
+                finally:
+                    self._release(length)
+            for name in by_name:
+                self.seen.note(name, seen)
+                self._clear_fault(name)
+
+    def _has_verified(self, name: Name, seen: int) -> bool:
+        """Whether a small chunk has a valid replica. While the table loads, it may get a second record."""
+        verdict = self.packs.verify(name) if self.packs.is_loaded else "missing"
+        if verdict == "missing" and self._files.may_have(name):
+            return self._renew_verified(name, seen)
+        return verdict == "good"
 
     def finish(self, writer: ChunkWriter, seen: int) -> None:
-        """Make a completely written chunk durable under its name and acknowledge it for `seen`. Raises Unavailable.
+        """Make a completely written chunk durable under its name and acknowledge it for `seen`.
 
-        `discard` must follow, whether it returns or raises.
+        Raises Unavailable, Refused (ChunkMismatch). `discard` must follow, whether it returns or raises.
         """
+        if isinstance(writer, MemoryWriter):
+            self.put(writer.name, memoryview(writer.data), writer.hashes, seen)
+            return
         self.health.check_writable()
         writer.sync()
         with self._locks.hold(writer.name):
@@ -173,39 +262,40 @@ class Store:
 
     def discard(self, writer: ChunkWriter) -> None:
         """End a put: a file that was not published is removed."""
-        writer.discard()
-        self._release(writer.length)
+        if isinstance(writer, FileWriter):
+            writer.discard()
+            self._release(writer.length)
 
-    def _publish(self, writer: ChunkWriter) -> None:
+    def _publish(self, writer: FileWriter) -> None:
         name, path = writer.name, self._layout.chunk(writer.name)
         try:
             existed = self._disk.exists(path)
             with self._guard:
                 self._hidden.add(name)
-            self.capacity.rename(writer.path, path, is_new=True)
+            with self._files.changing(name, exists=True):
+                self.capacity.rename(writer.path, path, is_new=True)
             writer.moved()
             try:
                 self._syncs.sync(path.parent)
             except OSError:
                 if existed:  # old file or new one: both are synced and have the same bytes
-                    self._show(name, 0)
+                    self._show(name)
                 else:
-                    with suppress(OSError):  # hidden in any case: it stays in `_hidden`
+                    with suppress(OSError), self._files.changing(name, exists=False):  # it stays hidden in any case
                         self.capacity.erase(path)
                 raise
         except OSError as error:
             if writer.open:  # the rename failed; an earlier file is unchanged
-                self._show(name, 0)
+                self._show(name)
             raise self.health.classify_error(error, f"publishing chunk {name[1].hex()}") from error
-        self._show(name, 0 if existed else 1)
+        self._show(name)
 
-    def _show(self, name: Name, added: int) -> None:
+    def _show(self, name: Name) -> None:
         with self._guard:
             self._hidden.discard(name)
-            self._count += added
 
     def _renew_verified(self, name: Name, seen: int) -> bool:
-        """Acknowledge an existing replica if every byte is valid; a corrupt one goes to quarantine."""
+        """Acknowledge an existing file if every byte is valid; a corrupt one goes to quarantine."""
         path = self._layout.chunk(name)
         try:
             wrong = verify_replica(self._disk, path, name[1], sync=True)
@@ -218,7 +308,7 @@ class Store:
         if wrong is not None:
             self._quarantine(name)
             return False
-        self._show(name, 0)
+        self._show(name)
         self.seen.note(name, seen)
         self._clear_fault(name)
         return True
@@ -234,7 +324,7 @@ class Store:
             self._spaces.add(space)
 
     def _reserve(self, length: int) -> None:
-        """Reserve space for a put, emptying the trash if needed. Raises Unavailable (DiskFull)."""
+        """Reserve space for a put, emptying the trash and compacting if needed. Raises Unavailable (DiskFull)."""
         needed = length + DATA_OFFSET + self._limits.disk_reserve_bytes
 
         def enough() -> bool:
@@ -252,6 +342,9 @@ class Store:
             if reserve():
                 return
             self._trash.empty_until(enough)
+            end = time.monotonic() + COMPACT_FOR_PUT_S
+            while not enough() and time.monotonic() < end and self.compaction.step(is_low=True):
+                pass
             if reserve():
                 return
         except OSError as error:
@@ -271,28 +364,42 @@ class Store:
     def open_chunk(self, name: Name) -> OpenChunk:
         """Open a replica for reading; a quarantined one if there is no other, since some of its blocks are valid.
 
-        Raises Refused (NoSuchChunk), Corrupt (BadHeader, ReadFailed), or Unavailable (Overloaded).
+        Raises Refused (NoSuchChunk), Corrupt (BadHeader, ReadFailed), or Unavailable (Loading, Overloaded).
         """
-        for path in (self._layout.chunk(name), self._layout.quarantined(name)):
-            try:
-                fd = self._disk.open_readonly(path)
-            except (FileNotFoundError, NotADirectoryError):
-                continue
-            except OSError as error:
-                if error.errno in OUT_OF_RESOURCES:  # not the fault of the replica
-                    raise self.health.classify_error(error, f"opening chunk {name[1].hex()}") from error
-                raise Corrupt("ReadFailed", f"chunk {name[1].hex()} cannot be opened: {error.strerror}") from error
-            try:
-                chunk = OpenChunk(self._disk, fd, name[1])
-            except BaseException:
-                self._disk.close(fd)
-                raise
-            self._note_opened(name)
-            return chunk
-        raise Refused("NoSuchChunk", f"chunk {name[1].hex()} of space {name[0]} is not on this disk")
+        open_packed = self.packs.open if self.packs.is_loaded else self.packs.open_early
+        chunk = (
+            (None if name in self._table.corrupt else open_packed(name))
+            or self._open_file(name, self._layout.chunk(name))
+            or self.packs.open(name)  # waits for the table, and reads the quarantine
+            or self._open_file(name, self._layout.quarantined(name))
+        )
+        if chunk is None:
+            raise Refused("NoSuchChunk", f"chunk {name[1].hex()} of space {name[0]} is not on this disk")
+        return chunk
+
+    def _open_file(self, name: Name, path: Path) -> FileChunk | None:
+        try:
+            fd = self._disk.open_readonly(path)
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        except OSError as error:
+            if error.errno in OUT_OF_RESOURCES:  # not the fault of the replica
+                raise self.health.classify_error(error, f"opening chunk {name[1].hex()}") from error
+            raise Corrupt("ReadFailed", f"chunk {name[1].hex()} cannot be opened: {error.strerror}") from error
+        try:
+            chunk = FileChunk(self._disk, fd, name[1])
+        except BaseException:
+            self._disk.close(fd)
+            raise
+        self._note_opened(name)
+        return chunk
 
     def open_nowait(self, name: Name) -> OpenChunk | None:
-        """As `open_chunk` without blocking, for a recently opened chunk; None: use a thread.
+        """As `open_chunk` without blocking; None: use a thread."""
+        return self.open_file_nowait(name) or self.packs.open_nowait(name)
+
+    def open_file_nowait(self, name: Name) -> FileChunk | None:
+        """The file of a recently opened chunk, without blocking.
 
         The directory entry of such a chunk is in the kernel's cache; looking it up costs less than a thread switch.
         """
@@ -303,7 +410,7 @@ class Store:
         except OSError:
             return None
         try:
-            return OpenChunk(self._disk, fd, name[1], wait=False)
+            return FileChunk(self._disk, fd, name[1], wait=False)
         except (BlockingIOError, Corrupt):
             self._disk.close(fd)
             return None
@@ -316,37 +423,46 @@ class Store:
                 self._opened.popitem(last=False)
 
     def have(self, names: Sequence[Name]) -> list[bool]:
-        """Which chunks exist durably. Their bytes are not read. Those that exist stop counting as missing."""
-        found = [name not in self._hidden and self._disk.exists(self._layout.chunk(name)) for name in names]
+        """Which chunks exist durably. Their bytes are not read. Those that exist stop counting as missing.
+
+        Raises Unavailable (Loading), OSError.
+        """
+        was_loaded = self.packs.is_loaded
+        there = set(compress(names, self.packs.have(names))) if was_loaded else set()
+        others = [name for name in names if name not in there]
+        there.update(name for name in compress(others, self._files.have(others)) if name not in self._hidden)
+        if not was_loaded and not there.issuperset(names):
+            there.update(compress(names, self.packs.have(names)))
+        found = [name in there for name in names]
         with self._guard:
             for name in self._missing.keys() & compress(names, found):
                 del self._missing[name]
         return found
 
     def page(self, space: int, after: bytes, limit: int) -> tuple[list[bytes], bool]:
-        """Up to `limit` chunk ids greater than `after`, in order, and whether more follow."""
-        found: list[bytes] = []
-        if space not in self._spaces:
-            return found, False
-        for first_byte in range(after[0] if after else 0, 256):
-            names = layout.chunk_ids(self._disk, self._layout, space, first_byte)
-            found += [name for name in names if name > after and (space, name) not in self._hidden]
-            if len(found) > limit:
-                return found[:limit], True
-        return found, False
+        """Up to `limit` chunk ids greater than `after`, in order, and whether more follow. Raises as `have`."""
+        packed = self.packs.page(space, after, limit + 1)
+        last_byte = packed[-1][0] if len(packed) > limit else 255
+        found = list(dict.fromkeys(sorted(packed + self.file_page(space, after, limit + 1, last_byte))))
+        return found[:limit], len(found) > limit
+
+    def file_page(self, space: int, after: bytes, limit: int, last_byte: int = 255) -> list[bytes]:
+        """Up to `limit` ids of chunk files, greater than `after` and with a first byte of at most `last_byte`."""
+        return self._files.page(space, after, limit, last_byte, self._hidden) if space in self._spaces else []
 
     def files(self, names: Sequence[Name]) -> list[ReplicaFile | None]:
         """Size and age of replicas; None for missing ones."""
         return [self._file(name) for name in names]
 
     def _file(self, name: Name) -> ReplicaFile | None:
-        try:
-            found = self._layout.chunk(name).lstat()
-        except FileNotFoundError:
+        found = self.packs.stat(name)
+        with suppress(FileNotFoundError):
+            if found is None and stat.S_ISREG((file := self._layout.chunk(name).lstat()).st_mode):
+                found = file.st_size, file.st_mtime
+        if found is None:
             return None
-        if not stat.S_ISREG(found.st_mode):
-            return None
-        return ReplicaFile(found.st_size, max(0.0, self._wall() - max(found.st_mtime, self._started_at)))
+        size, written_at = found
+        return ReplicaFile(size, max(0.0, self._wall() - max(written_at, self._started_at)))
 
     # ---- renew, delete, report
 
@@ -374,26 +490,30 @@ class Store:
         DiskFailed, ...); chunks deleted before the error stay deleted.
         """
         self.health.check_writable()
-        return [self._delete(name, horizon) for name in names]
+        with self._locks.hold(*names):
+            allowed = [self.seen.of(name) < horizon for name in names]
+            if old := list(compress(names, allowed)):
+                try:
+                    self._delete(old, erase=self._is_low())
+                except OSError as error:
+                    raise self.health.classify_error(error, "deleting chunks") from error
+            return allowed
 
-    def _delete(self, name: Name, horizon: int) -> bool:
-        with self._locks.hold(name):
-            if self.seen.of(name) >= horizon:
-                return False
-            try:
-                with suppress(FileNotFoundError):  # already gone
-                    self._trash.take(name, erase=self._is_low())
-                    with self._guard:
-                        self._count -= 1
-            except OSError as error:
-                raise self.health.classify_error(error, f"deleting chunk {name[1].hex()}") from error
+    def _delete(self, names: list[Name], *, erase: bool) -> None:
+        packed = self.packs.delete(names, erase=erase)
+        self.health.check_writable()  # the logs of the packs may have failed
+        for name in names:
+            if name not in packed or self._files.may_have(name):
+                with self._files.changing(name, exists=False), suppress(FileNotFoundError):  # already gone
+                    self._trash.take(name, erase=erase)
             self._clear_fault(name)
-            return True
 
     def report(self, name: Name) -> Verdict:
         """Verify a replica in full; a corrupt one goes to quarantine. Raises Unavailable if it cannot be moved
-        there."""
+        there, or the table is loading."""
         with self._locks.hold(name):
+            if (verdict := self.packs.verify(name)) != "missing":
+                return verdict
             try:
                 wrong = verify_replica(self._disk, self._layout.chunk(name), name[1], sync=False)
             except FileNotFoundError:
@@ -409,7 +529,8 @@ class Store:
 
     def _quarantine(self, name: Name) -> None:
         try:
-            self.capacity.rename(self._layout.chunk(name), self._layout.quarantined(name))
+            with self._files.changing(name, exists=False):
+                self.capacity.rename(self._layout.chunk(name), self._layout.quarantined(name))
         except OSError as error:
             with self._guard:
                 self._hidden.add(name)
@@ -419,7 +540,6 @@ class Store:
         size = file_size(self._layout.quarantined(name))
         with self._guard:
             self._quarantined[name] = size
-            self._count -= 1
 
     def _clear_fault(self, name: Name) -> None:
         """A replica was stored again or deleted: it is not missing, and a corrupt one is removed."""
@@ -440,13 +560,29 @@ class Store:
         except OSError as error:
             raise self.health.classify_error(error, "emptying the trash") from error
 
+    def upkeep(self) -> None:
+        """Notice changed packs, and save what shortens the next start. Raises OSError."""
+        self.packs.upkeep(has_room=not self._is_low())
+        self.capacity.save_used()
+
+    def relist(self) -> bool:
+        """List one large folder of chunk files again. False: none is due."""
+        return not self.is_loading and self._files.relist_one()
+
+    def compact(self) -> bool:
+        """Do one step of compaction. False: none is due. Raises OSError."""
+        return self.compaction.step(is_low=self._is_low())
+
+    def _can_free_space(self) -> bool:
+        return not self._trash.is_empty() or self.compaction.is_due(is_low=True)
+
     def _is_low(self) -> bool:
         return self._limits.is_nearly_full(*self.capacity.space())
 
     def is_nearly_full(self) -> bool:
         """Whether the disk needs its garbage deleted soon: space is low, and the trash is empty."""
         try:
-            return self.health.state == "ok" and self._is_low() and self._trash.is_empty()
+            return self.health.state == "ok" and self._is_low() and not self._can_free_space()
         except OSError as error:
             self.health.classify_error(error, "reading free space")
             return False
@@ -473,18 +609,18 @@ class Store:
     def quarantined(self) -> list[Name]:
         """Chunks in quarantine."""
         with self._guard:
-            return sorted(self._quarantined)
+            return sorted(self._quarantined.keys() | self._table.corrupt.copy())
 
     @property
     def quarantined_bytes(self) -> int:
-        """The size of all files in quarantine."""
+        """The size of all replicas in quarantine."""
         with self._guard:
-            return sum(self._quarantined.values())
+            return sum(self._quarantined.values()) + sum(one.size for one in self._table.corrupt.copy().values())
 
     @property
     def count(self) -> int:
         """Number of chunks in all spaces."""
-        return self._count
+        return len(self._files) + self._table.count
 
     def is_gone(self) -> bool:
         """Whether the folder is no longer this disk: unmounted by force, emptied, or hidden by another mount."""
@@ -501,10 +637,17 @@ class Store:
         reserve = self._limits.disk_reserve_bytes
         try:
             total, free = self.capacity.space()
-            full = free < reserve + CHUNK_BYTES + DATA_OFFSET and self._trash.is_empty()
+            full = free < reserve + CHUNK_BYTES + DATA_OFFSET and not self._can_free_space()
         except OSError as error:
             self.health.classify_error(error, "reading free space")
             total, free, full = 0, 0, False
         if self.health.state == "ok" and full:
             return "full", self.capacity.describe_full(free, reserve), total, free
         return self.health.state, self.health.reason, total, free
+
+
+def _verified(name: Name, data: memoryview, hashes: bytes) -> Chunk:
+    """Raises Refused (ChunkMismatch)."""
+    check_header(name, len(data), hashes)
+    check_blocks(name, data, hashes)
+    return Chunk(name, data, hashes)

@@ -17,6 +17,11 @@ from cluster.disk import FULL, Disk
 HOUR_S = 3600
 
 
+def is_expired(hour: int, trash_s: float, now: float) -> bool:
+    """Whether everything that was deleted in this hour has been in the trash for `trash_s`."""
+    return (hour + 1) * HOUR_S + trash_s <= now
+
+
 class Trash:
     """The trash folder of one disk. `wall` returns seconds since 1970; with a `trash_s` of 0 nothing is kept."""
 
@@ -55,7 +60,7 @@ class Trash:
 
     def empty_old(self) -> int:
         """Erase files deleted more than `trash_s` ago; returns their number."""
-        return self._empty(lambda hour: (hour + 1) * HOUR_S + self._trash_s <= self._wall())
+        return self._empty(lambda hour: is_expired(hour, self._trash_s, self._wall()))
 
     def is_empty(self) -> bool:
         """Whether there is nothing to erase."""

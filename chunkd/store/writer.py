@@ -1,17 +1,46 @@
-"""Writes one chunk to a temporary file and verifies each block before it is written."""
+"""Receives one chunk, in a temporary file or in memory, and verifies each block before it is written."""
 
 import errno
 from pathlib import Path
 
-from chunkd.protocol.chunk_format import DATA_OFFSET, encode_header, first_wrong
+from chunkd.protocol.chunk_format import DATA_OFFSET, encode_header, first_wrong, invalid
 from chunkd.store.health import Health
 from chunkd.store.seen_revisions import Name
 from cluster.disk import Disk, write_all
 from cluster.errors import Refused
 from cluster.limits import BLOCK_BYTES
 
+type ChunkWriter = FileWriter | MemoryWriter
 
-class ChunkWriter:
+
+def check_header(name: Name, length: int, hashes: bytes) -> None:
+    """Raises Refused (ChunkMismatch) unless the length and the hash list belong to the chunk."""
+    if (reason := invalid(name[1], length, hashes)) is not None:
+        raise Refused("ChunkMismatch", reason)
+
+
+def check_blocks(name: Name, data: memoryview, hashes: bytes, first_block: int = 0) -> None:
+    """Raises Refused (ChunkMismatch) if a block does not match the hash list."""
+    if (wrong := first_wrong(data, hashes, first_block)) is not None:
+        raise Refused("ChunkMismatch", f"block {wrong} does not match the hash list of chunk {name[1].hex()}")
+
+
+class MemoryWriter:
+    """Collects a chunk for a pack, with the fields of `FileWriter`. `Store.finish` verifies the bytes."""
+
+    def __init__(self, name: Name, length: int, hashes: bytes) -> None:
+        self.name = name
+        self.length = length
+        self.hashes = hashes
+        self.data = bytearray()
+        self.cached = True
+        self.open = False
+
+    def write(self, data: memoryview) -> None:
+        self.data += data
+
+
+class FileWriter:
     """The temporary file of one put. `Store.finish` or `discard` ends it; both may be called in any state."""
 
     def __init__(self, disk: Disk, health: Health, path: Path, name: Name, length: int, hashes: bytes) -> None:
@@ -40,9 +69,7 @@ class ChunkWriter:
         end = self._written + len(data)
         assert rest == 0
         assert end == self.length or (end < self.length and len(data) % BLOCK_BYTES == 0)
-        wrong = first_wrong(data, self._hashes, first_block)
-        if wrong is not None:
-            raise Refused("ChunkMismatch", f"block {wrong} does not match the hash list of chunk {self.name[1].hex()}")
+        check_blocks(self.name, data, self._hashes, first_block)
         try:
             if self.cached or not self._write_direct(data):
                 self._write_cached(data)

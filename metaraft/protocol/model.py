@@ -549,3 +549,4 @@ class SpaceInfo(msgspec.Struct, frozen=True, array_like=True):
     clock: Clock | None = None
     classes: dict[str, DefinedClass] = {}
     paused: bool = False
+    level: int = 0  # the feature level; 0 from the members of releases up to level 3

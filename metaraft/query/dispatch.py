@@ -224,6 +224,7 @@ def _get_space(rows: Reader, space: int, query: queries.chunks.GetSpace, _rows_m
             clock=state.clock,
             classes=all_classes(rows),
             paused=is_paused(rows),
+            level=state.level,
         ),
         version,
     )

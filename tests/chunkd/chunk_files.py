@@ -55,3 +55,14 @@ def corrupt(path: Path, damage: str) -> None:
 
 def set_revision(store: Store, revision: int) -> None:
     store.seen.set_current_revision(1, store.seen.boot, revision)
+
+
+def as_chunk(data: bytes) -> tuple[Name, memoryview, bytes]:
+    """An entry for `Store.put_many`."""
+    chunk_id, hashes = name_chunk(data)
+    return (1, chunk_id), memoryview(data), hashes
+
+
+def compact(store: Store) -> None:
+    """Do all compaction that is due."""
+    assert not all(store.compact() for _ in range(10_000))

@@ -3,6 +3,7 @@
 import itertools
 import os
 import tempfile
+import time
 from collections.abc import AsyncGenerator, Generator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
@@ -56,18 +57,26 @@ def open_disk(
     limits: Limits | None = None,
     timings: Timings | None = None,
     name: str = "disk",
+    packs: bool = False,
+    loaded: bool = True,
+    wall=time.time,
 ) -> Store:
     """A store on a folder, prepared if it is not there."""
     if not (root / name).exists():
-        prepare(root / name, CLUSTER, "0" * 32)
-    return Store(
+        prepare(root / name, CLUSTER, "0" * 32, disk=SparseDisk() if isinstance(disk, SparseDisk) else None)
+    store = Store(
         root / name,
         cluster_id=CLUSTER,
         disk_id="0" * 32,
         limits=limits or Limits(disk_reserve_bytes=0),
         timings=timings or Timings(),
         disk=disk,
+        wall=wall,
     )
+    store.packs.is_enabled |= packs
+    if loaded:
+        store.wait_loaded()
+    return store
 
 
 @contextmanager
@@ -85,6 +94,7 @@ def node_store(config: Config, node: ChunkdConfig, disk: Disk | None = None) -> 
         timings=config.timings,
         disk=disk,
     )
+    store.wait_loaded()
     sockets = Path(node.listen.removeprefix("unix:")).parent
     sockets.mkdir(mode=0o700, exist_ok=True)
     OPEN_STORES[directory] = store

@@ -120,7 +120,9 @@ class SimulatedClient(ChunkClient):
         message = partial(self._daemon.delete, ids, horizon, self.disk_id)
         return await self._deliver(message, deadline, repeated=0.1)
 
-    async def present(self, boot: bytes, revision: int, *, deadline: float, trace_id: str = "", space: int = 1) -> None:
+    async def present(
+        self, boot: bytes, revision: int, level: int = 0, *, deadline: float, trace_id: str = "", space: int = 1
+    ) -> None:
         await self._deliver(partial(self._daemon.present, boot, revision), deadline)
 
     async def list(

@@ -1,0 +1,214 @@
+"""Frees the space of deleted records: copies the other records of a pack to the open pack, and removes the pack.
+
+Rules:
+* A record is verified before it is copied, and its copy is durable before the table names it.
+* A record is given up only if it has a mark. A pack with a corrupt record or an unreadable sector stays, and only the
+  pages of its marked records are freed. The same frees room for the copies on a disk without any free space.
+* Records in the trash are copied too, unless the disk is nearly full.
+"""
+
+import time
+from collections import deque
+from dataclasses import dataclass
+from itertools import islice
+
+from chunkd.protocol.messages import PackUsage
+from chunkd.store.pack_format import Fate, Mark, Record, is_intact, split_record
+from chunkd.store.pack_reader import PackContents, PackFile
+from chunkd.store.pack_table import Pack
+from chunkd.store.pack_writer import Chunk
+from chunkd.store.packs import Packs
+from chunkd.store.trash import HOUR_S
+from cluster.errors import Unavailable
+from cluster.limits import MIB
+from cluster.log import get_logger
+
+EXPIRED_SHARE = 0.5
+EXPIRED_SHARE_LOW = 0.1
+"""A pack is compacted when this share of it has expired: usually, and on a nearly full disk (chosen)."""
+
+OVERDUE_S = 28 * 86_400.0
+"""A pack is compacted at the latest when a record has been expired for this time. The manual promises 30 days."""
+
+SMALL_BYTES = 2 * MIB
+SMALL_PACKS_MAX = 8
+"""Each start begins a new pack. Further packs below this size are merged (chosen)."""
+
+STEP_BYTES = 2 * MIB
+STEP_RECORDS = 2000
+"""Puts and deletions wait while this much is copied (chosen)."""
+
+RETRY_S = 60.0
+"""The wait before a pack that could not be removed is tried again. It doubles up to a day."""
+
+_log = get_logger("chunkd")
+
+
+@dataclass
+class _Job:
+    pack: Pack
+    size: int
+    contents: PackContents
+    records: deque[Record]  # not handled yet
+    deleted: dict[Record, Mark]
+    log_bytes: int  # the part of the log that is in `deleted`
+    must_stay: bool
+
+
+class Compaction:
+    """The compaction of one disk. `is_low` says that the disk is nearly full. All methods are thread-safe."""
+
+    def __init__(self, packs: Packs) -> None:
+        self._packs = packs
+        self._folder = packs.folder
+        self._table = packs.table
+        self._job: _Job | None = None
+        self._retries: dict[int, tuple[float, float, str]] = {}  # by pack: when, the last wait, and the error
+        self._done = 0
+        self._usage = PackUsage()
+        self._usage_until = self._idle_until = 0.0
+
+    def usage(self) -> PackUsage:
+        """The figures for the status."""
+        if time.monotonic() >= self._usage_until:
+            self._usage, self._usage_until = self._sum_up(), self._next_look()
+        return self._usage
+
+    def _next_look(self) -> float:
+        """Many processes poll the status. So a look at all packs is valid for a time that grows with their number."""
+        return time.monotonic() + len(self._table.packs) // 100 / 10
+
+    def _sum_up(self) -> PackUsage:
+        with self._table.guard:
+            packs = self._table.packs
+            errors = (error for number, (_, _, error) in self._retries.copy().items() if number in packs)
+            return PackUsage(
+                packs=len(packs),
+                chunks=self._table.count,
+                bytes=sum(pack.size for pack in packs.values()),
+                trash_bytes=sum(sum(pack.trash.values()) for pack in packs.values()),
+                expired_bytes=sum(pack.expired_bytes for pack in packs.values()),
+                compactions=self._done,
+                error=next(filter(None, errors), ""),
+            )
+
+    def is_due(self, *, is_low: bool) -> bool:
+        """Whether `step` has work."""
+        if not self._packs.is_loaded or self._folder.health.state != "ok" or time.monotonic() < self._idle_until:
+            return False
+        if self._job is None and self._choose(is_low=is_low) is None:
+            self._idle_until = self._next_look()
+            return False
+        return True
+
+    def step(self, *, is_low: bool) -> bool:
+        """Do the next piece of work; False if there is none. Blocks. A failure is logged and shown in `usage`."""
+        with self._folder.changing:
+            if not self.is_due(is_low=is_low):
+                return False
+            job, following = self._job, None
+            pack = job.pack if job else self._choose(is_low=is_low)
+            if pack is not None and self._table.packs.get(pack.id.number) is pack:
+                try:
+                    following = self._continue(job or self._begin(pack), is_low=is_low)
+                except (OSError, Unavailable) as error:
+                    _log.error("compaction_failed", pack=str(pack.id), reason=str(error))
+                    self._postpone(pack, f"pack {pack.id}: {error}")
+            self._job = following
+            return True
+
+    def _choose(self, *, is_low: bool) -> Pack | None:
+        table, now = self._table, self._table.wall()
+        share = EXPIRED_SHARE_LOW if is_low else EXPIRED_SHARE
+
+        def gain(pack: Pack) -> int:
+            return pack.expired_bytes + (sum(pack.trash.values()) if is_low else 0)
+
+        def is_overdue(pack: Pack) -> bool:
+            return pack.expired_hour is not None and pack.expired_hour * HOUR_S + table.trash_s + OVERDUE_S <= now
+
+        with table.guard:
+            table.expire()
+            packs = [pack for number, pack in table.packs.items() if self._retries.get(number, (now,))[0] <= now]
+            if due := [pack for pack in packs if gain(pack) >= max(1, share * pack.record_bytes) or is_overdue(pack)]:
+                return max(due, key=lambda pack: (not is_low and is_overdue(pack), gain(pack)))
+            small = [pack for pack in packs if pack.size < SMALL_BYTES and pack is not self._packs.writer.open_pack]
+            return min(small, key=lambda pack: pack.size) if len(small) > SMALL_PACKS_MAX and not is_low else None
+
+    def _begin(self, pack: Pack) -> _Job:
+        self._packs.writer.close(pack)
+        contents, deleted = self._packs.loader.read(pack)
+        return _Job(
+            pack, pack.size, contents, deque(contents.records), deleted, pack.log_bytes, contents.has_unreadable
+        )
+
+    def _continue(self, job: _Job, *, is_low: bool) -> _Job | None:
+        """Returns the job if it is not finished."""
+        if job.pack.size != job.size:  # another program has changed the pack
+            return None
+        try:
+            self._copy_some(job, is_low=is_low)
+        except Unavailable as error:
+            if error.code != "DiskFull":
+                raise
+            self._punch(job)
+            self._copy_some(job, is_low=True)
+        if job.records:
+            return job
+        if job.must_stay:
+            self._punch(job)
+            is_repeated = job.pack.id.number in self._retries  # repair has had time to replace the record
+            self._postpone(job.pack, f"pack {job.pack.id} has a damaged record" if is_repeated else "")
+        else:
+            self._folder.remove(job.pack)
+            self._retries.pop(job.pack.id.number, None)
+            self._done += 1
+        return None
+
+    def _copy_some(self, job: _Job, *, is_low: bool) -> None:
+        self._read_new_marks(job)
+        folder, pack = self._folder, job.pack
+        room = min(STEP_BYTES, folder.disk.free(folder.layout.root) // 2)
+        chunks: list[Chunk] = []
+        handled = 0
+        with PackFile(folder.disk, folder.layout.pack(pack.id)) as file:
+            for record in islice(job.records, STEP_RECORDS):
+                mark = job.deleted.get(record)
+                if mark is None or (not is_low and self._is_wanted_trash(mark)):
+                    if (room := room - record.size) < 0 and handled:
+                        break
+                    if is_intact(pack.id, record, data := file.read(record.offset, record.size)):
+                        hashes, content = split_record(record, data)
+                        chunks.append(Chunk(record.name, content, hashes, mark.hour if mark else None))
+                    elif mark is None:
+                        self._packs.note_verified(record, is_good=False)
+                        job.must_stay = True
+                handled += 1
+        if chunks:
+            self._packs.writer.append(chunks)
+        for _ in range(handled):
+            job.records.popleft()
+        folder.write_marks()
+
+    def _is_wanted_trash(self, mark: Mark) -> bool:
+        return self._table.is_trash(mark) and self._table.find(mark.record.name) is None
+
+    def _read_new_marks(self, job: _Job) -> None:
+        marks = self._folder.marks(job.pack, min(job.log_bytes, job.pack.log_bytes))
+        job.deleted |= {mark.record: mark for mark in marks if mark.fate != Fate.CORRUPT}
+        job.log_bytes = job.pack.log_bytes
+
+    def _punch(self, job: _Job) -> None:
+        self._read_new_marks(job)
+        records = job.contents.records
+        if job.contents.has_unreadable:  # a gap may be an unknown record, and not padding
+            ends = [record.end for record in records]
+        else:
+            ends = [record.offset for record in records[1:]] + [job.size]
+        ranges = ((record.offset, end) for record, end in zip(records, ends, strict=False) if record in job.deleted)
+        self._folder.punch(job.pack, ranges)
+
+    def _postpone(self, pack: Pack, error: str) -> None:
+        before = self._retries.get(pack.id.number)
+        wait_s = min(2 * before[1], 24 * HOUR_S) if before else RETRY_S
+        self._retries[pack.id.number] = self._table.wall() + wait_s, wait_s, error

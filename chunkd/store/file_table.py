@@ -1,0 +1,157 @@
+"""The ids of the chunks that are files, so that `have` and `page` need not read large folders.
+
+The ids of a folder are trusted only while the folder's modification time is the one that this process left. So a file
+that another program deletes or adds is noticed at once. A folder that is small, changed or not listed yet is looked up
+in the file system.
+"""
+
+import os
+import threading
+import time
+from collections.abc import Container, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from itertools import islice
+
+from chunkd.protocol.chunk_format import ID_BYTES
+from chunkd.store.layout import Layout, chunk_folders, chunk_ids
+from chunkd.store.seen_revisions import Name
+from chunkd.store.sorted_entries import ids_after, locate
+from cluster.disk import Disk
+
+SMALL_FILES_MAX = 100
+"""The kernel keeps folders of this size in its cache (chosen)."""
+
+RELIST_S = 86_400.0
+"""Large folders are listed again at this interval, because two changes within milliseconds may have the same time."""
+
+type _Key = tuple[int, int]
+"""Space and first byte of the ids."""
+
+
+class _Folder:
+    def __init__(self) -> None:
+        self.listing = threading.Lock()
+        self.guard = threading.Lock()  # for the fields below, and for changes of the folder
+        self.ids = bytearray()
+        self.modified_ns: int | None = None  # None: the ids are not trusted
+        self.listed_at = 0.0
+        self.changes: dict[bytes, bool] | None = None  # during a listing
+
+    @property
+    def is_large(self) -> bool:
+        return len(self.ids) > SMALL_FILES_MAX * ID_BYTES
+
+    def has(self, chunk_id: bytes) -> bool:
+        with self.guard:
+            return bool(self.ids[locate(self.ids, ID_BYTES, chunk_id)])
+
+    def set(self, chunk_id: bytes, *, exists: bool) -> None:
+        self.ids[locate(self.ids, ID_BYTES, chunk_id)] = chunk_id if exists else b""
+
+
+class FileTable:
+    """The chunk files of one disk. All methods are thread-safe."""
+
+    def __init__(self, disk: Disk, layout: Layout) -> None:
+        self._disk = disk
+        self._layout = layout
+        self._folders: dict[_Key, _Folder] = {}
+        self._is_loaded = False
+
+    def __len__(self) -> int:
+        return sum(len(folder.ids) for folder in list(self._folders.values())) // ID_BYTES
+
+    def load(self) -> Iterator[None]:
+        """List all folders, one in each step. Raises OSError."""
+        for key in chunk_folders(self._disk, self._layout):
+            with suppress(OSError):  # the folder stays untrusted
+                self._list(key)
+            yield
+        self._is_loaded = True
+
+    def relist_one(self) -> bool:
+        """List a large folder again that has changed or is due. False: there is none."""
+        for key, folder in list(self._folders.items()):
+            if folder.is_large and (folder.listed_at + RELIST_S < time.monotonic() or not self._is_trusted(key)):
+                with suppress(OSError):  # the folder stays untrusted
+                    self._list(key)
+                    return True
+        return False
+
+    @contextmanager
+    def changing(self, name: Name, *, exists: bool) -> Iterator[None]:
+        """Wraps each call that adds or removes a chunk's file."""
+        key = _key(name)
+        folder = self._folder(key)
+        with folder.guard:
+            was_current = self._is_current(key)
+            yield
+            folder.modified_ns = self._modified_ns(key) if was_current else None
+            folder.set(name[1], exists=exists)
+            if folder.changes is not None:
+                folder.changes[name[1]] = exists
+
+    def may_have(self, name: Name) -> bool:
+        """False if the chunk was not listed or stored as a file. Does not access the disk."""
+        is_loaded, folder = self._is_loaded, self._folders.get(_key(name))
+        return not is_loaded or (folder is not None and bool(folder.ids) and folder.has(name[1]))
+
+    def have(self, names: Sequence[Name]) -> list[bool]:
+        """Which chunks have a file. Raises OSError."""
+        trusted = {key for key in set(map(_key, names)) if self._is_trusted(key)}
+        return [
+            self._folder(key).has(name[1])
+            if (key := _key(name)) in trusted
+            else self._disk.exists(self._layout.chunk(name))
+            for name in names
+        ]
+
+    def page(self, space: int, after: bytes, limit: int, last_byte: int, hidden: Container[Name]) -> list[bytes]:
+        """Up to `limit` ids greater than `after` up to the folder `last_byte`, without the `hidden`. Raises OSError."""
+        found: list[bytes] = []
+        for first_byte in range(after[0] if after else 0, last_byte + 1):
+            if len(found) == limit:
+                break
+            if not self._is_trusted(key := (space, first_byte)):
+                self._list(key)
+            with (folder := self._folder(key)).guard:
+                ids = ids_after(folder.ids, ID_BYTES, after)
+                found += islice((one for one in ids if (space, one) not in hidden), limit - len(found))
+        return found
+
+    def _list(self, key: _Key) -> None:
+        folder, changes, ids = self._folder(key), dict[bytes, bool](), None
+        with folder.listing:
+            with folder.guard:
+                folder.changes, folder.modified_ns = changes, self._modified_ns(key)
+            try:
+                ids = bytearray().join(chunk_ids(self._disk, self._layout, *key))
+            finally:
+                with folder.guard:
+                    if ids is not None:
+                        folder.ids, folder.listed_at = ids, time.monotonic()
+                    for chunk_id, exists in changes.items():
+                        folder.set(chunk_id, exists=exists)
+                    if ids is None or not folder.is_large:
+                        folder.modified_ns = None
+                    folder.changes = None
+
+    def _is_trusted(self, key: _Key) -> bool:
+        with (folder := self._folder(key)).guard:
+            return folder.changes is None and self._is_current(key)
+
+    def _is_current(self, key: _Key) -> bool:
+        known = self._folder(key).modified_ns
+        return known is not None and known == self._modified_ns(key)
+
+    def _modified_ns(self, key: _Key) -> int | None:
+        with suppress(OSError):
+            return os.stat(self._layout.chunk_folder(*key)).st_mtime_ns
+        return None
+
+    def _folder(self, key: _Key) -> _Folder:
+        return self._folders.get(key) or self._folders.setdefault(key, _Folder())
+
+
+def _key(name: Name) -> _Key:
+    return name[0], int.from_bytes(name[1][:1])

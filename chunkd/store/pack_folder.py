@@ -1,0 +1,173 @@
+"""Changes the files beside the packs, and frees the space of packs.
+
+Indexes and logs are written without a sync. A lost index is rebuilt, and a lost mark only leaves an orphan.
+
+A put may acknowledge such an orphan again. So a mark that one process has missed must never reach a later process: a
+log or a saved table that cannot be read completely is erased durably.
+"""
+
+import threading
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from chunkd.store.capacity import Capacity
+from chunkd.store.health import Health
+from chunkd.store.layout import Layout
+from chunkd.store.pack_format import MARK_BYTES, PAGE_BYTES, Mark, PackId, encode_index, encode_mark
+from chunkd.store.pack_reader import read_log, read_marks
+from chunkd.store.pack_table import Pack, PackTable
+from cluster.disk import Disk, write_all
+from cluster.errors import Unavailable
+
+
+class PackFolder:
+    """The folder of the packs, with what all code for packs shares. All methods block and are thread-safe.
+
+    `changing` is held to delete, move or reload records, and to save the table. Puts and reads do not need it.
+    """
+
+    def __init__(self, disk: Disk, layout: Layout, capacity: Capacity, health: Health, table: PackTable) -> None:
+        self.disk = disk
+        self.layout = layout
+        self.capacity = capacity
+        self.health = health
+        self.table = table
+        self.changing = threading.RLock()
+
+    def write_index(self, pack: PackId, size: int, entries: bytes) -> None:
+        """Write the index of a closed pack, if the disk takes it."""
+        if self.health.state == "ok":
+            path = self.layout.pack(pack, ".index")
+            with self.optional("writing an index"):
+                self._erase(path)
+                self._write(path, encode_index(pack, size, entries), 0)
+
+    def write_marks(self) -> None:
+        """Append the new marks to the logs. The marks that a full disk does not take are kept for the next call."""
+        table = self.table
+        with self.changing:
+            for number in list(table.unlogged) if self.health.state == "ok" else ():
+                pack = table.packs[number]
+                data = b"".join([encode_mark(pack.id, mark) for mark in list(pack.unlogged)])
+                with self.optional("writing the log of a pack"):
+                    self._write(self.layout.pack(pack.id, ".log"), data, pack.log_bytes)
+                    with table.guard:
+                        pack.log_bytes += len(data)
+                        del pack.unlogged[: len(data) // MARK_BYTES]
+                        if not pack.unlogged:
+                            table.unlogged.remove(number)
+
+    def marks(self, pack: Pack, start: int = 0) -> list[Mark]:
+        """The marks of a pack from an offset of its log on, and the unlogged ones. The caller holds `changing`.
+
+        A damaged log is erased, and its valid marks become unlogged.
+        """
+        marks, is_whole = read_log(self.disk, self.layout, pack.id, start)
+        log_bytes = start + len(marks) * MARK_BYTES
+        if is_whole and log_bytes >= pack.log_bytes:
+            pack.log_bytes = log_bytes
+            return marks + pack.unlogged
+        marks = read_marks(self.disk, self.layout, pack.id)
+        self.discard_table()
+        self._discard(self.layout.pack(pack.id, ".log"))
+        with self.table.guard:
+            pack.log_bytes, pack.unlogged = 0, list(dict.fromkeys(marks + pack.unlogged))
+            pack.is_unread = True
+            self.table.unlogged.add(pack.id.number)
+            return pack.unlogged.copy()
+
+    def discard_table(self) -> None:
+        """Erase the saved table durably, and make the next saving due."""
+        self._discard(self.layout.table)
+        with self.table.guard:
+            self.table.changes += self.table.count
+
+    def _discard(self, path: Path) -> None:
+        """Erase a file that would mislead the next start. If that fails, the disk takes no more writes."""
+        if self.health.state == "ok":
+            try:
+                with suppress(FileNotFoundError):
+                    self.capacity.erase(path)
+                    self.disk.sync_directory(self.layout.packs)
+            except OSError as error:
+                self.health.mark_failed(error, f"removing {path}")
+
+    def remove(self, pack: Pack) -> None:
+        """Erase a pack that has no records in the table. Raises Unavailable."""
+        with self._writing("removing a pack"):
+            self._erase(self.layout.pack(pack.id))
+            self.table.forget(pack)
+            self._remove_leftovers()
+
+    def _remove_leftovers(self) -> None:
+        """Erase the indexes and logs of the packs that are gone. Raises OSError."""
+        self.disk.sync_directory(self.layout.packs)  # without its log, a pack would bring its deleted chunks back
+        known = {str(pack.id) for pack in self.table.packs.copy().values()}
+        for text in self.disk.names(self.layout.packs):
+            stem, _, suffix = text.partition(".")
+            is_unknown = stem not in known and suffix in ("index", "log")
+            if is_unknown and not self.disk.exists(self.layout.packs / f"{stem}.pack"):
+                self._erase(self.layout.packs / text)
+
+    def punch(self, pack: Pack, ranges: Iterable[tuple[int, int]]) -> None:
+        """Free the pages in ranges of marked records. This needs no free space. Raises Unavailable."""
+        if holes := _whole_pages(ranges):
+            with self._writing("freeing a part of a pack"):
+                self._punch(pack, holes)
+
+    def _punch(self, pack: Pack, holes: list[tuple[int, int]]) -> None:
+        # A record with a hole must not pass for a replica if its mark is lost. So the next start must scan the pack.
+        self.discard_table()
+        self.health.check_writable()
+        self._erase(self.layout.pack(pack.id, ".index"))
+        self.disk.sync_directory(self.layout.packs)
+        with self._opened(self.layout.pack(pack.id)) as fd:
+            for start, end in holes:
+                self.disk.punch(fd, start, end - start)
+            self.disk.fsync(fd)  # a journaling file system reuses the space only after this
+        self.write_marks()
+
+    @contextmanager
+    def optional(self, doing: str) -> Iterator[None]:
+        """Suppress the OSError of a write that may be lost. The error still counts for the disk's health."""
+        with suppress(Unavailable), self._writing(doing):
+            yield
+
+    @contextmanager
+    def _writing(self, doing: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise self.health.classify_error(error, doing) from error
+
+    def _write(self, path: Path, data: bytes, offset: int) -> None:
+        with self.capacity.resizing(path), self._opened(path) as fd:
+            write_all(self.disk, fd, data, offset)
+
+    def _erase(self, path: Path) -> None:
+        with suppress(FileNotFoundError):
+            self.capacity.erase(path)
+
+    @contextmanager
+    def _opened(self, path: Path) -> Iterator[int]:
+        try:
+            fd = self.disk.open(path)
+        except FileNotFoundError:
+            fd = self.disk.create(path)
+        try:
+            yield fd
+        finally:
+            self.disk.close(fd)
+
+
+def _whole_pages(ranges: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
+    """Start and end of the runs of pages that these sorted ranges fill."""
+    runs: list[list[int]] = []
+    for start, end in ranges:
+        if runs and runs[-1][1] == start:
+            runs[-1][1] = end
+        else:
+            runs.append([start, end])
+    aligned = [(start + -start % PAGE_BYTES, end - end % PAGE_BYTES) for start, end in runs]
+    return [(start, end) for start, end in aligned if start < end]

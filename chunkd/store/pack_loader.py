@@ -1,0 +1,157 @@
+"""Makes the table agree with the packs on the disk: at the start, and when another program has changed a pack.
+
+Records that are gone or deleted leave the table before any record enters it. Otherwise they could displace the only
+usable record of their chunk.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+
+from chunkd.store.capacity import file_size
+from chunkd.store.health import OUT_OF_RESOURCES
+from chunkd.store.pack_folder import PackFolder
+from chunkd.store.pack_format import Fate, Mark, Record, encode_entry
+from chunkd.store.pack_reader import PackContents, pack_ids, read_contents
+from chunkd.store.pack_table import Pack
+from chunkd.store.pack_writer import PackWriter
+from chunkd.store.saved_table import SavedTable
+from chunkd.store.seen_revisions import Name
+from cluster.log import get_logger
+
+_log = get_logger("chunkd")
+
+
+class PackLoader:
+    """`on_lost` is called for each chunk whose record vanishes while the daemon runs. The methods block, raise OSError,
+    and need `PackFolder.changing` once the table is loaded."""
+
+    def __init__(self, folder: PackFolder, writer: PackWriter, on_lost: Callable[[Name], None]) -> None:
+        self._folder = folder
+        self._disk = folder.disk
+        self._layout = folder.layout
+        self._table = folder.table
+        self._writer = writer
+        self._on_lost = on_lost
+
+    def load_saved(self, saved: SavedTable) -> Iterator[None]:
+        """Enter the saved table in steps. The table has its packs already. Raises nothing."""
+        is_damaged = not saved.summary.packs
+        for group in saved.summary.groups:
+            if (entries := saved.read_group(group)) is None:
+                is_damaged = True
+            else:
+                self._table.enter_group(group, entries)
+            yield
+        if is_damaged:
+            self._folder.discard_table()
+        for pack in saved.summary.packs:
+            pack.is_unread |= is_damaged
+        for record in saved.summary.corrupt:
+            self._table.apply(Mark(record, Fate.CORRUPT, 0))
+
+    def load_changes(self, saved: SavedTable) -> Iterator[None]:
+        """Apply in steps what has happened since the table was saved. May be repeated after an error."""
+        for _ in self._remove_vanished():  # usually deleted or moved, in packs that were compacted
+            yield
+        for pack in saved.summary.packs:
+            if self._table.packs.get(pack.id.number) is pack:
+                for mark in self._folder.marks(pack, pack.log_bytes):
+                    if self._table.has(mark.record):
+                        self._table.apply(mark)
+            yield
+        yield from self._read_new()
+
+    def refresh(self) -> None:
+        """Notice packs that were deleted, cut, or put back. This takes `changing` itself."""
+        with self._folder.changing:
+            lost = 0
+            for record in self._remove_vanished():
+                self._on_lost(record.name)
+                lost += 1
+            if lost:
+                self._folder.discard_table()
+                self._folder.health.errors += 1
+                _log.error("packed_chunks_lost", chunks=lost)
+            for _ in self._read_new():
+                pass
+
+    def maybe_refresh(self, numbers: Iterable[int]) -> bool:
+        """Call `refresh` and return True if one of these packs was cut or deleted."""
+        if has_shrunk := any(map(self._has_shrunk, filter(None, map(self._table.packs.get, numbers)))):
+            self.refresh()
+        return has_shrunk
+
+    def read(self, pack: Pack) -> tuple[PackContents, dict[Record, Mark]]:
+        """Enter the records of a closed pack. Returns them, and the marks of the records that are deleted."""
+        table, size = self._table, max(pack.size, self._layout.pack(pack.id).stat().st_size)
+        marks = self._folder.marks(pack)
+        deleted = {mark.record: mark for mark in marks if mark.fate != Fate.CORRUPT}
+        corrupt = {mark.record for mark in marks if mark.record not in deleted and mark.record.offset < size}
+        contents = self._contents(pack, size, corrupt)
+        corrupt.update(contents.corrupt)
+        with table.guard:
+            pack.trash, pack.expired_bytes, pack.expired_hour = {}, 0, None
+            pack.size, pack.record_bytes = size, max(pack.record_bytes, contents.record_bytes)
+        for mark in deleted.values():
+            table.apply(mark)
+        for record in contents.records:
+            if record not in deleted:
+                table.enter(record, is_corrupt=record in corrupt)
+        for record in contents.corrupt:
+            table.apply(Mark(record, Fate.CORRUPT, 0))
+        pack.is_unread = False
+        return contents, deleted
+
+    def _contents(self, pack: Pack, size: int, corrupt: set[Record]) -> PackContents:
+        """The records of a closed pack, with the known ones that a scan does not find. Writes a missing index."""
+        contents = read_contents(self._disk, self._layout, pack.id, size)
+        if contents.was_scanned:
+            known = self._table.records_in({pack.id.number}) if pack.record_bytes else ()
+            damaged = corrupt.union(known).difference(contents.records)
+            contents.corrupt += damaged
+            contents.records = sorted([*contents.records, *damaged])
+            # An index must not hide damage, nor omit a record that the saved table may have.
+            if not contents.corrupt and not contents.has_unreadable and contents.record_bytes >= pack.record_bytes:
+                self._folder.write_index(pack.id, size, b"".join(map(encode_entry, contents.records)))
+        return contents
+
+    def _has_shrunk(self, pack: Pack) -> bool:
+        is_empty = pack is not self._writer.open_pack and not pack.size
+        return is_empty or pack.size > file_size(self._layout.pack(pack.id))
+
+    def _remove_vanished(self) -> Iterator[Record]:
+        shrunk = {number: pack for number, pack in self._table.packs.copy().items() if self._has_shrunk(pack)}
+        for pack in shrunk.values():
+            self._writer.close(pack)
+        sizes = {number: file_size(self._layout.pack(pack.id)) for number, pack in shrunk.items()}
+        for record in self._table.records_in(sizes.keys()):
+            if record.offset >= sizes[record.pack]:
+                self._table.remove(record)
+                yield record
+            elif record.end > sizes[record.pack]:
+                self._table.apply(Mark(record, Fate.CORRUPT, 0))
+        for number, pack in shrunk.items():
+            pack.size, pack.is_unread = sizes[number], True
+            if not pack.size:
+                self._table.forget(pack)
+
+    def _read_new(self) -> Iterator[None]:
+        for pack_id in pack_ids(self._disk, self._layout):
+            with self._table.guard:
+                pack = self._table.packs.setdefault(pack_id.number, Pack(pack_id))
+                if pack is self._writer.open_pack:
+                    continue
+            if pack.id != pack_id:
+                _log.error("pack_not_read", pack=str(pack_id), reason=f"pack {pack.id} has the same number")
+            elif pack.is_unread or pack.size < file_size(self._layout.pack(pack_id)):
+                self._try_read(pack)
+            yield
+
+    def _try_read(self, pack: Pack) -> None:
+        pack.is_unread = True
+        try:
+            self.read(pack)
+        except OSError as error:
+            if error.errno in OUT_OF_RESOURCES:
+                raise
+            self._folder.health.errors += 1
+            _log.error("pack_not_read", pack=str(pack.id), reason=str(error))

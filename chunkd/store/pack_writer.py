@@ -1,0 +1,191 @@
+"""Appends records to the open pack, with one write and one sync for all threads that wait.
+
+Rules:
+* A record enters the table after the sync of its pack, and for a new pack also of the folder.
+* A failed write or sync fails the whole batch and closes the pack. Neither is tried again.
+* A process appends only to packs that it has created.
+"""
+
+import os
+import threading
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from chunkd.store.layout import make_pack_folder
+from chunkd.store.pack_folder import PackFolder
+from chunkd.store.pack_format import (
+    ENTRY_BYTES,
+    PAGE_BYTES,
+    SALT_BYTES,
+    Fate,
+    PackId,
+    Record,
+    decode_entries,
+    encode_entry,
+    encode_head,
+    record_bytes,
+)
+from chunkd.store.pack_table import Pack
+from chunkd.store.seen_revisions import Name
+from cluster.disk import Bytes, write_all
+from cluster.errors import TrilithError, Unavailable
+from cluster.limits import MIB
+
+PACK_BYTES_MAX = 256 * MIB
+PACK_RECORDS_MAX = 50_000
+"""A pack is closed before it would exceed either limit. The second bounds the memory for its index (chosen)."""
+
+
+class Chunk(NamedTuple):
+    """A verified chunk. Compaction also moves records of the trash, which keep their `trashed_hour`."""
+
+    name: Name
+    data: memoryview
+    hashes: bytes
+    trashed_hour: int | None = None
+
+
+class _Batch:
+    def __init__(self) -> None:
+        self.chunks: list[Chunk] = []
+        self.ended = threading.Event()
+        self.error: TrilithError | None = Unavailable("DiskError", "the write of a pack was interrupted")
+
+
+class PackWriter:
+    """`open_pack` is the pack that may still grow. All methods block and are thread-safe."""
+
+    def __init__(self, folder: PackFolder, last_number: int) -> None:
+        self.open_pack: Pack | None = None
+        self._folder = folder
+        self._disk = folder.disk
+        self._table = folder.table
+        self._guard = threading.Lock()
+        self._next: _Batch | None = None
+        self._writing = threading.Lock()  # for the open pack and the fields below
+        self._last_number = last_number
+        self._fd = -1
+        self._inode = 0
+        self._entries = bytearray()
+
+    def append(self, chunks: Sequence[Chunk]) -> None:
+        """Make chunks durable and enter them in the table. Raises Unavailable.
+
+        The first thread of a batch writes it, and the batch grows while that thread waits for the batch before.
+        """
+        with self._guard:
+            leads = self._next is None
+            batch = self._next = self._next or _Batch()
+            batch.chunks += chunks
+        if leads:
+            self._lead(batch)
+        else:
+            batch.ended.wait()
+        if batch.error is not None:
+            raise Unavailable(batch.error.code, batch.error.message) from batch.error
+
+    def close(self, pack: Pack | None) -> None:
+        """Close a pack and write its index, if it is the open one."""
+        with self._writing:
+            if pack is self.open_pack:
+                self._close()
+
+    def records(self, pack: Pack) -> list[Record] | None:
+        """The records of a pack; None unless it is the open one."""
+        with self._writing:
+            entries = bytes(self._entries) if pack is self.open_pack else None
+        return None if entries is None else decode_entries(pack.id, entries)
+
+    def _lead(self, batch: _Batch) -> None:
+        with self._writing:
+            with self._guard:
+                self._next = None
+            try:
+                self._folder.health.check_writable()
+                self._write(self._pack_for(batch.chunks), batch.chunks)
+                batch.error = None
+            except Unavailable as error:
+                batch.error = error
+            except OSError as error:
+                batch.error = self._folder.health.classify_error(error, "writing a pack")
+                self._abandon()
+            finally:
+                batch.ended.set()
+
+    def _write(self, pack: Pack, chunks: list[Chunk]) -> None:
+        records: list[Record] = []
+        parts: list[Bytes] = []
+        end = pack.size
+        for chunk in chunks:
+            records.append(record := Record(pack.id.number, end, len(chunk.data), chunk.name))
+            parts += encode_head(pack.id, record, pack.size) + chunk.hashes, chunk.data
+            end = record.end
+        data = b"".join([*parts, bytes(-end % PAGE_BYTES)])
+        with self._folder.capacity.resizing(self._folder.layout.pack(pack.id)):
+            write_all(self._disk, self._fd, data, pack.size)
+        self._disk.fdatasync(self._fd)
+        self._entries += b"".join(map(encode_entry, records))
+        with self._table.guard:
+            pack.record_bytes += end - pack.size
+            pack.size += len(data)
+            for chunk, record in zip(chunks, records, strict=True):
+                if chunk.trashed_hour is None:
+                    self._table.enter(record)
+                else:
+                    self._table.mark(record, Fate.TRASHED, chunk.trashed_hour)
+
+    def _pack_for(self, chunks: list[Chunk]) -> Pack:
+        """The open pack if it has room and no other program has deleted or cut it, and otherwise a new pack."""
+        pack, layout = self.open_pack, self._folder.layout
+        if (
+            pack is not None
+            and pack.size + sum(record_bytes(len(chunk.data)) for chunk in chunks) <= PACK_BYTES_MAX
+            and len(self._entries) // ENTRY_BYTES + len(chunks) <= PACK_RECORDS_MAX
+            and self._is_unchanged(pack)
+        ):
+            return pack
+        self._close()
+        make_pack_folder(self._disk, layout)
+        salt = self._disk.random_bytes(SALT_BYTES)
+        with self._table.guard:
+            self._last_number = max([self._last_number, *self._table.packs]) + 1
+            pack = self.open_pack = self._table.packs[self._last_number] = Pack(PackId(self._last_number, salt))
+        self._fd = self._disk.create_new(layout.pack(pack.id))
+        self._inode = os.fstat(self._fd).st_ino
+        self._disk.sync_directory(layout.packs)
+        return pack
+
+    def _is_unchanged(self, pack: Pack) -> bool:
+        try:
+            found = self._folder.layout.pack(pack.id).stat()
+        except FileNotFoundError:
+            return False
+        return (found.st_ino, found.st_size) == (self._inode, pack.size)
+
+    def _abandon(self) -> None:
+        """Remove what a failed batch has left in the open pack, and close the pack."""
+        if (pack := self.open_pack) is None:
+            return
+        path = self._folder.layout.pack(pack.id)
+        try:
+            if pack.size:
+                with self._folder.capacity.resizing(path):
+                    self._disk.truncate(self._fd, pack.size)
+            elif self._fd >= 0:
+                self._folder.capacity.erase(path)
+        except OSError as error:
+            if self._folder.health.state == "ok":  # a later put would rely on records that were never synced
+                self._folder.health.mark_failed(error, "removing a failed write from a pack")
+        self._close()
+
+    def _close(self) -> None:
+        if (pack := self.open_pack) is None:
+            return
+        if pack.size:
+            self._folder.write_index(pack.id, pack.size, bytes(self._entries))
+        else:
+            self._table.forget(pack)
+        fd, self._fd, self._entries, self.open_pack = self._fd, -1, bytearray(), None
+        if fd >= 0:
+            with self._folder.optional("closing a pack"):
+                self._disk.close(fd)

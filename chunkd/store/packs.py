@@ -1,0 +1,270 @@
+"""The packed chunks of one disk. `docs/internals/packs.md` describes the design.
+
+Rules:
+* Until the table is loaded, no chunk is reported as missing. Calls that need the whole table wait for a short time, and
+  then raise Unavailable (Loading). Puts, and reads of the chunks in the saved table, are served from the start.
+* A reader takes a whole record, and then checks that the table still has it. So compaction never waits for readers.
+* A corrupt record stays where it is until its chunk is stored again or deleted. That is the quarantine.
+
+The caller excludes concurrent puts, deletions and verifications of one chunk.
+"""
+
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+
+from chunkd.protocol.messages import Verdict
+from chunkd.store.health import OUT_OF_RESOURCES
+from chunkd.store.layout import PACKS_FORMAT, read_format
+from chunkd.store.pack_folder import PackFolder
+from chunkd.store.pack_format import PACKED_BYTES_MAX, Fate, PackId, Record, is_intact
+from chunkd.store.pack_loader import PackLoader
+from chunkd.store.pack_reader import PackFile, pack_ids
+from chunkd.store.pack_writer import Chunk, PackWriter
+from chunkd.store.reader import PackedChunk
+from chunkd.store.saved_table import SavedTable, save_table
+from chunkd.store.seen_revisions import Name
+from cluster.errors import Corrupt, Unavailable
+
+PACKS_LEVEL = 4
+"""The feature level from which daemons write packs. Below it, an operator may go back to a release without packs."""
+
+LOADING_WAIT_S = 5.0
+"""For this time after the start, calls wait for the table (chosen). A longer wait would occupy all threads."""
+
+SAVE_CHANGES_MIN = 10_000
+SAVE_SHARE = 1 / 16
+"""The table is saved after this many changes, if they are also this share of its chunks (chosen)."""
+
+
+class Packs:
+    """`is_enabled`: new small chunks go to packs. All methods are thread-safe, and most of them block."""
+
+    def __init__(self, folder: PackFolder, on_lost: Callable[[Name], None]) -> None:
+        """Reads the names of the packs and the summary of the saved table. Raises OSError."""
+        self.folder = folder
+        self.table = folder.table
+        self._disk = folder.disk
+        self._layout = folder.layout
+        self._on_lost = on_lost
+        self.is_enabled = read_format(self._layout.root).format == PACKS_FORMAT
+        saved = SavedTable(self._disk, self._layout)
+        self.table.packs = {pack.id.number: pack for pack in saved.summary.packs}
+        self.table.unlogged = {pack.id.number for pack in saved.summary.packs if pack.unlogged}
+        numbers = [*self.table.packs, *(pack.number for pack in pack_ids(self._disk, self._layout))]
+        self.writer = PackWriter(folder, max(numbers, default=0))
+        self.loader = PackLoader(folder, self.writer, on_lost)
+        self._saved = saved if numbers else None
+        self._saved_steps = self.loader.load_saved(saved)
+        self._loaded = threading.Event()
+        self._wait_until = time.monotonic() + LOADING_WAIT_S
+
+    @property
+    def is_loaded(self) -> bool:
+        """Whether the table has all packs."""
+        return self._saved is None
+
+    def load(self) -> Iterator[None]:
+        """Load the table in steps. Raises OSError, and may then be repeated."""
+        if self._saved is not None:
+            yield from self._saved_steps
+            yield from self.loader.load_changes(self._saved)
+            self._saved = None
+            self._loaded.set()
+
+    def require_loaded(self) -> None:
+        """Raises Unavailable (Loading)."""
+        if not self.is_loaded and not self._loaded.wait(self._wait_until - time.monotonic()):
+            raise Unavailable("Loading", "the daemon is still loading the table of its chunks", retry_after_s=1.0)
+
+    def note_level(self, level: int) -> None:
+        """The cluster has at least this feature level."""
+        self.is_enabled |= level >= PACKS_LEVEL
+
+    def takes(self, length: int) -> bool:
+        """Whether a new chunk of this length goes to a pack."""
+        return self.is_enabled and length <= PACKED_BYTES_MAX
+
+    # ---- reading
+
+    def open_nowait(self, name: Name) -> PackedChunk | None:
+        """A chunk that is in the page cache. `upkeep` keeps the names of the packs in the kernel's cache."""
+        if (record := self.table.find(name)) is None or name in self.table.corrupt or not self.is_loaded:
+            return None
+        data = memoryview(bytearray(record.size))
+        with suppress(OSError, Corrupt), PackFile(self._disk, self._layout.pack(self._pack_id(record))) as file:
+            if self._disk.read_nowait(file.fd, data, record.offset) == len(data) and self.table.has(record):
+                return PackedChunk(record, data)
+        return None
+
+    def open_early(self, name: Name) -> PackedChunk | None:
+        """An intact chunk whose place is known before the table is loaded."""
+        saved = self._saved
+        if record := self.table.find(name) or (saved.find(name) if saved else None):
+            with suppress(OSError), PackFile(self._disk, self._layout.pack(pack := self._pack_id(record))) as file:
+                if is_intact(pack, record, data := file.read(record.offset, record.size)):
+                    return PackedChunk(record, data)
+        return None
+
+    def open(self, name: Name) -> PackedChunk | None:
+        """A chunk, also from the quarantine. Raises Corrupt (BadHeader), Unavailable (Loading, Overloaded)."""
+        found = self._read(name, direct=False)
+        return None if found is None else PackedChunk(*found[1:])
+
+    def verify(self, name: Name) -> Verdict:
+        """Verify a chunk's record, read past the page cache. Raises Unavailable (Loading, Overloaded)."""
+        while found := self._read(name, direct=True):
+            is_good = is_intact(*found)
+            if self.note_verified(found[1], is_good=is_good):
+                if not is_good:
+                    self.folder.write_marks()
+                return "good" if is_good else "bad"
+        return "missing"
+
+    def note_verified(self, record: Record, *, is_good: bool) -> bool:
+        """Move a record into the quarantine or out of it. False: the table does not have the record any more."""
+        with self.table.guard:
+            if not self.table.has(record):
+                return False
+            if is_good:
+                self.table.corrupt.pop(record.name, None)
+            elif record.name not in self.table.corrupt:
+                self.table.mark(record, Fate.CORRUPT)
+                self.folder.health.errors += 1
+            return True
+
+    def _read(self, name: Name, *, direct: bool) -> tuple[PackId, Record, memoryview] | None:
+        self.require_loaded()
+        while True:
+            with self.table.guard:
+                if (record := self.table.find(name)) is None:
+                    return None
+                pack = self._pack_id(record)
+            data, is_blank = memoryview(b""), False
+            try:
+                with PackFile(self._disk, self._layout.pack(pack), direct=direct) as file:
+                    data = file.read(record.offset, record.size)
+                is_blank = not file.has_unreadable and not any(data[:1]) and bytes(data) == bytes(record.size)
+            except OSError as error:
+                if error.errno in OUT_OF_RESOURCES:  # not the fault of the replica
+                    raise self.folder.health.classify_error(error, f"reading chunk {name[1].hex()}") from error
+            if is_blank:
+                self._drop_blank(record)
+            elif len(data) < record.size:
+                self.loader.maybe_refresh([record.pack])
+            if self.table.has(record):
+                return pack, record, data
+
+    def _drop_blank(self, record: Record) -> None:
+        """A record of zeros has nothing that the quarantine could keep."""
+        with self.folder.changing:
+            if self.table.has(record):
+                self.table.mark(record, Fate.DROPPED)
+                self.folder.write_marks()
+                self._on_lost(record.name)
+
+    def _pack_id(self, record: Record) -> PackId:
+        if (pack := self.table.packs.get(record.pack)) is None:
+            raise FileNotFoundError(f"pack {record.pack} is gone")
+        return pack.id
+
+    # ---- listing
+
+    def have(self, names: Sequence[Name]) -> list[bool]:
+        """Which chunks have a record outside the quarantine. Raises Unavailable (Loading), OSError."""
+        self.require_loaded()
+        records = [self.table.find(name) for name in names]
+        if self.loader.maybe_refresh({record.pack for record in records if record}):
+            records = [self.table.find(name) for name in names]
+        return [record is not None and record.name not in self.table.corrupt for record in records]
+
+    def page(self, space: int, after: bytes, limit: int) -> list[bytes]:
+        """Up to `limit` ids greater than `after`, in order. Raises Unavailable (Loading), OSError."""
+        self.require_loaded()
+        if not after:
+            self.loader.refresh()
+        return self.table.page(space, after, limit)
+
+    def records_after(self, number: int | None, offset: int) -> list[Record]:
+        """The table's records behind an offset of a pack, or else the records of the next older pack that has some.
+        None begins with the newest pack. Raises as `page`."""
+        self.require_loaded()
+        for one in sorted((one for one in self.table.packs.copy() if number is None or one <= number), reverse=True):
+            after = offset if one == number else -1
+            if records := [record for record in self._records(one) if record.offset > after and self.table.has(record)]:
+                return records
+        return []
+
+    def share_before(self, number: int, offset: int) -> float:
+        """The share of all bytes that `records_after` has passed at this place."""
+        sizes = {one: pack.size for one, pack in self.table.packs.copy().items()}
+        passed = min(offset, sizes.get(number, 0)) + sum(size for one, size in sizes.items() if one > number)
+        return passed / max(1, sum(sizes.values()))
+
+    def _records(self, number: int) -> list[Record]:
+        with self.folder.changing:
+            if (pack := self.table.packs.get(number)) is None:
+                return []
+            try:
+                records = self.writer.records(pack)
+                return self.loader.read(pack)[0].records if records is None else records
+            except OSError:
+                return sorted(self.table.records_in({number}))
+
+    def stat(self, name: Name) -> tuple[int, float] | None:
+        """The size of a chunk's record, and when its pack was last written. Raises Unavailable (Loading), OSError."""
+        self.require_loaded()
+        with suppress(FileNotFoundError):
+            if (record := self.table.find(name)) and name not in self.table.corrupt:
+                return record.size, self._layout.pack(self._pack_id(record)).stat().st_mtime
+        return None
+
+    # ---- changing
+
+    def append(self, chunks: Sequence[Chunk]) -> None:
+        """Store chunks durably, in place of their corrupt records. Raises Unavailable."""
+        replaces = any(chunk.name in self.table.corrupt for chunk in chunks)
+        self.writer.append(chunks)
+        if replaces and self.is_loaded:
+            self.folder.write_marks()
+
+    def delete(self, names: Sequence[Name], *, erase: bool) -> set[Name]:
+        """Move chunks to the trash, or let them expire at once. Returns the chunks that had a record.
+
+        Raises Unavailable (Loading).
+        """
+        self.require_loaded()
+        fate = Fate.DROPPED if erase or not self.table.trash_s else Fate.TRASHED
+        deleted = set()
+        with self.folder.changing:
+            for record in filter(None, map(self.table.find, names)):
+                self.table.mark(record, fate)
+                deleted.add(record.name)
+            self.folder.write_marks()
+        return deleted
+
+    def upkeep(self, *, has_room: bool) -> None:
+        """Notice changed packs, and write the marks that wait. Save the table if that is due and the disk `has_room`.
+
+        Raises OSError.
+        """
+        if not self.is_loaded:
+            return
+        folder, table = self.folder, self.table
+        with folder.changing:
+            self.loader.refresh()
+            folder.write_marks()
+            is_due = table.changes >= max(SAVE_CHANGES_MIN, table.count * SAVE_SHARE)
+            if is_due and has_room and folder.health.state == "ok":
+                table.changes = 0
+                with folder.optional("saving the table"), folder.capacity.resizing(self._layout.table):
+                    # Logs become durable first, so that no later mark lies before the length that the table notes.
+                    self._disk.sync_filesystem(self._layout.root)
+                    save_table(self._disk, self._layout, table)
+
+    def close(self) -> None:
+        """Close the open pack, and write the marks that wait."""
+        self.writer.close(self.writer.open_pack)
+        if self.is_loaded:
+            self.folder.write_marks()

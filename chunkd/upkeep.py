@@ -1,0 +1,70 @@
+"""The background work of a chunk daemon on its store: trash, compaction and tables. The scrub is `chunkd.verifier`."""
+
+from collections.abc import Callable
+
+import trio
+
+from chunkd.store.store import Store
+from chunkd.threads import Threads
+from cluster.errors import Unavailable
+from cluster.log import get_logger
+
+UPKEEP_S = 60.0
+"""Interval of emptying the trash and of the look at packs and folders."""
+
+GATHER_S = 0.2
+"""Compaction waits this long after a deletion, so that it does not copy what the next call deletes (chosen)."""
+
+_log = get_logger("chunkd")
+
+
+class Upkeep:
+    """The upkeep of one store. `close_sources` closes the idle connections to other daemons."""
+
+    def __init__(self, store: Store, threads: Threads, close_sources: Callable[[], None]) -> None:
+        self._close_sources = close_sources
+        self._store = store
+        self._threads = threads
+        self._woken = trio.Event()
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._compact_forever)
+            while True:
+                await self._empty_trash()
+                await trio.sleep(UPKEEP_S)
+                self._close_sources()
+                self.wake_compaction()
+                await self._update_tables()
+
+    def wake_compaction(self) -> None:
+        """Records may have expired."""
+        self._woken.set()
+
+    async def _empty_trash(self) -> None:
+        try:
+            if count := await self._threads.write(self._store.empty_trash):
+                _log.info("trash_emptied", files=count)
+        except Unavailable as error:
+            _log.error("trash_not_emptied", reason=error.message)
+
+    async def _update_tables(self) -> None:
+        try:
+            await self._threads.write(self._store.upkeep)
+            with trio.move_on_after(UPKEEP_S):
+                while await self._threads.in_turn(self._store.relist):
+                    pass
+        except Unavailable as error:
+            _log.error("chunks_not_listed", reason=error.message)
+
+    async def _compact_forever(self) -> None:
+        while True:
+            await self._woken.wait()
+            await trio.sleep(GATHER_S)
+            self._woken = trio.Event()
+            try:
+                while await self._threads.in_turn(self._store.compact):
+                    pass
+            except Unavailable as error:
+                _log.error("compaction_failed", reason=error.message)
