@@ -5,8 +5,9 @@ one fdatasync. It blocks, so it belongs in a worker thread; changes made during 
 failed disk operation is never retried: the journal has then failed for good, and every later call raises
 `JournalFailed`.
 
-Memory is bounded: eight bytes per entry, the newest entries up to `limits.journal_cache_bytes`, and what is not synced
-yet. Older entries are read from their segments (`segment_reader`). `records` has the format, `segments` the files.
+Memory holds a description of each segment, the newest entries up to `limits.journal_cache_bytes`, and what is not
+synced yet. Older entries are read from their segments (`segment_reader`). `records` has the format, `segments` the
+files.
 
 All methods are thread-safe. `_state` guards memory. It is never held during a write or sync, but it is while older
 entries are read from their segments, and while free disk space is checked for the next segment. `_io` is held by the
@@ -18,6 +19,7 @@ Source: Ongaro, 'Consensus: Bridging Theory and Practice', 3.8 and 5.1; 'Can App
 
 import errno
 import threading
+from bisect import bisect_right
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn, Self
@@ -26,8 +28,9 @@ from cluster.disk import Disk, write_all
 from cluster.errors import Refused
 from cluster.limits import GIB, KIB, Limits
 from metaraft.journal.entry_cache import EntryCache
+from metaraft.journal.index import LogIndex
 from metaraft.journal.preallocation import Preallocation
-from metaraft.journal.records import DATA_BYTES_MAX, RECORD_BYTES, RecordKind
+from metaraft.journal.records import DATA_BYTES_MAX, RECORD_BYTES, RecordKind, Run
 from metaraft.journal.segment_reader import SegmentReader
 from metaraft.journal.segments import (
     ALLOCATE_BYTES,
@@ -43,6 +46,7 @@ from metaraft.journal.segments import (
     recover,
     seal,
     sequences,
+    verify_sealed,
     vote_field,
     write_segment,
 )
@@ -89,9 +93,7 @@ class Journal:
             if sequences(disk, directory):
                 raise Refused("JournalExists", f"{directory} already has a journal; a new one would forget its votes")
             owner = Owner(cluster_id, slot, incarnation)
-            segment, data = begin_segment(
-                disk, directory, owner, sequence=1, first_index=1, previous_end=0, head=first_records
-            )
+            segment, data = begin_segment(disk, directory, owner, LogIndex(0, 1), previous_end=0, head=first_records)
             fd, _, _ = write_segment(disk, segment.path, iter((data,)), 0)
             disk.close(fd)
             disk.sync_directory(directory.parent)
@@ -108,8 +110,10 @@ class Journal:
         limits: Limits,
         incarnation: str | None = None,
         disk: Disk | None = None,
+        skim: bool = False,
     ) -> Self:
         """Recover the journal; all of its content is then durable. Blocking. `incarnation`: the expected one, if known.
+        With `skim` the records of sealed segments are not read; the caller checks those it needs with `verify_from`.
 
         Raises Refused (NoJournal, ForeignJournal, JournalFormat, JournalInUse), Corrupt (JournalRot: synced records are
         lost, and the member must not start), Unavailable (NoSpace: retry later), JournalFailed.
@@ -121,7 +125,7 @@ class Journal:
             raise Refused("NoJournal", f"there is no folder {directory}") from error
         try:
             owner = Owner(cluster_id, slot, incarnation or read_incarnation(disk, directory))
-            recovered = recover(disk, directory, owner, min(ALLOCATE_BYTES, limits.journal_segment_bytes))
+            recovered = recover(disk, directory, owner, min(ALLOCATE_BYTES, limits.journal_segment_bytes), skim=skim)
             return cls(disk, directory, owner, limits, recovered, lock)
         except OSError as error:
             disk.close(lock)
@@ -200,17 +204,53 @@ class Journal:
     def bytes(self) -> int:
         """Size of all segments, including void records."""
         with self._state:
-            return sum(segment.end for segment in self._segments.values()) + self._tail - self._active.end
+            return self._end_offset - self._segments[self._sequences[0]].offset
+
+    def bytes_from(self, index: int) -> int:
+        """The size that the journal would have after a `cut` below `index`."""
+        with self._state:
+            return self._end_offset - self._segments[self._sequence_of(index)].offset
+
+    def bytes_after(self, index: int) -> int:
+        """An estimate of the size of the entries after `index`, which takes the entries of a run to be equally long."""
+        with self._state:
+            if (first := max(index + 1, self.first_index)) > self.last_index:
+                return 0
+            run, stop = self._index.locate(first)
+            end = self._offset_of(self._index.locate(stop)[0]) if stop <= self.last_index else self._end_offset
+            return self._end_offset - end + (end - self._offset_of(run)) * (stop - first) // (stop - run.first)
 
     def tail_from(self, bytes_min: int) -> int:
         """The index to `cut` below to keep the newest whole segments with `bytes_min` in total."""
         with self._state:
-            size = self._tail - self._active.end
-            for span in reversed(self._index.spans):
-                size += self._segments[span.sequence].end
-                if size >= bytes_min:
-                    return span.first
-            return self._index.first_index
+            kept = self._sequences
+            count = bisect_right(kept, self._end_offset - bytes_min, key=lambda one: self._segments[one].offset)
+            return self._index.first_from(kept[max(0, count - 1)])
+
+    def verify_from(self, index: int) -> None:
+        """Read the sealed segments that have entries from `index` on. Blocking. Raises Corrupt (JournalRot),
+        JournalFailed."""
+        with self._io, self._state:
+            try:
+                for sequence in range(self._sequence_of(index), self._index.sequence):
+                    verify_sealed(self._disk, self._segments[sequence])
+            except OSError as error:
+                self._fail(error)
+
+    @property
+    def _sequences(self) -> range:
+        return range(self._index.sequence + 1 - len(self._segments), self._index.sequence + 1)
+
+    @property
+    def _end_offset(self) -> int:
+        return self._active.offset + self._tail
+
+    def _offset_of(self, run: Run) -> int:
+        return self._segments[run.sequence].offset + run.position
+
+    def _sequence_of(self, index: int) -> int:
+        """The segment that has this entry, or else the nearest entry of the log."""
+        return self._index.locate(max(self.first_index, min(index, self.last_index)))[0].sequence
 
     def term_at(self, index: int) -> int | None:
         """Term of an entry; None if it is not in the log."""
@@ -371,9 +411,11 @@ class Journal:
         with self._io:
             with self._state:
                 self._check()
-                droppable = self._index.droppable(below_index, self._durable_index)
-                count = droppable if segments_max is None else min(droppable, segments_max)
-                dropped = [self._segments.pop(sequence) for sequence in self._index.drop_oldest(count)]
+                if self._durable_index < self.first_index:  # a reset is not synced yet
+                    return False
+                droppable = range(self._sequences[0], self._sequence_of(min(below_index, self._durable_index)))
+                dropped = [self._segments.pop(sequence) for sequence in droppable[:segments_max]]
+                self._index.drop_below(self._sequences[0])
                 self._cache.truncate_below(self._index.first_index)
                 self._reader.close_dropped()
             try:
@@ -382,7 +424,7 @@ class Journal:
                     self._disk.sync_directory(self._directory)
             except OSError as error:
                 self._fail(error)
-        return count < droppable
+        return len(dropped) < len(droppable)
 
     def close(self) -> None:
         """Close the journal. Pending changes are lost, as in a crash; later calls raise JournalFailed."""
@@ -432,16 +474,15 @@ class Journal:
 
     def _begin_successor(self) -> tuple[Segment, Data]:
         self._active.end = self._tail
-        sequence = self._active.header.sequence + 1
         segment, data = begin_segment(
             self._disk,
             self._directory,
             self._owner,
-            sequence=sequence,
-            first_index=self._index.next_index,
+            self._index,
             previous_end=self._tail,
             head=lambda codec: head_vote(codec, self._term, self._voted_for),
         )
+        sequence, segment.offset = segment.header.sequence, self._end_offset
         self._index.begin_segment(sequence)
         self._segments[sequence] = self._active = segment
         self._tail = self._synced = segment.end

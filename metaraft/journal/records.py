@@ -12,6 +12,8 @@ numbers are little-endian; positions are 64-bit offsets in the file.
   record proves that all below that offset was durable. An invalid record below it is therefore corruption, and one
   without such a proof is a torn tail. (A power cut may keep any subset of the pages of the last batch: a valid record
   of the *same* batch after an invalid one proves nothing, one of a later batch proves corruption.)
+* A header summarizes the previous segment, so that a start need not read that segment. The summary lies in bytes that
+  earlier releases fill with zeros and ignore.
 
 Source: the write-ahead logs of etcd (`server/storage/wal`) and RocksDB (wiki, 'Write Ahead Log File Format');
 'Protocol-Aware Recovery for Consensus-Based Storage' (FAST 2018) for distinguishing corruption from a crash.
@@ -37,10 +39,12 @@ DATA_BYTES_MAX = 1 << 30
 """Size limit of an entry's data; far above `limits.entry_bytes_max`."""
 
 _WINDOW_BYTES = 1 << 20
+_TAG_AT = 5  # the tag follows the checksum and the kind
 _MAGIC = b"TRILJRNL"
 _HEADER = struct.Struct("<8sIIQQQ8sHH")
 _NAMES_BYTES_MAX = HEADER_BYTES - _HEADER.size - 4
 _U32 = struct.Struct("<I")
+_RUN = struct.Struct("<QQQ")
 _REST = struct.Struct("<IIIQQQ")
 _RECORD = struct.Struct("<IIIIQQQ")
 
@@ -75,6 +79,16 @@ class Record(msgspec.Struct, frozen=True, gc=False):
     term: int
     data: bytes
     end: int
+
+
+class Run(NamedTuple):
+    """Consecutive entries of one term in the segment `sequence`, without a void entry between them. Entry `first` is at
+    `position`. A run ends where the next one begins."""
+
+    sequence: int
+    first: int
+    term: int
+    position: int
 
 
 class Codec(NamedTuple):
@@ -137,31 +151,25 @@ class Codec(NamedTuple):
 
     def find_proof(self, read: Read, bad: int, stop: int) -> Record | None:
         """A valid record after `bad` which proves that the bytes at `bad` were once synced; None if there is none."""
-        needle = _U32.pack(self.tag << 8)[1:]
-        base = bad
-        while base + RECORD_BYTES <= stop:
-            window = read(min(_WINDOW_BYTES, stop - base), base)
-            hit = window.find(needle)
-            while hit >= 0:
-                at = hit - 5  # the tag follows the checksum and the kind
-                if at >= 0 and at + RECORD_BYTES <= len(window):
-                    record = self._proof_at(read, window, at, base + at, bad)
-                    if record is not None:
-                        return record
-                hit = window.find(needle, hit + 1)
-            if len(window) < _WINDOW_BYTES:
-                return None
-            base += _WINDOW_BYTES - RECORD_BYTES
-        return None
+        return next((record for record in self.search(read, bad, stop, _WINDOW_BYTES) if record.synced > bad), None)
 
-    def _proof_at(self, read: Read, window: bytes, at: int, position: int, bad: int) -> Record | None:
+    def search(self, read: Read, start: int, stop: int, window_bytes: int) -> Iterator[Record]:
+        """The valid records that begin from `start` to before `stop`. `start` may lie within a record."""
+        needle = _U32.pack(self.tag << 8)[1:]
+        for base in range(start, stop, window_bytes):
+            window = read(min(window_bytes, stop - base) + RECORD_BYTES - 1, base)
+            at = -1
+            while 0 <= (at := window.find(needle, at + 1 + _TAG_AT) - _TAG_AT) <= len(window) - RECORD_BYTES:
+                if (record := self._record_at(read, window, at, base + at)) is not None:
+                    yield record
+
+    def _record_at(self, read: Read, window: bytes, at: int, position: int) -> Record | None:
         length = self.claimed_bytes(window, at, position)
         if length is None:
             return None
         if at + length > len(window):
             window, at = read(length, position), 0
-        record = self.decode(window, at, position)
-        return record if record is not None and record.synced > bad else None
+        return self.decode(window, at, position)
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +177,8 @@ class Header:
     """Header of a segment: the owner of the journal, and the link to the previous segment.
 
     `first_index` is the index of the next entry at the time the segment was created; `previous_end` is the offset at
-    which the records of the previous segment end (0 in the first one).
+    which the records of the previous segment end (0 in the first one). `previous_runs` is the summary of the previous
+    segment; it is left out if it does not fit.
     """
 
     cluster_id: str
@@ -179,6 +188,7 @@ class Header:
     first_index: int
     previous_end: int
     salt: bytes
+    previous_runs: tuple[Run, ...] = ()
 
     @property
     def codec(self) -> Codec:
@@ -202,7 +212,10 @@ class Header:
             len(cluster_id),
             len(incarnation),
         )
-        body = (fixed + names).ljust(HEADER_BYTES - 4, b"\0")
+        runs = b"".join(_RUN.pack(run.first, run.term, run.position) for run in self.previous_runs)
+        if len(names) + len(runs) > _NAMES_BYTES_MAX:
+            runs = b""
+        body = (fixed + names + runs).ljust(HEADER_BYTES - 4, b"\0")
         return body + _U32.pack(crc32c(body))
 
 
@@ -218,4 +231,6 @@ def decode_header(data: bytes) -> Header | int | None:
     start = _HEADER.size
     cluster_id = data[start : start + id_bytes].decode()
     incarnation = data[start + id_bytes : start + id_bytes + name_bytes].decode()
-    return Header(cluster_id, slot, incarnation, sequence, first_index, previous_end, salt)
+    places = range(start + id_bytes + name_bytes, HEADER_BYTES - 4 - _RUN.size + 1, _RUN.size)
+    runs = tuple(Run(sequence - 1, *fields) for at in places if any(fields := _RUN.unpack_from(data, at)))
+    return Header(cluster_id, slot, incarnation, sequence, first_index, previous_end, salt, runs)

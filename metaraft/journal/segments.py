@@ -7,6 +7,8 @@
 * In the newest segment an invalid record is a torn tail, unless a valid record after it proves that it was synced. The
   valid part is copied to a new file and synced before it is used: bytes that an earlier process left in the page cache
   may never have reached the disk, and no other process gets the error of its failed fsync.
+* To skim a sealed segment is to read only its header, its seal and its summary, which is in the next header. A segment
+  without a summary is read in full.
 """
 
 import itertools
@@ -59,7 +61,8 @@ class Owner(NamedTuple):
 @dataclass(slots=True)
 class Segment:
     """A segment file. Its records end at `end`, where the seal follows. `fd` is the descriptor of the active segment,
-    else None. Zeros were written up to `padded`."""
+    else None. Zeros were written up to `padded`. `offset` is the sum of the ends of the segments before it, counted
+    from the oldest one that the process has had."""
 
     path: Path
     header: Header
@@ -68,6 +71,7 @@ class Segment:
     allocated: int
     fd: int | None = None
     padded: int = 0
+    offset: int = 0
 
 
 @dataclass(slots=True)
@@ -150,10 +154,11 @@ def can_create(disk: Disk, directory: Path, size: int) -> bool:
 
 
 def begin_segment(
-    disk: Disk, directory: Path, owner: Owner, *, sequence: int, first_index: int, previous_end: int, head: Head
+    disk: Disk, directory: Path, owner: Owner, log: LogIndex, *, previous_end: int, head: Head
 ) -> tuple[Segment, bytes]:
-    """A segment that is not created yet, and its first bytes: the header and the records of `head`."""
-    header = Header(*owner, sequence, first_index, previous_end, disk.random_bytes(8))
+    """The segment that continues a log, and its first bytes: the header and the records of `head`. Creates no file."""
+    sequence = log.sequence + 1
+    header = Header(*owner, sequence, log.next_index, previous_end, disk.random_bytes(8), log.summary())
     codec = header.codec
     data = header.encode() + head(codec)
     return Segment(segment_path(directory, sequence), header, codec, len(data), len(data)), data
@@ -192,7 +197,7 @@ def corruption(path: Path, offset: int, what: str) -> Corrupt:
     )
 
 
-def recover(disk: Disk, directory: Path, owner: Owner, spare: int) -> Recovered:
+def recover(disk: Disk, directory: Path, owner: Owner, spare: int, *, skim: bool) -> Recovered:
     """Read the journal and rewrite its newest segment, with `spare` bytes preallocated after its end.
 
     Raises Refused (NoJournal, ForeignJournal, JournalFormat), Corrupt (JournalRot), Unavailable (NoSpace; nothing was
@@ -209,7 +214,7 @@ def recover(disk: Disk, directory: Path, owner: Owner, spare: int) -> Recovered:
     segments = [_check_header(disk, directory, owner, sequence) for sequence in found]
     replay = _Replay(LogIndex(found[0], segments[0].header.first_index))
     pairs = itertools.pairwise(segments)
-    sealed = [_replay_older(disk, segment, successor, replay) for segment, successor in pairs]
+    sealed = [_replay_older(disk, segment, successor, replay, skim=skim) for segment, successor in pairs]
     active = segments[-1]
     _replay_newest(disk, active, replay)
     if sealed and active.end == HEADER_BYTES + RECORD_BYTES:
@@ -227,8 +232,8 @@ def recover(disk: Disk, directory: Path, owner: Owner, spare: int) -> Recovered:
 
 
 def salvage(disk: Disk, directory: Path, owner: Owner) -> tuple[LogIndex, list[Segment], Corrupt | None]:
-    """The log up to its end or its first damage, and that damage. Changes nothing. Raises as `recover` if the first
-    header is unusable."""
+    """The skimmed log up to its end or the first damage that shows, and that damage. Changes nothing. Raises as
+    `recover` if the first header is unusable."""
     found = sequences(disk, directory)
     segments = [_check_header(disk, directory, owner, found[0])]
     replay = _Replay(LogIndex(found[0], segments[0].header.first_index))
@@ -238,12 +243,21 @@ def salvage(disk: Disk, directory: Path, owner: Owner) -> tuple[LogIndex, list[S
                 successor = _check_header(disk, directory, owner, sequence)
             except Corrupt:
                 break  # the seal of the last good segment reports it
-            _replay_older(disk, segments[-1], successor, replay)
+            _replay_older(disk, segments[-1], successor, replay, skim=True)
             segments.append(successor)
         _replay_newest(disk, segments[-1], replay)
     except Corrupt as error:
         return replay.index, segments, error
     return replay.index, segments, None
+
+
+def verify_sealed(disk: Disk, segment: Segment) -> None:
+    """Read all records of a sealed segment. Raises Corrupt (JournalRot), OSError."""
+    with _opened(disk, segment.path) as fd:
+        records = segment.codec.walk(partial(disk.read, fd), HEADER_BYTES, segment.end)
+        end = max((record.end for record in records), default=HEADER_BYTES)
+    if end != segment.end:
+        raise corruption(segment.path, end, "invalid record")
 
 
 def read_owner(disk: Disk, directory: Path) -> Owner | None:
@@ -295,14 +309,23 @@ class _Replay:
         self.term = 0
         self.voted_for: int | None = None
 
-    def apply_all(self, segment: Segment, read: Read, stop: int) -> None:
-        """Replay a segment's valid records below `stop`, and set its end."""
-        if segment.header.sequence != self.index.spans[0].sequence:
+    def apply_summary(self, segment: Segment, successor: Header) -> None:
+        """Replay a segment without reading it, and set its end. The newest segment has the term and the vote."""
+        self._begin(segment)
+        self.index.append_summary(successor.previous_runs, successor.first_index)
+        segment.end = successor.previous_end
+
+    def _begin(self, segment: Segment) -> None:
+        if segment.header.sequence != self.index.sequence:
             if segment.header.first_index != self.index.next_index:
                 raise corruption(
                     segment.path, 0, f"begins at entry {segment.header.first_index}, not {self.index.next_index},"
                 )
             self.index.begin_segment(segment.header.sequence)
+
+    def apply_all(self, segment: Segment, read: Read, stop: int) -> None:
+        """Replay a segment's valid records below `stop`, and set its end."""
+        self._begin(segment)
         index, entry_kind = self.index, int(RecordKind.ENTRY)
         for record in segment.codec.walk(read, HEADER_BYTES, stop):
             if record.position == HEADER_BYTES and record.kind != RecordKind.VOTE:
@@ -328,11 +351,15 @@ class _Replay:
             raise corruption(segment.path, record.position, f"record of kind {kind} out of order")
 
 
-def _replay_older(disk: Disk, segment: Segment, successor: Segment, replay: _Replay) -> bool:
+def _replay_older(disk: Disk, segment: Segment, successor: Segment, replay: _Replay, *, skim: bool) -> bool:
     """Replay a segment that is not the newest, all of which must be valid; returns whether it is sealed."""
     with _opened(disk, segment.path) as fd:
         read, end = partial(disk.read, fd), successor.header.previous_end
-        replay.apply_all(segment, read, end)
+        if skim and successor.header.previous_runs:
+            replay.apply_summary(segment, successor.header)
+        else:
+            replay.apply_all(segment, read, end)
+        successor.offset = segment.offset + end
         if segment.end != end:
             raise corruption(segment.path, segment.end, "invalid record")
         size = disk.size(fd)

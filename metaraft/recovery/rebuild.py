@@ -57,9 +57,9 @@ def _replay(source: Source, logs: Sequence[Source], setup: bytes, work: Path) ->
             check_bytes(source.database, read_manifest(source.database), lambda _count: None, target.write)
     with closing(Store.open(work, cluster_id=source.cluster_id)) as store:
         unused = [*logs]
-        while log := next((one for one in unused if next(_following(one.entries(), reached), None)), None):
+        while log := next((one for one in unused if next(_following(one.entries(reached), reached), None)), None):
             unused.remove(log)
-            for entries in batched(_following(log.entries(), reached), _ENTRIES_AT_ONCE, strict=False):
+            for entries in batched(_following(log.entries(reached), reached), _ENTRIES_AT_ONCE, strict=False):
                 store.apply(entries)
                 reached = Position(entries[-1].term, entries[-1].index)
         facts = store.facts()

@@ -5,6 +5,7 @@ A member contributes its whole journal, because entries beyond its commit index 
 """
 
 import multiprocessing
+from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
 from contextlib import closing, suppress
@@ -113,26 +114,28 @@ class Source:
             return self.mirror.setup() if self.mirror else read_setup(self.path)
         return b""
 
-    def entries(self) -> Iterator[Entry]:
-        """The log up to its first damage, which is noted in `damage`. The first entry may lack its data."""
+    def entries(self, since: Position) -> Iterator[Entry]:
+        """The log up to its first damage, which is noted in `damage`. The first entry may lack its data. A member's log
+        can be very long, so its entries before `since` are left out."""
         try:
             if self.mirror is not None:
                 base = read_manifest(self.mirror.base)
                 yield Entry(base.index, base.term, b"")
                 yield from self.mirror.entries()
             elif self.kind == "member":
-                yield from self._journal()
+                yield from self._journal(since)
         except (TrilithError, OSError) as error:
             self.damage = self.damage or str(error)
 
-    def _journal(self) -> Iterator[Entry]:
+    def _journal(self, since: Position) -> Iterator[Entry]:
         disk, folder = _ReadOnly(), self.path / "journal"
         self.owner = read_owner(disk, folder)
         if self.owner is None:
             raise Corrupt("JournalRot", f"{folder} has no valid journal")
         log, segments, damage = salvage(disk, folder, self.owner)
         with closing(SegmentReader(disk, log, {one.header.sequence: one for one in segments})) as reader:
-            index = log.first_index
+            kept = range(log.first_index, log.next_index)
+            index = kept.start + max(0, bisect_right(kept, since, key=lambda at: (log.term_at(at), at)) - 1)
             while index < log.next_index:
                 yield from (entries := reader.read(index, log.next_index, MIB))
                 index += len(entries)
@@ -142,7 +145,7 @@ class Source:
     def changes_after(self, position: Position) -> Changes:
         """The commands of clients and operators that follow a position."""
         number, names, first = 0, list[str](), self.end
-        for entry in self.entries():
+        for entry in self.entries(position):
             first = min(first, here := Position(entry.term, entry.index))
             if here > position and is_batch(entry.data):
                 found = [*filter(None, map(_name_of_change, _decode_batch(entry.data).envelopes))]
@@ -157,7 +160,7 @@ def examine(source: Source) -> Source:
     else:
         source = found
     batch = b""
-    for entry in source.entries():
+    for entry in source.entries(source.start or Position()):
         if source.start is None or entry.index > source.start.entry:
             source.end = Position(entry.term, entry.index)
             batch = entry.data if is_batch(entry.data) else batch

@@ -12,6 +12,7 @@ import random
 import secrets
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 
 import trio
@@ -122,9 +123,14 @@ class Member:
         self._scrubbed_ms = 0
         self._divergence = DivergenceDetector(node.slot, [member.slot for member in config.member])
         self.journal = open_journal(
-            journal_directory(config, node), cluster_id=config.cluster_id, slot=node.slot, limits=config.limits
+            journal_directory(config, node),
+            cluster_id=config.cluster_id,
+            slot=node.slot,
+            limits=config.limits,
+            skim=True,
         )
-        try:
+        with ExitStack() as opened:
+            opened.callback(self.journal.close)
             self.journal.pads = not unsafe_when_full(journal_directory(config, node))
             finish(self._directory, self.journal, Disk())
             self.store = Store.open(
@@ -133,9 +139,9 @@ class Member:
                 limits=config.limits,
                 initial_membership=initial_membership(config),
             )
-        except BaseException:
-            self.journal.close()
-            raise
+            opened.callback(self.store.close)
+            self.journal.verify_from(self.store.applied)
+            opened.pop_all()
         self._volume = volume_of(self._directory)
         self._space = DriveSpace.of(self._directory)
         self._snapshot_bytes = 0  # the free space that it waits for, to fetch a snapshot

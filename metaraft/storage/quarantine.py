@@ -14,7 +14,7 @@ from cluster.errors import Corrupt
 FILE = "condemned"
 
 CORRUPTION_CODES = frozenset({"RowRot", "StoreRot", "SetHashWrong"})
-"""Error codes of corrupt rows. (A corrupt journal is detected at each start, and needs no marker.)"""
+"""Error codes of corrupt rows. (The journal needs no marker: each read of it verifies what it returns.)"""
 
 
 def quarantine(store: Path, why: str) -> None:

@@ -61,7 +61,10 @@ class MemberProcess(HostedProcess, ABC):
             incarnation=member.incarnation,
             limits=cluster.limits,
             disk=member.disk,
+            skim=True,
         )
+        if member.flipped_bit is not None:
+            self.journal.verify_from(0)  # a real member finds damage among its applied entries only when it reads them
         self.journal.begin(cluster.checker.twins[member.slot], cluster.checker)
         cluster.checker.opened(member.slot, self.journal)
         finish(MEMBER, self.journal, member.disk)

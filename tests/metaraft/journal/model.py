@@ -29,9 +29,13 @@ def create(disk: MemoryDisk) -> None:
 
 
 def open_on(disk: MemoryDisk, limits: Limits = LIMITS) -> Journal:
-    """Open the journal on the disk."""
+    """Open the journal on the disk, as a member does that has applied nothing."""
     incarnation = str(OWNER["incarnation"])
-    return Journal.open(FOLDER, cluster_id="a-cluster", slot=2, incarnation=incarnation, limits=limits, disk=disk)
+    journal = Journal.open(
+        FOLDER, cluster_id="a-cluster", slot=2, incarnation=incarnation, limits=limits, disk=disk, skim=True
+    )
+    journal.verify_from(0)
+    return journal
 
 
 def state_of(journal: Journal) -> State:

@@ -3,11 +3,14 @@
 import errno
 import os
 import threading
+import tracemalloc
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
 
+from cluster.disk import Disk
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import GIB, KIB, Limits
 from metaraft.journal.entry_cache import EntryCache
@@ -281,7 +284,7 @@ def test_offsets_over_four_gibibytes(folder: Path) -> None:
     filled(journal, 50)
     journal.truncate_from(40)
     filled(journal, 10)
-    assert journal._index.locate(49, 50)[1][0] > 5 * GIB
+    assert journal._index.locate(49)[0].position > 5 * GIB
     assert journal.bytes > 5 * GIB
     assert [entry.data[:4] for entry in journal.entries(2, 50, 1 << 20)] == [n.to_bytes(4) for n in range(2, 50)]
     journal.close()
@@ -479,4 +482,67 @@ def test_padding_changes_no_byte_of_a_segment_that_matters(folder: Path, segment
     assert [entry.data for entry in journal.entries(2, 402, GIB)] == [
         index.to_bytes(4) * 750 for index in range(2, 402)
     ]
+    journal.close()
+
+
+class CountingDisk(Disk):
+    bytes_read = 0
+
+    def read(self, *arguments):
+        self.bytes_read += len(data := super().read(*arguments))
+        return data
+
+
+LONG = Limits(journal_segment_bytes=256 * KIB, journal_cache_bytes=0)
+
+
+def write_long_log(folder, count):
+    journal = opened(folder, LONG)
+    for index in range(2, count):
+        journal.add(index, 1 + index // 3000, index.to_bytes(4) * (index % 9))
+        if index % 1000 == 0:
+            journal.sync()
+    journal.sync()
+    journal.close()
+
+
+def test_a_skimmed_journal_reads_no_sealed_records_needs_no_memory_for_them_and_finds_each(folder):
+    write_long_log(folder, 30_010)
+    disk = CountingDisk()
+    tracemalloc.start()
+    journal = Journal.open(folder, **OWNER, limits=LONG, disk=disk, skim=True)
+    traces = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/metaraft/journal/*")]).traces
+    tracemalloc.stop()
+    journal.verify_from(30_005)
+    assert disk.bytes_read < 3 * LONG.journal_segment_bytes < journal.bytes / 2
+    assert sum(trace.size for trace in traces) < journal.last_index  # less than a byte for each entry
+    for index in Random(1).sample(range(2, 30_010), 30):
+        assert journal.entry(index) == Entry(index, 1 + index // 3000, index.to_bytes(4) * (index % 9))
+    assert journal.bytes_after(journal.last_index) == 0
+    assert journal.bytes_after(17_000) == pytest.approx(13_009 * 56, rel=0.01)
+    journal.close()
+
+
+def test_damage_in_a_skimmed_segment_is_found_where_its_entries_are_needed(folder):
+    write_long_log(folder, 11_000)
+    file = folder / segments(folder)[0]
+    file.write_bytes(file.read_bytes().replace((800).to_bytes(4) * 8, bytes(32)))
+    journal = Journal.open(folder, **OWNER, limits=LONG, skim=True)
+    journal.verify_from(7000)
+    assert [journal.entry(index).index for index in (801, 799)] == [801, 799]
+    for read in (journal.entry, journal.verify_from):
+        with pytest.raises(Corrupt, match="invalid record"):
+            read(800)
+    journal.close()
+
+
+def test_a_segment_with_too_many_terms_for_a_summary_is_read_in_full(folder):
+    journal = opened(folder)
+    for index in range(2, 100):
+        journal.add(index, index, bytes(50))
+    journal.sync()
+    journal.close()
+    journal = Journal.open(folder, **OWNER, limits=SMALL, skim=True)
+    assert len(segments(folder)) == 2
+    assert [journal.term_at(index) for index in range(2, 100)] == list(range(2, 100))
     journal.close()
