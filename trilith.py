@@ -134,6 +134,7 @@ def _command() -> Callable[..., object]:
 
 def _find_role() -> None:
     """Put our packages on the path if this process is `python -P -m ROLE`. `trilith.pth` calls this at Python's start.
+    The programs that a role starts, such as the verification of a mirror, inherit the path.
 
     Another program may have the name of a role. So the command must have a role's options, or there must be no other
     module of that name. Without -P that is unknown, because the current directory is not on the path yet.
@@ -146,6 +147,7 @@ def _find_role() -> None:
         {"--config", "--node"} <= options or (sys.flags.safe_path and find_spec(module.partition(".")[0]) is None)
     ):
         sys.path.insert(sys.path.index(os.path.dirname(__file__)), _PACKAGES)  # after PYTHONPATH, which may name others
+        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), _PACKAGES)))
 
 
 if __name__ == "__main__":

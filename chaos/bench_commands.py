@@ -29,6 +29,7 @@ from chaos.bench import (
     notifications,
     overload,
     overwrites,
+    replacement,
     snapshots,
     stalls,
     upkeep,
@@ -450,6 +451,22 @@ def copy(mib: int, tail_mib: int, seconds: float, folder: Path | None, json_file
     _save(report, json_file)
 
 
+@click.command("replacement")
+@click.option("--mib", default=2048, show_default=True, help="Size of the database.")
+@click.option("--object-bytes", default=4096, show_default=True, help="Content of each object in the database.")
+@click.option(
+    "--release", type=click.Path(exists=True, resolve_path=True, path_type=Path), help="Source to compare with."
+)
+@_folder_option
+def measure_replacement(mib: int, object_bytes: int, release: Path | None, folder: Path | None) -> None:
+    """Measure the replacement of a member with a large database."""
+    quiet()
+    measure = functools.partial(replacement.run, size=mib << 20, object_bytes=object_bytes, say=say)
+    for source in (None, release) if release else (None,):
+        with _temporary_folder(folder) as temporary:
+            print_json({str(source or "this"): trio.run(functools.partial(measure, temporary / "c", source=source))})
+
+
 def _save(report: object, file: Path | None) -> None:
     if file is not None:
         file.write_bytes(msgspec.json.format(msgspec.json.encode(report)) + b"\n")
@@ -470,6 +487,7 @@ COMMANDS: tuple[click.Command, ...] = (
     measure_mirrors,
     measure_snapshots,
     measure_overload,
+    measure_replacement,
     measure_listings,
     measure_access_checks,
     copy,

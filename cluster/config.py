@@ -330,7 +330,7 @@ def invalid(config: Config) -> str | None:
         return f"limits.inline_bytes is {config.limits.inline_bytes}; at most {config.limits.inline_bytes_max}"
     for section in (config.limits, config.timings):
         for name in section.__struct_fields__:
-            if getattr(section, name) < 0:
+            if (getattr(section, name) or 0) < 0:
                 return f"{name} is {getattr(section, name)}; it must not be negative"
     reason = invalid_timings(config.timings)
     if reason is not None:

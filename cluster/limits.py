@@ -16,6 +16,9 @@ BLOCK_BYTES = 64 * KIB
 CHUNK_BYTES = 8 * MIB
 """Largest chunk; objects are split at multiples of this."""
 
+MAP_PERCENT_MAX = 90
+"""The share of a member's LMDB map that its rows may fill. The rest is for deletions, which write pages too."""
+
 KEY_BYTES_MAX = 1024
 """Length of an object key in UTF-8 (S3: 'Naming Amazon S3 objects')."""
 
@@ -97,14 +100,14 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     proposals_pending_max: int = 8192  # uncommitted commands at the leader
     proposals_pending_bytes_max: int = 64 * MIB  # commands at the leader that are not in its log yet
     reads_pending_max: int = 8192
-    log_bytes_max: int = 4 * GIB  # above this, commands that need space get 507
+    log_bytes_max: int | None = None  # None: follows the free space
     journal_segment_bytes: int = 64 * MIB
-    journal_tail_bytes: int = 64 * MIB  # log kept for lagging members; one that lags more fetches a snapshot
+    journal_tail_bytes: int | None = None  # log kept for lagging members; None: follows the size of the database
     journal_cache_bytes: int = 16 * MIB  # newest entries, kept in memory; older ones are read from the segments
     direct_read_bytes_max: int = 1024 * GIB  # largest database that an API reads itself, if the memory allows it
     feed_bytes_max: int = GIB  # all change feeds together, some five million changes; the largest are trimmed to fit
     scan_rows_max: int = 10_000  # rows scanned by one read call
-    snapshot_bytes_per_s: int = 64 * MIB  # making and sending a snapshot; commits must not slow down
+    snapshot_bytes_per_s: int | None = None  # None: a lagging member gets its snapshot as fast as commits allow
     map_bytes: int = 1024 * GIB  # LMDB address space, not disk
     # Preallocated in a member's database. Fits all commands that are accepted before a full disk is noticed.
     preallocate_bytes: int = 32 * MIB
@@ -121,6 +124,11 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     # uploads
     part_bytes_min: int = 5 * MIB  # of all parts but the last (S3: Amazon S3 multipart upload limits)
     upload_stragglers_max: int = 4  # per upload: stored chunks whose last replica is still pending
+
+    @property
+    def backup_bytes_per_s(self) -> int:
+        """The rate at which a member copies its database for a backup or a mirror, neither of which is urgent."""
+        return 64 * MIB if self.snapshot_bytes_per_s is None else max(1, self.snapshot_bytes_per_s)
 
     def is_low(self, total_bytes: int, free_bytes: int) -> bool:
         """Whether a disk has less free space than commands that need space must leave."""

@@ -65,8 +65,10 @@ def test_pages_that_the_source_names_exist() -> None:
     assert [page for page in sorted(named) if not (ROOT / page).exists()] == []
 
 
-def shown(name: str, value: float) -> str:
+def shown(name: str, value: float | None) -> str:
     """A default as the page writes it, with the unit in the key's name."""
+    if value is None:
+        return "automatic"
     if "_bytes" not in name:
         return f"{value:,.10g} s" if name.endswith("_s") else f"{value:,.10g}"
     size, unit = next((size, unit) for size, unit in ((GIB, "GiB"), (MIB, "MiB"), (KIB, "KiB")) if value % size == 0)

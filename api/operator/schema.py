@@ -14,7 +14,7 @@ from api.operations.replication.states import LinkState
 from api.origin.schema import EdgeFacts
 from chunkd.protocol.messages import VerifierStatus
 from cluster.volumes import Capacity
-from metaraft.protocol.messages import MirrorStatus
+from metaraft.protocol.messages import CatchUp, MirrorStatus
 
 type Severity = Literal["unavailable", "degraded", "unknown", "advice", "fact"]
 """The worst first. A subject that is `unknown` degrades the state. `advice` does not, and a `fact` needs no action."""
@@ -58,6 +58,7 @@ class MemberFacts(msgspec.Struct):
     `refusal` is the code, and `shortage` the description, of its own lack of room.
     `mirror` is null if the member is down, or of a release without mirrors. `is_foreign` means that another cluster
     answers at its address. `sync_s` is the usual duration of a sync of its disk.
+    `catch_up` is null unless the member lags far. Its rows fill `database_bytes` of `map_bytes`.
     """
 
     name: str
@@ -86,6 +87,9 @@ class MemberFacts(msgspec.Struct):
     mirror: MirrorStatus | None = None
     shortage: str = ""
     sync_s: float = 0.0
+    catch_up: CatchUp | None = None
+    database_bytes: int = 0
+    map_bytes: int = 0
 
 
 class ChunkdFacts(msgspec.Struct):

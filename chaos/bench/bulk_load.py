@@ -96,7 +96,8 @@ class BulkLoad:
                 stack.enter_context(closing(Store.open(store_directory(config, member), cluster_id=config.cluster_id)))
                 for member in config.member
             ]
-            max(stores, key=lambda store: store.applied).copy_into(file.fileno())
+            with max(stores, key=lambda store: store.applied).frozen() as frozen:
+                frozen.copy_into(file.fileno())
 
     @contextmanager
     def _transaction(self) -> Iterator[LmdbRows]:

@@ -5,10 +5,11 @@ many small commands that no database has applied, so the first start is the slow
 keep their whole log while the third is missing, so both are killed and started again with the log applied. Then the
 third starts while they serve; then all, and one, with a truncated log.
 
-Last, commits are timed alone, while the leader creates a snapshot, and while it sends one. Members are stopped with
+Last, commits are timed alone, and while the leader creates and sends snapshots. Members are stopped with
 `kill -9`.
 """
 
+import os
 import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -20,7 +21,6 @@ import trio
 from chaos.bench.throughput import Figure, connected_to_members, time_commits
 from chaos.harness.processes import Roles
 from cluster.config import Config, MemberConfig, address
-from cluster.errors import Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import KIB
 from cluster.local.create import Shape
@@ -35,6 +35,7 @@ from metaraft.protocol.messages import SERVICE, MemberStatus, Method, SnapshotPi
 from metaraft.protocol.model import Inline, Replicated
 from metaraft.raft.log import Entry
 from metaraft.rows.lmdb import DATA_FILE
+from metaraft.snapshot.fetch import PIECE_BYTES
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import open_journal, store_directory
@@ -45,7 +46,6 @@ INLINE_BYTES = 4 * KIB
 BATCH = 400
 """Objects per log entry."""
 
-PIECE_BYTES = 256 * KIB
 STARTED_S_MAX = 300.0
 TERM = 1
 
@@ -81,7 +81,7 @@ async def run(folder: Path, *, size: int, tail: int, seconds: float, say: Callab
     roles = Roles(folder, Shape(members=3, chunkds=1))
     config = roles.config
     began = time.monotonic()
-    database_bytes, rows, entries = await trio.to_thread.run_sync(_write_members, config, size, tail)
+    database_bytes, rows, entries = await trio.to_thread.run_sync(write_members, config, size, tail)
     took_s = time.monotonic() - began
     say(f"{database_bytes / 2**20:.0f} MiB, {rows} rows and {entries} log entries created in {took_s:.0f} s")
     report = Report(
@@ -106,11 +106,11 @@ async def run(folder: Path, *, size: int, tail: int, seconds: float, say: Callab
 # ---- databases and journals
 
 
-def _write_members(config: Config, size: int, tail: int) -> tuple[int, int, int]:
+def write_members(config: Config, size: int, tail: int, object_bytes: int = INLINE_BYTES) -> tuple[int, int, int]:
     """Write all databases and journals. Returns size and rows of the database, and the number of unapplied entries."""
     first, *others = config.member
     store = Store.open(store_directory(config, first), cluster_id=config.cluster_id, limits=config.limits)
-    entries = _objects()
+    entries = _objects(object_bytes)
     while store.facts().used_bytes < size:
         store.apply([next(entries)])
     store.sync()
@@ -118,6 +118,8 @@ def _write_members(config: Config, size: int, tail: int) -> tuple[int, int, int]
     store.close()
     for other in others:
         shutil.copyfile(store_directory(config, first) / DATA_FILE, store_directory(config, other) / DATA_FILE)
+        with (store_directory(config, other) / DATA_FILE).open("rb") as copy:
+            os.fsync(copy.fileno())  # else the first commits would wait for it
     return (
         facts.used_bytes,
         facts.rows,
@@ -125,7 +127,7 @@ def _write_members(config: Config, size: int, tail: int) -> tuple[int, int, int]
     )
 
 
-def _objects() -> Iterator[Entry]:
+def _objects(size: int) -> Iterator[Entry]:
     """Log entries that fill a database: a bucket, then objects with a row and a half each. Each entry advances state
     time by one second, so that few results are kept."""
     yield Entry(1, TERM, _batch(1, 1000, [CreateBucket("fill", "owner", Replicated(3))]))
@@ -133,12 +135,12 @@ def _objects() -> Iterator[Entry]:
     while True:
         index += 1
         names = (f"{index:08}/{number:04}" for number in range(BATCH))
-        yield Entry(index, TERM, _batch(index, 1000 * index, [_object(name) for name in names]))
+        yield Entry(index, TERM, _batch(index, 1000 * index, [_object(name, size) for name in names]))
 
 
-def _object(name: str) -> PutObject:
-    content = (name.encode() * INLINE_BYTES)[:INLINE_BYTES]
-    return PutObject("fill", 1, name, INLINE_BYTES, "", "text/plain", Inline(content))
+def _object(name: str, size: int) -> PutObject:
+    content = (name.encode() * size)[:size]
+    return PutObject("fill", 1, name, size, "", "text/plain", Inline(content))
 
 
 def _batch(index: int, time_ms: int, commands: Sequence[AnyCommand]) -> bytes:
@@ -229,11 +231,9 @@ async def _time_snapshots(
     async with trio.open_nursery() as nursery:
         await nursery.start(reader.channel.run)
         await reader.channel.wait_connected()
-        async with trio.open_nursery() as creating:
-            creating.start_soon(reader.create)
-            done(await time_commits("... creating a snapshot", client, seconds))
-        report.copy_made_s = round(reader.creation_s, 1)
         began = trio.current_time()
+        await reader.read()
+        report.copy_made_s = round(trio.current_time() - began, 1)
         nursery.start_soon(reader.read_repeatedly)
         done(await time_commits("... sending a snapshot", client, seconds))
         report.copy_sent_mib_s = round(reader.sent / 2**20 / (trio.current_time() - began), 1)
@@ -255,33 +255,17 @@ class SnapshotReader:
             config.timings,
         )
         self.sent = 0
-        self.creation_s = 0.0
-        self._snapshot: SnapshotInfo | None = None
-
-    async def create(self) -> None:
-        """Request a snapshot until the leader has created it."""
-        began = trio.current_time()
-        while self._snapshot is None:
-            try:
-                body = await self._request(Method.SNAPSHOT_OFFER, SnapshotRequest(1))
-            except Unavailable as error:
-                if error.code != "CopyUnderWay":
-                    raise
-                await trio.sleep(0.2)
-            else:
-                self._snapshot = _decode_snapshot(body)
-        self.creation_s = trio.current_time() - began
 
     async def read(self) -> None:
-        """Read the whole snapshot."""
-        snapshot = self._snapshot
-        assert snapshot is not None
+        """Request a snapshot, and read all of it."""
+        snapshot = _decode_snapshot(await self._request(Method.SNAPSHOT_OFFER, SnapshotRequest(1, hash_first=False)))
         for offset in range(0, snapshot.size, PIECE_BYTES):
             length = min(PIECE_BYTES, snapshot.size - offset)
             self.sent += len(await self._request(Method.SNAPSHOT_READ, SnapshotPiece(snapshot.blake3, offset, length)))
+        await self._request(Method.SNAPSHOT_DONE, SnapshotPiece(snapshot.blake3))
 
     async def read_repeatedly(self) -> None:
-        """Read the snapshot until cancelled."""
+        """Read snapshots until cancelled."""
         while True:
             await self.read()
 

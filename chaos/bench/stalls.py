@@ -207,7 +207,6 @@ async def _snapshot(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
 
         async def create_and_send() -> Work:
             began = trio.current_time()
-            await reader.create()
             await reader.read()
             return Work(began, trio.current_time(), round(reader.sent / MIB), "MiB created and sent")
 

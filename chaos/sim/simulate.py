@@ -1,6 +1,6 @@
 """Simulates one seed, from its first event to the last check."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 from structlog.testing import capture_logs
@@ -47,14 +47,23 @@ def simulate_scenario(name: str, seed: int) -> Outcome:
 def run_with_faults(cluster: Cluster, seconds: float, scenarios: Sequence[str] = SCENARIOS) -> Outcome:
     """Run a new cluster: without faults, then with faults for `seconds`, then until it has recovered."""
     world, faults = cluster.world, Faults(cluster, scenarios)
-    broken = ""
+
+    def run() -> None:
+        world.run(CALM_S)
+        faults.begin()
+        world.run(seconds)
+        faults.end()
+        cluster.heal_and_check()
+
+    return outcome_of(cluster, run)
+
+
+def outcome_of(cluster: Cluster, run: Callable[[], None]) -> Outcome:
+    """Call `run`, which runs the cluster and may raise Violation."""
+    world, broken = cluster.world, ""
     try:
         with capture_logs():  # the product's log lines have the real time in them
-            world.run(CALM_S)
-            faults.begin()
-            world.run(seconds)
-            faults.end()
-            cluster.heal_and_check()
+            run()
     except Violation as violation:
         broken = str(violation)
         world.trace("!!", "{}", broken)

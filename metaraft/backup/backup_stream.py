@@ -6,11 +6,11 @@ The stream begins with records of eight bytes, at most one a second. Each record
 so that neither side mistakes a slow snapshot for a stalled one. Then follow `COPIED`, the length of a `SnapshotInfo`,
 the `SnapshotInfo`, and the snapshot.
 
-* A member creates only one snapshot at a time, whether for a backup or for a lagging member. The snapshot contains the
-  entries that are applied at that moment. A member that has not applied `at_least` refuses the request.
+* A member creates only one backup at a time. The snapshot contains the entries that are applied at that moment. A
+  member that has not applied `at_least` refuses the request.
 * The file is in the member's own folder. It is unlinked before its first byte is sent, so it disappears when the
   transfer ends for any reason. If the client disconnects, the member stops creating the snapshot.
-* Writing and sending are each throttled to `limits.snapshot_bytes_per_s`.
+* Writing and sending are each throttled to `limits.backup_bytes_per_s`.
 """
 
 import os
@@ -44,17 +44,14 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Backups:
-    """The snapshots that one member creates for operators. `copying` is held while one is being created."""
+    """The snapshots that one member creates for operators."""
 
-    def __init__(
-        self, store: Store, folder: Path, name: str, limits: Limits, copying: trio.Lock, callers: PeerAuthorizer
-    ) -> None:
+    def __init__(self, store: Store, folder: Path, name: str, limits: Limits, callers: PeerAuthorizer) -> None:
         self._callers = callers
         self._store = store
         self._file = folder / BACKUP_FILE
         self._name = name
-        self._bytes_per_s = limits.snapshot_bytes_per_s
-        self._copying = copying
+        self._bytes_per_s = limits.backup_bytes_per_s
         self._sending = False
         self._file.unlink(missing_ok=True)
 
@@ -67,7 +64,7 @@ class Backups:
         if self._store.applied < ask.at_least:
             message = f"{self._name} has applied entry {self._store.applied}, not yet {ask.at_least}"
             raise Unavailable("NotThereYet", message)
-        if self._sending or self._copying.locked():
+        if self._sending:
             message = f"{self._name} is creating another snapshot; one at a time"
             raise Unavailable("CopyUnderWay", message, retry_after_s=1.0)
         self._sending = True
@@ -84,8 +81,7 @@ class Backups:
     async def _copy_and_send(self, stream: TransferStream) -> SnapshotInfo:
         try:
             await stream.send_response(b"")
-            async with self._copying:
-                snapshot = await self._copy(stream)
+            snapshot = await self._copy(stream)
             descriptor = os.open(self._file, os.O_RDONLY | os.O_CLOEXEC)
             try:
                 self._file.unlink()

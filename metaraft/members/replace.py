@@ -180,7 +180,7 @@ class Replacement:
     async def _wait_for_promotion(self) -> None:
         """Wait until the successor votes, as long as it responds while it catches up. In a joining slot it only has to
         catch up."""
-        reported: int | None = None
+        reported = ""
         report_at, deadline = 0.0, trio.current_time() + START_S
         while True:
             asked_at = trio.current_time()
@@ -204,7 +204,15 @@ class Replacement:
             except TrilithError as error:
                 if not may_be_done(error):
                     raise
-            if lacks is not None and lacks != reported and trio.current_time() >= report_at:
-                reported, report_at = lacks, trio.current_time() + REPORT_S
-                self._report(f"{self._node.name} lacks {lacks} entries")
+            if lacks is not None and trio.current_time() >= report_at:
+                report_at = trio.current_time() + REPORT_S
+                if reported != (reported := await self._progress(lacks)):
+                    self._report(reported)
             await trio.sleep(PAUSE_S)
+
+    async def _progress(self, lacks: int) -> str:
+        found = await self._operator.client.status()
+        for status in found:
+            if status.slot == self._plan.slot and status.catch_up is not None:
+                return status.catch_up.describe(status.name, {one.slot: one.name for one in found})
+        return f"{self._node.name} lacks {lacks} entries"

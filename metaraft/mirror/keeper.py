@@ -94,8 +94,7 @@ class MirrorKeeper:
         self._store = store
         self._commit = commit
         self._has_quorum = has_quorum
-        self._folder = config.path(node.directory)
-        self._device = device_of(self._folder)
+        self._device = device_of(config.path(node.directory))
         self._index_at_start = journal.last_index
         self._stamp: object = None
         self._resolved: object = None
@@ -270,7 +269,7 @@ class MirrorKeeper:
         return frozenset(one.slot for one in drive.folders if one.cluster_id == self._config.cluster_id)
 
     def _reason_to_renew(self, mirror: Writer) -> str:
-        copy_s = mirror.base_bytes / max(1, self._config.limits.snapshot_bytes_per_s)
+        copy_s = mirror.base_bytes / self._config.limits.backup_bytes_per_s
         wait_s = min(max(ERASED_COPIES * copy_s, ERASED_S_MIN), ERASED_S_MAX)
         if mirror.notes.erased_s is not None and abs(time.time() - mirror.notes.erased_s) >= wait_s:
             return "erased"
@@ -294,9 +293,7 @@ class MirrorKeeper:
             with scope:
                 stored = await drive.call(create, folder, self._journal.incarnation, index, term)
                 self._start(mirror := Writer(drive, folder, stored, self._journal))
-                snapshot = await copy_database(
-                    self._store, self._folder, drive, folder.path / BASE, self._config.limits
-                )
+                snapshot = await copy_database(self._store, drive, folder.path / BASE, self._config.limits)
                 await verify_in_child(Mirror.of(folder), snapshot)
                 await self._read_settings()
                 await mirror.catch_up(self._commit(), self._setup)

@@ -6,10 +6,12 @@ that is only forwarded stays encoded (`msgspec.Raw`); fields are only ever added
 
 import enum
 from collections import Counter
+from collections.abc import Container, Mapping
 from typing import Literal
 
 import msgspec
 
+from cluster.text import human_bytes
 from metaraft.protocol.iam.changes import Subjects
 from metaraft.raft.membership import Change, Membership
 
@@ -21,6 +23,9 @@ NOT_AFTER_AHEAD_MS_MAX = 600_000
 
 QUERY_BYTES_MAX = 256 * 1024
 """Largest encoded `QueryRequest`: the longest one names the 640 chunks of a 5 GiB object, 22 KiB (chosen)."""
+
+UNHASHED = "unhashed-"
+"""An offer whose `blake3` begins with this has only a name there. The BLAKE3 is the piece after the last byte."""
 
 
 class HashPoint(msgspec.Struct, frozen=True, array_like=True):
@@ -124,8 +129,9 @@ class LeaderNote(msgspec.Struct, frozen=True, array_like=True):
     `safe_cut` is the log index up to which all members have acknowledged the entries. That stays true, so a late
     message is harmless. `state_time_ms` is the leader's state time when it sent the message. `dispute` names members
     whose rows differ. `need_snapshot` lists the slots whose next entry has been cut from the leader's log; their
-    members fetch a snapshot of the leader's database. `retained` has, for each slot that catches up by a snapshot, the
-    index from which all members keep their logs for it.
+    members fetch a snapshot, from one of the current followers in `sources` or else from the leader. `retained` has,
+    for each slot that catches up by a snapshot, the index from which all members keep their logs for it. See
+    `metaraft.snapshot.log_retention` for `needed_from`, and `metaraft.snapshot.slowdown` for `slowdown`.
     """
 
     term: int
@@ -134,12 +140,24 @@ class LeaderNote(msgspec.Struct, frozen=True, array_like=True):
     dispute: Dispute | None = None
     need_snapshot: tuple[int, ...] = ()
     retained: dict[int, int] = {}
+    needed_from: int = 0
+    sources: tuple[int, ...] = ()
+    slowdown: int = 1
+    commit: int = 0
+
+    def sources_among(self, connected: Container[int]) -> list[int]:
+        """The followers to ask for a snapshot, of those that the member is connected to."""
+        return [slot for slot in self.sources if slot in connected and slot not in self.need_snapshot]
 
 
 class MemberReport(msgspec.Struct, frozen=True, array_like=True):
     """Sent by a follower to the leader each second: its disk space, its wall clock for the clock skew alarm, the
     highest feature level that its program knows, its newest hash points (`metaraft.storage.divergence`), its
-    incarnation, and whether its preallocated space is used up (`metaraft.journal.preallocation`)."""
+    incarnation, and whether its preallocated space is used up (`metaraft.journal.preallocation`).
+
+    `log_bytes` counts only the log that the member cannot cut. `short_of_map` says that the space which it lacks is in
+    its LMDB map. A member that `is_behind` has much of its log yet to apply.
+    """
 
     log_bytes: int
     short_of_space: bool
@@ -148,18 +166,21 @@ class MemberReport(msgspec.Struct, frozen=True, array_like=True):
     points: tuple[HashPoint, ...] = ()
     incarnation: str = ""
     room_used_up: bool = False
+    short_of_map: bool = False
+    is_behind: bool = False
 
 
 class SnapshotRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Body of SNAPSHOT_OFFER: requests a snapshot that goes beyond `last_index`, the last entry of the requester's log.
+    """Body of SNAPSHOT_OFFER: requests a snapshot that goes beyond the entry `last_index`.
 
-    The response is a `SnapshotInfo`, or Unavailable (CopyUnderWay) while the leader creates the snapshot. `refused` is
-    the BLAKE3 of the last fetched snapshot, if that snapshot failed verification. The requester repeats `refused` until
-    the leader has received it, and the leader then creates a new snapshot.
+    The response is a `SnapshotInfo`, or Unavailable (CopyUnderWay) while the sender hashes the snapshot. Without
+    `hash_first` the offer may be `UNHASHED`. `refused` is the `blake3` of the last offer, if that snapshot failed
+    verification. The requester repeats `refused` until the sender has received it, which then creates a new snapshot.
     """
 
     last_index: int
     refused: str = ""
+    hash_first: bool = True
 
 
 class SnapshotPiece(msgspec.Struct, frozen=True, array_like=True):
@@ -236,6 +257,35 @@ class MirrorStatus(msgspec.Struct, frozen=True):
         return f"{member} {what} of the metadata ({self.problem}){remedy}"
 
 
+class CatchUp(msgspec.Struct, frozen=True):
+    """How a member that lags catches up. It has yet to apply `entries`.
+
+    In the `step` "log" it gets and applies them. In the step "copy" it has `bytes_done` of the `bytes_total` of a
+    snapshot from the slot `source`, which it verifies in the step "check". `failure` says why the last snapshot failed.
+    """
+
+    step: Literal["log", "copy", "check"]
+    entries: int
+    source: int = 0
+    bytes_done: int = 0
+    bytes_total: int = 0
+    failure: str = ""
+
+    def describe(self, member: str, names: Mapping[int, str]) -> str:
+        """The state as a sentence. `names` has the members by slot."""
+        source, size = names.get(self.source, "another member"), human_bytes(self.bytes_total)
+        if self.step == "log":
+            return f"{member} is catching up from the log, and has {self.entries:,} entries left"
+        if self.step == "check":
+            what = f"is verifying the {size} of metadata that it has copied from {source}"
+        elif self.bytes_total:
+            percent = 100 * self.bytes_done // self.bytes_total
+            what = f"is copying the metadata from {source}, and has {percent} % of {size}"
+        else:
+            what = "is waiting for a copy of the metadata"
+        return f"{member} {what}{self.failure and '; the last attempt failed: '}{self.failure}"
+
+
 class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     """Response to STATUS, whose body is empty: one member's view of itself. Not linearizable. `set_hash` is the hash of
     all rows at `applied`, in hex; `since_ms` the wall clock time when the process started. For an unreachable member
@@ -286,6 +336,11 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     """Why this member itself has no room, with the remedy; empty if it has. None from an earlier release."""
     sync_s: float = 0.0
     """How long a sync of its disk usually takes; 0: not known."""
+    catch_up: CatchUp | None = None
+    database_bytes: int = 0
+    """The part of the map that rows fill."""
+    map_bytes: int = 0
+    """The LMDB map that the process has; 0 from an earlier release."""
 
 
 encode = msgspec.msgpack.Encoder().encode

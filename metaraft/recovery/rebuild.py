@@ -14,7 +14,7 @@ from pathlib import Path
 from blake3 import blake3
 
 from cluster.errors import Corrupt
-from cluster.limits import MIB
+from cluster.limits import MIB, Limits
 from metaraft.backup.backup_file import Manifest, check_bytes, encode_setup, finish, read_manifest
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import CHANGE
@@ -55,7 +55,8 @@ def _replay(source: Source, logs: Sequence[Source], setup: bytes, work: Path) ->
     else:
         with file.open("wb") as target:
             check_bytes(source.database, read_manifest(source.database), lambda _count: None, target.write)
-    with closing(Store.open(work, cluster_id=source.cluster_id)) as store:
+    limits = Limits(map_bytes=max(Limits().map_bytes, 2 * file.stat().st_size))
+    with closing(Store.open(work, cluster_id=source.cluster_id, limits=limits)) as store:
         unused = [*logs]
         while log := next((one for one in unused if next(_following(one.entries(reached), reached), None)), None):
             unused.remove(log)

@@ -135,7 +135,8 @@ class Source:
         log, segments, damage = salvage(disk, folder, self.owner)
         with closing(SegmentReader(disk, log, {one.header.sequence: one for one in segments})) as reader:
             kept = range(log.first_index, log.next_index)
-            index = kept.start + max(0, bisect_right(kept, since, key=lambda at: (log.term_at(at), at)) - 1)
+            count = bisect_right(kept, since, key=lambda at: Position(log.term_at(at) or 0, at))
+            index = kept.start + max(0, count - 1)
             while index < log.next_index:
                 yield from (entries := reader.read(index, log.next_index, MIB))
                 index += len(entries)

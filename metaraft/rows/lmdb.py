@@ -10,6 +10,7 @@ import contextlib
 import errno
 import os
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 
 import lmdb
@@ -48,6 +49,10 @@ _DAMAGE = (
 )
 
 
+class MapFull(OSError):
+    """A transaction does not fit into the map. As on a full disk, nothing has changed, and a smaller one may fit."""
+
+
 @contextlib.contextmanager
 def errors(path: object) -> Iterator[None]:
     """Translate the errors of LMDB."""
@@ -61,14 +66,14 @@ def translated(error: lmdb.Error, path: object) -> Corrupt | OSError:
     """The error as `Corrupt` (damaged file) or OSError (disk)."""
     if isinstance(error, _DAMAGE):
         return Corrupt("StoreRot", f"the database {path} is damaged: {error}")
-    if isinstance(error, lmdb.MapFullError):  # not a full disk: waiting does not help
-        return OSError(errno.EFBIG, f"the database {path} is full: limits.map_bytes is reached")
+    if isinstance(error, lmdb.MapFullError):
+        return MapFull(errno.ENOSPC, f"the database {path} is full: limits.map_bytes is reached")
     code = errno.ENOSPC if error.code == _SHORT_WRITE else error.code
     code = code if 0 < code < 4096 else errno.EIO
     return OSError(code, f"{os.strerror(code)}: the database {path}: {error}")
 
 
-def open_environment(directory: Path, map_bytes: int, *, create: bool) -> lmdb.Environment:
+def open_environment(directory: Path, map_bytes: int, *, create: bool, readahead: bool = True) -> lmdb.Environment:
     """Open a database for writing, with as much address space as is available, up to `map_bytes`.
 
     On many ARM boards a process has only 512 GiB of address space, and `ulimit -v` may leave less. Raises Refused
@@ -84,6 +89,7 @@ def open_environment(directory: Path, map_bytes: int, *, create: bool) -> lmdb.E
                     metasync=False,
                     mode=0o600,
                     create=create,
+                    readahead=readahead,
                     max_spare_txns=4,
                     lib_version=LMDB_MAJOR,
                 )
@@ -99,16 +105,37 @@ def open_environment(directory: Path, map_bytes: int, *, create: bool) -> lmdb.E
             size = max(_MAP_BYTES_MIN, size // 2)
 
 
-def checked_rows(txn: _Transaction, place: bytes = b"") -> Iterator[tuple[bytes, bytes, bytes]]:
+def open_file(file: Path) -> lmdb.Environment:
+    """Open a database that nothing changes, to read it. Nothing is written, neither to the file nor beside it."""
+    size = file.stat().st_size
+    return lmdb.open(
+        str(file), subdir=False, readonly=True, lock=False, create=False, map_size=size, lib_version=LMDB_MAJOR
+    )
+
+
+def used_bytes(env: lmdb.Environment) -> int:
+    """The part of the map and of the file that was ever written. It includes free pages, and never shrinks."""
+    return int((env.info()["last_pgno"] + 1) * env.stat()["psize"])
+
+
+def tree_bytes(rows: lmdb.Environment | _Transaction) -> int:
+    """The pages that hold rows, and the two of the header: the size of a compact copy."""
+    found = rows.stat()
+    return int((found["branch_pages"] + found["leaf_pages"] + found["overflow_pages"] + 2) * found["psize"])
+
+
+def checked_rows(
+    txn: _Transaction, place: bytes = b"", *, part: int = 0, parts: int = 1
+) -> Iterator[tuple[bytes, bytes, bytes]]:
     """Yield every row from the key `place` on, as (key, stored bytes, value). Raises Corrupt (RowRot, StoreRot).
 
     Each row is also looked up by its key. The lookup detects damage that a scan misses: a damaged page higher in the
-    tree can hide a row from lookups.
+    tree can hide a row from lookups. With several `parts` the rows are dealt out in turn, and only one `part` is read.
     """
     cursor = txn.cursor()
     if not cursor.set_range(place):
         return
-    for key, stored in cursor:
+    for key, stored in islice(cursor, part, None, parts):
         value = unseal(key, stored)
         if txn.get(key) != stored:
             raise Corrupt("StoreRot", f"the row {key.hex()} exists, but is not found by its key")

@@ -2,9 +2,10 @@
 
 * The newest report of each incarnation counts for `AGE_S_MAX`; after that its member is taken for down.
 * Only reports of the incarnations that have the slots count. An old disk that returned blocks nothing.
-* Commands that grow the metadata are refused while members that are short of disk space, or have too large a log, are
-  needed for a majority. All commands are refused while members without preallocated space are needed.
+* Commands that grow the metadata are refused while members are needed for a majority that are short of disk space or
+  of their map, or cannot cut a log that is too large. All commands are refused while full members are needed.
 * Otherwise such a member hands its leadership over. Once it is full, it gets no entries and holds no log back.
+* A leader that has a long backlog to apply hands its leadership over too, because it answers no client meanwhile.
 * The level may be raised to the highest that all members know, and only while all report.
 """
 
@@ -25,6 +26,8 @@ FIRST_REPORT_S = 3.0
 HAND_OVER_S = 10.0
 """Pause between two attempts to hand the leadership over. Commands wait during each attempt (chosen)."""
 
+_SENDING_LEVEL = 4  # a program of a lower level sends snapshots only as the leader
+
 
 class HealthReports:
     """The reports that one member received, and their result. `weigh` evaluates them."""
@@ -42,6 +45,7 @@ class HealthReports:
         self.is_dispensable = False
         """Whether the other members may be a majority that is not full."""
         self._successors: set[int] = set()
+        self._current: dict[int, MemberReport] = {}  # of the other voters that have room and no backlog
         self._followed_at = self._hand_over_at = -math.inf
         self.level_max = 0
         """The highest level that all members know; 0: unknown."""
@@ -67,6 +71,10 @@ class HealthReports:
             self._followed_at = now
         awaited = membership.voters - reports.keys() if now < self._followed_at + FIRST_REPORT_S else frozenset()
         self._weigh_space(reports, membership, len(awaited))
+        behind = {slot for slot, report in reports.items() if report.is_behind}
+        others = (membership.voters & reports.keys()) - behind - {self._slot}
+        self._current = {slot: reports[slot] for slot in others if self.lack_of(slot, reports[slot]) is None}
+        self._successors = set(self._current) if own.is_behind else self._successors - behind
 
     def _weigh_space(self, reports: Mapping[int, MemberReport], membership: Membership, awaited: int) -> None:
         def verdict(lack: Callable[[int, MemberReport], Unavailable | None]) -> Unavailable | None:
@@ -95,15 +103,22 @@ class HealthReports:
         self._hand_over_at = now + HAND_OVER_S
         return ready[0][1]
 
+    def snapshot_sources(self, lags: Mapping[int, int]) -> tuple[int, ...]:
+        """The followers that are current, and can send a snapshot."""
+        able = (slot for slot, report in self._current.items() if report.level >= _SENDING_LEVEL)
+        return tuple(sorted(slot for slot in able if lags.get(slot, math.inf) <= LAG_MAX))
+
     def lack_of(self, slot: int, report: MemberReport) -> Unavailable | None:
         """Why a member has no room for growing commands, or None."""
         limits = self._limits
-        if report.log_bytes > limits.log_bytes_max:
+        if limits.log_bytes_max is not None and report.log_bytes > limits.log_bytes_max:
             return Unavailable(
                 "LogFull",
-                f"the log of slot {slot} has {report.log_bytes} bytes and cannot be cut; is a member down?",
+                f"the log of slot {slot} has {report.log_bytes} bytes that cannot be cut; raise limits.log_bytes_max",
                 limit={"log_bytes_max": limits.log_bytes_max},
             )
+        if report.short_of_map:
+            return _map_is_full(slot)
         if report.short_of_space or report.room_used_up:
             return Unavailable(
                 "NoSpace",
@@ -114,7 +129,14 @@ class HealthReports:
         return None
 
 
+def _map_is_full(slot: int) -> Unavailable:
+    message = f"the database of the metadata member in slot {slot} is at its limit, limits.map_bytes"
+    return Unavailable("NoSpace", f"{message}; `trilith status` says what to do")
+
+
 def _used_up(slot: int, report: MemberReport) -> Unavailable | None:
+    if report.room_used_up and report.short_of_map:
+        return _map_is_full(slot)
     return no_room(f"the metadata member in slot {slot}") if report.room_used_up else None
 
 

@@ -21,7 +21,7 @@ from cluster.config import Address, Config, MemberConfig
 from cluster.disk import Disk
 from cluster.errors import UNDECODABLE, Refused, Unavailable
 from cluster.identity import NodeIdentity
-from cluster.limits import Limits
+from cluster.limits import MAP_PERCENT_MAX, MIB, Limits
 from cluster.log import get_logger
 from cluster.rpc.frames import FrameError
 from cluster.rpc.listening import serve_node
@@ -35,9 +35,11 @@ from metaraft.mirror.keeper import MirrorKeeper
 from metaraft.protocol.addresses import listen_address
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.channels import MemberChannels
+from metaraft.protocol.map_use import describe_map
 from metaraft.protocol.messages import (
     QUERY_BYTES_MAX,
     SERVICE,
+    CatchUp,
     LeaderNote,
     MemberReport,
     MemberStatus,
@@ -48,6 +50,7 @@ from metaraft.protocol.messages import (
 )
 from metaraft.raft.core import Core
 from metaraft.raft.log import LostEntries
+from metaraft.raft.membership import LAG_MAX
 from metaraft.raft.messages import SLOW_SYNC_LEVEL, Message, SlowSync, decode_message, encode_message
 from metaraft.rows.schema import LEVEL
 from metaraft.server.direct_reads import DirectReads
@@ -59,8 +62,9 @@ from metaraft.server.ready_loop import ReadyLoop
 from metaraft.server.registry_copy import copy_registry, send_host_keys
 from metaraft.snapshot.fetch import SnapshotFetcher
 from metaraft.snapshot.install import finish
-from metaraft.snapshot.log_retention import LogRetention
+from metaraft.snapshot.log_retention import Allowance, LogRetention
 from metaraft.snapshot.serve import SnapshotServer
+from metaraft.snapshot.slowdown import Slowdown
 from metaraft.storage.applier import DiskFailed, failing_disk
 from metaraft.storage.database import Store
 from metaraft.storage.divergence import DivergenceDetector, StateDiverged
@@ -78,6 +82,9 @@ SKEW_MS_MAX = 2000
 
 CUT_EVERY_S = 2.0
 """Minimum interval between cuts of the log: each costs a sync of the database."""
+
+BEHIND_BYTES, BEHIND_ENTRIES = 8 * MIB, 10_000
+"""A member that has more to apply is catching up: that takes seconds (chosen)."""
 
 _log = get_logger("metaraft")
 
@@ -113,7 +120,8 @@ class Member:
         self._since_ms = wall_ms()
         self._callers = PeerAuthorizer(config)
         self._reports = HealthReports(node.slot, config.limits)
-        self._safe_cut = 0
+        self._leader_commit = 0
+        self._slowdown = Slowdown()
         self._cut_at = 0.0
         self._retention = LogRetention()
         self._skewed = False
@@ -148,21 +156,12 @@ class Member:
         self._is_stuck = False  # entries or a snapshot did not fit
         self._refusals: dict[str, bool] = {}
         self._preallocate()
-        self.copying = trio.Lock()
-        """Held while a snapshot of the database is created."""
-        self._backups = Backups(self.store, self._directory, node.name, config.limits, self.copying, self._callers)
+        self._backups = Backups(self.store, self._directory, node.name, config.limits, self._callers)
         self._membership_sync = MembershipSync(
             config, node, self.journal.incarnation, self.store, self._connections, callers=self._callers
         )
         self._snapshots = SnapshotServer(
-            self.store,
-            self._directory,
-            config.limits,
-            copying=self.copying,
-            slot_of=self._callers.slot,
-            leads=lambda: self.ready_loop.leads,
-            first_index=lambda: self.ready_loop.first_index,
-            retention=self._retention,
+            self.store, self._directory, config.limits, slot_of=self._callers.slot, slowdown=self._slowdown
         )
         self._direct = DirectReads(
             self.store, store_directory(config, node), node.slot, self.journal.incarnation, config.limits, self._callers
@@ -246,13 +245,13 @@ class Member:
                 await nursery.start(self._drive)
                 self._membership_sync.redial(self.ready_loop.status.membership)
                 await nursery.start(self._connections.run)
+                await nursery.start(snapshots.run)
                 listen = listen_address(config, node)
                 listening = await nursery.start(serve_node, service, listen, self._me, config)
                 nursery.start_soon(self._tend)
                 nursery.start_soon(copy_registry, self.store, self._me)
                 nursery.start_soon(scrub_forever, self.store.scrub, config.timings.scrub_interval_s, self._note_scrub)
                 nursery.start_soon(self.mirror.run)
-                nursery.start_soon(snapshots.run)
                 nursery.start_soon(self._fetcher.run)
                 nursery.start_soon(self._membership_sync.run)
                 task_status.started(listening)
@@ -317,12 +316,14 @@ class Member:
     def _note(self, slot: int, body: bytes) -> None:
         note, status = decode_note(body), self.ready_loop.status
         if note.term == status.term and slot == status.leader:
-            self._safe_cut = max(self._safe_cut, note.safe_cut)
-            self._retention.follow(note.retained, trio.current_time())
+            self._retention.follow(note, trio.current_time())
+            self._leader_commit, self._slowdown.factor = note.commit, note.slowdown
             self.ready_loop.clock.follow(note.state_time_ms, trio.current_time())
             self._divergence.set_dispute(note.dispute, slot)
             needed = self._node.slot in note.need_snapshot and not self._own_report().room_used_up
-            self._fetcher.set_needed(slot, needed=needed)  # each request for a snapshot holds the others' log back
+            followers = note.sources_among([other for other, channel in self._channels.items() if channel.connected])
+            index_min = note.retained.get(self._node.slot, 0)
+            self._fetcher.set_needed(slot, needed=needed, followers=followers, index_min=index_min)
 
     def _report(self, slot: int, body: bytes) -> None:
         report, membership = decode_report(body), self.ready_loop.status.membership
@@ -343,15 +344,7 @@ class Member:
             self._divergence.set_slots(status.membership.counted)
             self._divergence.add_points(self._node.slot, report.points, trio.current_time())
             if ready_loop.leads:
-                self._safe_cut = max(self._safe_cut, status.safe_cut)
-                dispute = self._divergence.decide(trio.current_time())
-                lags = ready_loop.replication_lag()
-                lags = {slot: lags[slot] for slot in lags.keys() - self._reports.paused}
-                self._retention.lead(status, lags, trio.current_time())
-                time_ms, retained = ready_loop.state_time_ms(), self._retention.starts
-                note = encode(
-                    LeaderNote(status.term, status.safe_cut, time_ms, dispute, status.needs_snapshot, retained)
-                )
+                note = encode(self._decide_note())
                 for channel in self._channels.values():
                     channel.post_nowait(Method.NOTE, note)
             elif status.leader is not None and status.leader in self._channels:
@@ -361,18 +354,52 @@ class Member:
                     quarantine(store_directory(self._config, self._node), difference.text)
                 raise StateDiverged(difference.text)
             self._weigh(report)
-            await self._maybe_cut(report.log_bytes)
+            await self._maybe_cut()
             await trio.sleep(NOTE_S)
+
+    def _decide_note(self) -> LeaderNote:
+        ready_loop, status, now = self.ready_loop, self.ready_loop.status, trio.current_time()
+        dispute = self._divergence.decide(now)
+        lags = {slot: lag for slot, lag in ready_loop.replication_lag().items() if slot not in self._reports.paused}
+        self._retention.lead(status, lags, ready_loop.first_index, now)
+        self._slowdown.adjust(is_sending=not self._retention.starts.keys().isdisjoint(status.needs_snapshot))
+        return LeaderNote(
+            status.term,
+            status.safe_cut,
+            ready_loop.state_time_ms(),
+            dispute,
+            status.needs_snapshot,
+            self._retention.starts,
+            self._retention.needed_from,
+            () if dispute else self._reports.snapshot_sources(lags),  # wrong rows must not get a second member
+            self._slowdown.factor,
+            status.commit,
+        )
 
     def _own_report(self) -> MemberReport:
         journal, free = self.journal, self._space.free
         with failing_disk():
             room = journal.preallocated  # briefly used up also when a new segment begins
             used_up = self.store.preallocated.used_up or (room.used_up and not can_preallocate(free, room.piece))
-        short, points = self._space.is_low(self._limits), self.store.points
+        store = self.store
+        short_of_map = store.is_map_full or 100 * store.tree_bytes >= MAP_PERCENT_MAX * store.map_bytes
         return MemberReport(
-            journal.bytes, short, wall_ms(), LEVEL, points, journal.incarnation, used_up or self._is_stuck
+            log_bytes=journal.bytes_from(store.applied + 1),
+            short_of_space=self._space.is_low(self._limits) or short_of_map,
+            wall_ms=wall_ms(),
+            level=LEVEL,
+            points=store.points,
+            incarnation=journal.incarnation,
+            room_used_up=used_up or self._is_stuck or store.is_map_full,
+            short_of_map=short_of_map,
+            is_behind=self._backlog > BEHIND_ENTRIES
+            or (self._backlog > LAG_MAX and journal.bytes_after(store.applied) > BEHIND_BYTES),
         )
+
+    @property
+    def _backlog(self) -> int:
+        """The entries that this member has yet to get or to apply."""
+        return max(self._leader_commit, self.journal.last_index) - self.store.applied
 
     def _weigh(self, own: MemberReport) -> None:
         reports = self._reports
@@ -396,6 +423,11 @@ class Member:
 
     def _shortage(self, own: MemberReport) -> str:
         """Why this member has no room, for the operator; empty if it has."""
+        if own.short_of_map:
+            store = self.store
+            return describe_map(
+                store.map_bytes if store.is_map_full else store.tree_bytes, store.map_bytes, self._limits
+            )
         if own.short_of_space or own.room_used_up:
             return self._space.describe(self._limits, self._snapshot_bytes)
         lack = self._reports.lack_of(self._node.slot, own)
@@ -413,20 +445,23 @@ class Member:
             self.journal.preallocate()
             self.store.preallocate()
 
-    async def _maybe_cut(self, log_bytes: int) -> None:
-        """Delete log that is durable in this member's database: what every member and the mirror have, and, even if
-        they lag, all but the tail; but nothing that a member needs which catches up by a snapshot."""
-        now = trio.current_time()
-        unneeded = min(self._safe_cut, self.mirror.needed_index)
-        below = max(unneeded, self.journal.tail_from(self._limits.journal_tail_bytes))
-        below = self._retention.limit(min(below, self.ready_loop.applier.applied))
-        due = log_bytes > self._limits.journal_segment_bytes and now >= self._cut_at
-        if not due or below <= self.journal.first_index:
+    async def _maybe_cut(self) -> None:
+        """Delete log that is durable in this member's database, and that is not kept for others."""
+        now, journal, space, applied = trio.current_time(), self.journal, self._space, self.ready_loop.applier.applied
+        allowance = Allowance.of(
+            self._limits,
+            log_bytes=journal.bytes,
+            database_bytes=self.store.tree_bytes,
+            free=space.free,
+            total=space.total,
+        )
+        needed_from = partial(self._retention.cut_below, journal, allowance, self.mirror.needed_index)
+        if now < self._cut_at or journal.bytes_from(min(needed_from(), applied)) >= journal.bytes:
             return
         self._cut_at = now + CUT_EVERY_S
         with failing_disk():
             durable = await trio.to_thread.run_sync(self.store.sync)
-        self.ready_loop.cut(self._retention.limit(min(below, durable)))  # a snapshot may have been offered meanwhile
+        self.ready_loop.cut(min(needed_from(), applied, durable))  # a hold may have begun meanwhile
 
     # ---- requests of clients
 
@@ -442,7 +477,7 @@ class Member:
         else:
             ready_loop.commits.add(
                 request.body,
-                reply,
+                self._slowdown.timed(reply),
                 deadline=request.deadline,
                 state_time_ms=ready_loop.state_time_ms(),
                 level=self.store.level,
@@ -476,7 +511,7 @@ class Member:
         await trio.lowlevel.checkpoint()
         status, reports, own = self.ready_loop.status, self._reports, self._own_report()
         refusal = _lasting(reports.refusal) if self.ready_loop.leads else reports.lack_of(self._node.slot, own)
-        facts = self.store.facts()
+        facts, by_log = self.store.facts(), CatchUp("log", self._backlog) if own.is_behind else None
         return encode(
             MemberStatus(
                 slot=self._node.slot,
@@ -510,5 +545,8 @@ class Member:
                 sync_s=self.ready_loop.usual_sync_s,
                 mirror=self.mirror.status(),
                 shortage=self._shortage(own),
+                catch_up=self._fetcher.progress(self._backlog) or by_log,
+                database_bytes=self.store.tree_bytes,
+                map_bytes=self.store.map_bytes,
             )
         )

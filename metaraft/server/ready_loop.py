@@ -240,7 +240,7 @@ class ReadyLoop:
         """Act on weighed reports."""
         self._is_dispensable = reports.is_dispensable
         if self._logic.spare_full_members(reports, trio.current_time()):
-            _log.warning("handing_over", reason="this member is short of space, and a majority has room")
+            _log.warning("handing_over", reason="this member lacks space or lags, and another one can lead")
             self._wake.ring()
 
     def lacks_space(self) -> bool:

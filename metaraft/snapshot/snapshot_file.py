@@ -20,6 +20,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from typing import Self
 
 import lmdb
 import msgspec
@@ -30,9 +31,11 @@ from cluster.disk import free_bytes, sync_directory
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import MIB
 from cluster.tasks import open_tasks
-from metaraft.rows.lmdb import LMDB_MAJOR, LmdbReader, errors
+from metaraft.rows.lmdb import LmdbReader, errors, open_file
+from metaraft.snapshot.row_sums import set_hash_of
 from metaraft.storage.database import Store
-from metaraft.storage.inspect import Stored, check_cluster, walk_rows
+from metaraft.storage.frozen_database import FrozenDatabase
+from metaraft.storage.inspect import check_cluster, hash_bytes, wrong_set_hash
 
 PIECE_BYTES = MIB
 """Bytes copied between two checks of the rate. This is the largest size of an unprivileged pipe (pipe(7))."""
@@ -55,6 +58,11 @@ class SnapshotInfo(msgspec.Struct, frozen=True, array_like=True):
     size: int
     blake3: str
 
+    @classmethod
+    def of(cls, frozen: FrozenDatabase, blake3: str) -> Self:
+        stored = frozen.stored
+        return cls(stored.cluster_id, stored.index, stored.term, stored.set_hash.hex(), frozen.size, blake3)
+
 
 def create_snapshot(store: Store, file: Path, *, bytes_per_s: int, stop: threading.Event) -> SnapshotInfo:
     """Copy the open database to `file`, replacing an existing one, and sync it. Blocking; run it in a thread. Raises
@@ -63,16 +71,16 @@ def create_snapshot(store: Store, file: Path, *, bytes_per_s: int, stop: threadi
     descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     try:
         sink = _PipeSink(descriptor, bytes_per_s, stop)
-        with ThreadPoolExecutor(1, thread_name_prefix="copy") as engine:
+        with store.frozen() as frozen, ThreadPoolExecutor(1, thread_name_prefix="copy") as engine:
             ours, theirs = os.pipe2(os.O_CLOEXEC)
             with contextlib.suppress(OSError):  # pipe(7): a user's pipes have a limit in total; a smaller one will do
                 fcntl.fcntl(ours, fcntl.F_SETPIPE_SZ, PIECE_BYTES)
-            copying = engine.submit(_feed, store, theirs)
+            copying = engine.submit(_feed, frozen, theirs)
             try:
-                sink.drain(ours)
+                sink.drain(ours, frozen)
             finally:
                 os.close(ours)  # if LMDB is still writing, its write fails and its thread ends
-            stored = copying.result()
+            copying.result()
         sink.sync()
         sync_directory(file.parent)
     except BaseException:
@@ -80,7 +88,7 @@ def create_snapshot(store: Store, file: Path, *, bytes_per_s: int, stop: threadi
         raise
     finally:
         os.close(descriptor)
-    return SnapshotInfo(stored.cluster_id, stored.index, stored.term, stored.set_hash.hex(), sink.size, sink.blake3)
+    return SnapshotInfo.of(frozen, sink.blake3)
 
 
 async def create_in_thread(
@@ -119,24 +127,17 @@ def verify_snapshot(file: Path, snapshot: SnapshotInfo) -> None:
         stored = check_cluster(LmdbReader(txn), file, snapshot.cluster_id)
         if (stored.index, stored.term) != (snapshot.index, snapshot.term):
             raise damaged(file, f"it ends at entry {stored.index} of term {stored.term}, not at {snapshot.index}")
-        walked = walk_rows(txn)
-    if walked.set_hash != snapshot.set_hash:
-        raise damaged(file, f"its rows have the set hash {walked.set_hash}, not {snapshot.set_hash}")
+        found = hash_bytes(set_hash_of(file, txn))
+    if found != stored.set_hash:
+        raise wrong_set_hash(stored.index, found, stored.set_hash)
+    if found.hex() != snapshot.set_hash:
+        raise damaged(file, f"its rows have the set hash {found.hex()}, not {snapshot.set_hash}")
 
 
 @contextlib.contextmanager
 def open_snapshot(file: Path) -> Iterator["lmdb.Transaction[bytes]"]:
     """A read transaction on a snapshot in place; nothing is written, neither to the file nor beside it."""
-    size = file.stat().st_size
-    with (
-        errors(file),
-        contextlib.closing(
-            lmdb.open(
-                str(file), subdir=False, readonly=True, lock=False, create=False, map_size=size, lib_version=LMDB_MAJOR
-            )
-        ) as env,
-        env.begin() as txn,
-    ):
+    with errors(file), contextlib.closing(open_file(file)) as env, env.begin() as txn:
         yield txn
 
 
@@ -192,8 +193,8 @@ class _PipeSink(FileSink):
         self._bytes_per_s = max(1, bytes_per_s)
         self._stop = stop
 
-    def drain(self, source: int) -> None:
-        """Write all that comes from a pipe. Raises Unavailable (CopyStopped), OSError."""
+    def drain(self, source: int, frozen: FrozenDatabase) -> None:
+        """Write all that comes from a pipe. Raises Unavailable (CopyStopped, NoRoom), OSError."""
         buffer = memoryview(bytearray(PIECE_BYTES))
         began = time.monotonic()
         filled, ended = 0, False
@@ -203,13 +204,14 @@ class _PipeSink(FileSink):
             if filled < PIECE_BYTES and not ended:
                 continue
             self.write(buffer[:filled])
+            frozen.require_room()
             filled = 0
             if self._stop.wait(max(0.0, began + self.size / self._bytes_per_s - time.monotonic())):
                 raise Unavailable("CopyStopped", "the snapshot was stopped")
 
 
-def _feed(store: Store, descriptor: int) -> Stored:
+def _feed(frozen: FrozenDatabase, descriptor: int) -> None:
     try:
-        return store.copy_into(descriptor)
+        frozen.copy_into(descriptor)
     finally:
         os.close(descriptor)

@@ -7,7 +7,7 @@
 * Engine 1 of py-lmdb (`lib_version=1`): keys up to 1,978 bytes. The map has a fixed size, which is only address space.
 * Readers never wait for the writer: a query is one read transaction, without an await in it.
 * On a full disk `execute` or `commit` raises OSError (`cluster.disk.FULL`) and nothing is changed, because LMDB writes
-  new pages before the page that refers to them. Both can be repeated once there is space.
+  new pages before the page that refers to them. Both can be repeated once there is space. A full map counts as one.
 * After any other error of theirs nothing more is applied: the process ends, and the next one applies the entries again.
 """
 
@@ -32,14 +32,26 @@ from metaraft.query.dispatch import Answer
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import CHANGE, NO_MEMBERS, Membership, is_batch
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.lmdb import DATA_FILE, LmdbReader, LmdbRows, errors, open_environment, translated
+from metaraft.rows.lmdb import (
+    DATA_FILE,
+    LmdbReader,
+    LmdbRows,
+    MapFull,
+    errors,
+    open_environment,
+    translated,
+    tree_bytes,
+    used_bytes,
+)
 from metaraft.rows.schema import MEMBERSHIP_KEY, SCHEMA, Reader, Rows
 from metaraft.state import machine
 from metaraft.state.machine import Machine
 from metaraft.storage import inspect
 from metaraft.storage.divergence import POINT_MS, POINTS_REPORTED
-from metaraft.storage.inspect import Applied, ScrubResult, Stored, check_cluster, hash_bytes
+from metaraft.storage.frozen_database import FrozenDatabase
+from metaraft.storage.inspect import Applied, ScrubResult, check_cluster, hash_bytes
 from metaraft.storage.quarantine import refuse_quarantined
+from metaraft.storage.read_ahead import ReadAhead
 from metaraft.storage.scrub import Scrub
 
 _NO_END = 1 << 62
@@ -111,6 +123,12 @@ class Store:
         self._first_seats = initial_membership
         self._env = env
         self._lock = lock
+        self._limits = limits
+        self._read_ahead = ReadAhead(env)
+        self.map_bytes = int(env.info()["map_size"])
+        """Less than `limits.map_bytes` if the process lacks the address space."""
+        self.is_map_full = False
+        """Whether the last transaction did not fit into the map."""
         self._scan_rows_max = max(1, limits.scan_rows_max)
         self._room_bytes = limits.preallocate_bytes
         found = (directory / DATA_FILE).stat()
@@ -122,7 +140,7 @@ class Store:
         self.points: tuple[HashPoint, ...] = ()
         """The newest points, to be compared with those of other members."""
         self._set_hash = int.from_bytes(applied.set_hash, "big")
-        self.scrub = Scrub(env, directory, self.applied, self._set_hash)
+        self.scrub = Scrub(env, self._read_ahead, directory, self.applied, self._set_hash)
         self._publish()
 
     def _load_machine(self) -> Applied:
@@ -144,6 +162,7 @@ class Store:
             with errors(self._directory):
                 yield
         except OSError as error:
+            self.is_map_full = isinstance(error, MapFull)
             if error.errno in FULL:
                 self._load_machine()
             raise
@@ -207,7 +226,7 @@ class Store:
             except BlockingIOError:
                 raise Refused("StoreInUse", f"another process has the database in {directory} open") from None
             opened.callback(os.close, lock)
-            env = open_environment(directory, (limits or Limits()).map_bytes, create=False)
+            env = open_environment(directory, (limits or Limits()).map_bytes, create=False, readahead=False)
             opened.callback(env.close)
             _restore_length(directory, env)
             with errors(directory), env.begin() as txn:
@@ -287,14 +306,14 @@ class Store:
         self.points = (*self.points, *done.points)[-POINTS_REPORTED:]
         self._publish()
         self.applied = done.applied
-        self._failed = False
+        self._failed = self.is_map_full = False
 
     def _publish(self) -> None:
         self.state_time_ms = self._machine.state_time_ms
         self.level = self._machine.level
         self.revision = self._machine.revision()
         with errors(self._directory):
-            self.used_bytes = int((self._env.info()["last_pgno"] + 1) * self._env.stat()["psize"])
+            self.used_bytes, self.tree_bytes = used_bytes(self._env), tree_bytes(self._env)
 
     @property
     def membership(self) -> Membership:
@@ -371,16 +390,14 @@ class Store:
 
     def verify_rows(self) -> ScrubResult:
         """`walk_rows` of what is applied. Blocking, and slow. Raises Corrupt (RowRot, StoreRot, SetHashWrong)."""
-        with errors(self._directory), self._env.begin() as txn:
+        with errors(self._directory), self._env.begin() as txn, self._read_ahead:
             return inspect.walk_rows(txn)
 
-    def copy_into(self, descriptor: int) -> Stored:
-        """Write a compact snapshot of the database into a file or pipe; returns what it holds. Blocking; other threads
-        may apply and query meanwhile. Raises Corrupt (StoreRot), OSError."""
-        with errors(self._directory), self._env.begin() as txn:
-            stored = inspect.read_stored(LmdbReader(txn), self._directory)
-            self._env.copyfd(descriptor, compact=True, txn=txn)
-        return stored
+    @contextlib.contextmanager
+    def frozen(self) -> Iterator[FrozenDatabase]:
+        """What is applied, to be copied. Other threads may apply and query meanwhile. Raises Corrupt, OSError."""
+        with errors(self._directory), self._env.begin() as txn, self._read_ahead:
+            yield FrozenDatabase(self._env, txn, self._directory, self._limits)
 
 
 def _first_rows(
@@ -400,9 +417,9 @@ def _restore_length(directory: Path, env: lmdb.Environment) -> None:
     """Make the file as long as its header says. Reading the map beyond its end would kill the process; LMDB reports
     zeros as a damaged page. (The file of a healthy database may lack its last pages, if they are unused.)"""
     with errors(directory):
-        pages, page_bytes = env.info()["last_pgno"] + 1, env.stat()["psize"]
-    if (directory / DATA_FILE).stat().st_size < pages * page_bytes:
-        os.truncate(directory / DATA_FILE, pages * page_bytes)
+        size = used_bytes(env)
+    if (directory / DATA_FILE).stat().st_size < size:
+        os.truncate(directory / DATA_FILE, size)
 
 
 def _note_applied(rows: LmdbRows, index: int, term: int) -> None:

@@ -21,6 +21,7 @@ from metaraft.rows.lmdb import checked_rows, errors
 from metaraft.rows.schema import Kind
 from metaraft.storage.applier import failing_disk
 from metaraft.storage.inspect import hash_bytes, wrong_set_hash
+from metaraft.storage.read_ahead import ReadAhead
 
 PIECE_S = 0.001
 """Duration of a piece: some hundred rows, about as long as one commit (chosen)."""
@@ -72,8 +73,9 @@ class Tally:
 class Scrub:
     """The scrubs of one database, one after the other. The writer calls `commit`; one other thread calls `piece`."""
 
-    def __init__(self, env: lmdb.Environment, path: object, index: int, set_hash: int) -> None:
+    def __init__(self, env: lmdb.Environment, read_ahead: ReadAhead, path: object, index: int, set_hash: int) -> None:
         self._env = env
+        self._read_ahead = read_ahead
         self._path = path
         self._lock = threading.Lock()  # held while a transaction becomes visible, or a piece begins or ends
         self._index = index
@@ -99,7 +101,7 @@ class Scrub:
             with self._lock:
                 txn = self._env.begin()
                 self._tally.begin_piece()
-            with txn:
+            with txn, self._read_ahead:
                 place, rows, total = _read(txn, self._tally.place, until)
         with self._lock:
             self._tally.end_piece(place or b"\xff", rows, total)

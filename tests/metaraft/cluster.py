@@ -32,14 +32,16 @@ SMALL = Limits(map_bytes=64 * MIB, free_bytes_min=0, free_percent_min=0.0)
 
 
 @contextmanager
-def cluster_folder(*, members: int = 3, limits: Limits = SMALL, timings: Timings | None = None) -> Iterator[Config]:
+def cluster_folder(
+    *, members: int = 3, limits: Limits = SMALL, timings: Timings | None = None, level: int = LEVEL
+) -> Iterator[Config]:
     """A prepared cluster of members in a short folder, removed at the end."""
     with short_folder() as folder:
         (folder / "s").mkdir(mode=0o700)
         made = Config(
             format=FORMAT,
             cluster_id=random_bytes(16).hex(),
-            founding_level=LEVEL,
+            founding_level=level,
             member=tuple(
                 MemberConfig(
                     name=f"meta-{slot}",

@@ -165,3 +165,10 @@ def test_a_cluster_runs_beside_other_packages_with_the_same_names(installed):
         assert "chunk-3" in run(installed, "trilith", "node", "list", **project_first)
     finally:
         run(installed, "trilith", "down", **project_first)
+
+
+def test_the_programs_that_a_role_starts_find_our_packages(installed):
+    child = [str(installed / "venv" / "bin" / "python"), "-P", "-c", "import metaraft; print('found')"]
+    (installed / "project" / "chunkd.py").write_text(f"import subprocess; subprocess.run({child}, check=True)")
+    line = ("python", "-P", "-m", "chunkd", "--config", "cluster.toml", "--node", "chunk-1")
+    assert run(installed, *line, PYTHONPATH=str(installed / "project")) == "found\n"

@@ -10,6 +10,7 @@ from api.operator.schema import MemberFacts, StatusFacts
 from api.operator.status.hosts import nodes_of_down_hosts, tcp_host
 from api.operator.status.report import Report, Survey
 from metaraft.protocol.client import MetaClient
+from metaraft.protocol.map_use import MAP_PERCENT_WARNED, describe_map
 from metaraft.protocol.messages import MemberStatus, Role
 
 SLOW_SYNC_S = 0.025
@@ -35,6 +36,9 @@ _RUNNING_MEMBERS: tuple[Row[MemberFacts], ...] = (
     ("trilith_member_log_bytes", "Size of the log.", lambda member: member.log_bytes),
     ("trilith_member_free_bytes", "Free space on its disk.", lambda member: member.bytes_free),
     ("trilith_member_sync_seconds", "Usual duration of a sync of its disk.", lambda member: member.sync_s),
+    ("trilith_member_database_bytes", "Size of its rows.", lambda member: member.database_bytes or None),
+    ("trilith_member_map_bytes", "Size that its database may have.", lambda member: member.map_bytes or None),
+    ("trilith_member_catching_up", "Whether it lags far, and catches up.", lambda member: member.catch_up is not None),
     ("trilith_member_rows", "Rows in the database.", lambda member: member.rows),
     (
         "trilith_member_clock_skew_seconds",
@@ -61,6 +65,12 @@ def read(survey: Survey, report: Report) -> None:
     for member, own in zip(facts.members, survey.members, strict=True):
         if member.name not in covered:
             _report_member(member, report, differs=member.slot in differing, is_learner=own.is_learner)
+        if member.catch_up is not None:
+            text = member.catch_up.describe(member.name, {one.slot: one.name for one in facts.members})
+            report.add("degraded", text, host=member.host, node=member.name)
+        if not member.refusal and 100 * member.database_bytes > MAP_PERCENT_WARNED * member.map_bytes:
+            text = describe_map(member.database_bytes, member.map_bytes, survey.config.limits)
+            report.add("advice", f"{member.name}: {text}", host=member.host, node=member.name)
     _report_voters(facts.members, report)
     report.measure(_LEVELS, [facts])
     report.measure([_TERM], leaders)

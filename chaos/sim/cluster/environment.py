@@ -14,6 +14,7 @@ from chaos.sim.oracle.model import ROWS_MAX
 from cluster.limits import KIB, MIB, Limits, Timings
 from metaraft.raft.membership import Membership, SlotAssignment
 from metaraft.server.step import SECOND_BATCH_MIN
+from metaraft.snapshot.log_retention import Allowance
 
 SIZES = (1, 3, 3, 5)
 """Numbers of members, as often as they are drawn."""
@@ -35,6 +36,11 @@ TAILS, TAIL_BYTES = 0.5, 2 * KIB
 
 TAIL_BYTES_MAX = 64 * MIB
 """How much log the other members keep: all of it."""
+
+
+def keeping(tail_bytes: int) -> Allowance:
+    """The allowance of a member whose operator has set the tail."""
+    return Allowance(tail_bytes, tail_bytes, TAIL_BYTES_MAX)
 
 
 def incarnation_of(slot: int) -> str:
@@ -70,8 +76,10 @@ class Environment:
             scan_rows_max=ROWS_MAX,
         )
         tail_bytes = (TAIL_BYTES, TAIL_BYTES_MAX) if self.scripted or world.chance(TAILS) else (TAIL_BYTES_MAX,)
-        self.tail_bytes = {slot: draw.choice(tail_bytes) for slot in self.slots}
+        self.allowances = {slot: keeping(draw.choice(tail_bytes)) for slot in self.slots}
         """How much log each member keeps for members that lag."""
+        self.verify_extra_s = 0.0
+        """How much longer than usual a member takes to verify a snapshot."""
         self.second_batch_min = SECOND_BATCH_MIN if world.seed % 2 else 1
         """With the product's value alone, so few clients would hardly ever have two batches in flight."""
         self.short_of_space: dict[int, bool] = {}

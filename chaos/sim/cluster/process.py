@@ -20,6 +20,7 @@ from metaraft.protocol.messages import LeaderNote, MemberReport, MemberStatus, M
 from metaraft.raft.core import CoreStatus, Ready
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.messages import Message, decode_message, encode_message
+from metaraft.rows.schema import LEVEL
 from metaraft.server.health_reports import HealthReports
 from metaraft.server.member import CUT_EVERY_S, NOTE_S
 from metaraft.server.proposals import not_leader
@@ -56,7 +57,7 @@ class Process(MemberProcess):
         self._mark_idle_at = 0.0
         self._commit = self.database.applied
         self._slices = 0
-        self._safe_cut = self._cut_below = self._cut_done = 0
+        self._cut_below = self._cut_done = 0
         self._cut_at = 0.0
         self._reports = HealthReports(self.slot, self.cluster.limits)
         self._notices = NoticeWriter(self.slot, member.incarnation)
@@ -138,16 +139,15 @@ class Process(MemberProcess):
             return
         note, status = decode_note(body), self.logic.status
         if note.term == status.term and sender == status.leader:
-            self._safe_cut = max(self._safe_cut, note.safe_cut)
             self.logic.clock.follow(note.state_time_ms, self.world.now)
-            self.snapshots.retention.follow(note.retained, self.world.now)
-            self.snapshots.on_leader_note(sender, needed=self.slot in note.need_snapshot)
+            self.snapshots.retention.follow(note, self.world.now)
+            self.snapshots.on_leader_note(sender, note)
 
     def _weigh(self) -> None:
         """Weigh the reports of all members, which arrive at once here."""
         short, now = self.cluster.short_of_space, self.world.now
         reports = {
-            slot: MemberReport(0, slot in short, 0, room_used_up=short.get(slot, False))
+            slot: MemberReport(0, slot in short, 0, LEVEL, room_used_up=short.get(slot, False))
             for slot in self.cluster.members
         }
         for slot, report in reports.items():
@@ -161,16 +161,22 @@ class Process(MemberProcess):
         self._weigh()
         status, retention = self.logic.status, self.snapshots.retention
         if self.logic.leads:
-            retention.lead(status, self.core.replication_lag(self.world.now), self.world.now)
-            self._safe_cut = max(self._safe_cut, status.safe_cut)
-            state_time_ms = self.logic.state_time_ms(self.world.now, self.member.wall_ms)
-            note = encode(
-                LeaderNote(status.term, status.safe_cut, state_time_ms, None, status.needs_snapshot, retention.starts)
+            lags = self.core.replication_lag(self.world.now)
+            retention.lead(status, lags, self.journal.first_index, self.world.now)
+            note = LeaderNote(
+                status.term,
+                status.safe_cut,
+                self.logic.state_time_ms(self.world.now, self.member.wall_ms),
+                need_snapshot=status.needs_snapshot,
+                retained=retention.starts,
+                needed_from=retention.needed_from,
+                sources=self._reports.snapshot_sources(lags),
+                commit=status.commit,
             )
             for slot in self.channels:
-                self._post(slot, Method.NOTE, note)
-        below = max(self._safe_cut, self.journal.tail_from(self.cluster.tail_bytes[self.slot]))
-        below = retention.limit(min(below, self.database.applied))
+                self._post(slot, Method.NOTE, encode(note))
+        applied = self.database.applied
+        below = min(applied, retention.cut_below(self.journal, self.cluster.allowances[self.slot], applied))
         due = self.journal.bytes > self.cluster.limits.journal_segment_bytes and self.world.now >= self._cut_at
         if due and below > self.journal.first_index:
             self._cut_at = self.world.now + CUT_EVERY_S

@@ -1,6 +1,6 @@
-"""Snapshots of the database, sent from the leader to a member that needs log entries which the leader has dropped.
+"""Snapshots of the database, sent to a member that needs log entries which the leader has dropped.
 
-The leader decides as `metaraft.snapshot.serve` does and the member acts as `metaraft.snapshot.fetch` does, in virtual
+The source decides as `metaraft.snapshot.serve` does and the member acts as `metaraft.snapshot.fetch` does, in virtual
 time. A snapshot, the rows as of one entry, travels in pieces, which may be lost and are requested again. Its file on
 the simulated disk holds only the snapshot's name; the machine keeps the rows under that name. The installation is the
 product's own code on the simulated disk: the marker (`install.mark`), and what the next start does about it
@@ -15,7 +15,8 @@ from chaos.sim.cluster.database import CLUSTER_ID, MEMBER, NAME_BYTES, Snapshot
 from chaos.sim.cluster.member import MemberProcess
 from cluster.disk import write_all
 from cluster.errors import Refused
-from metaraft.snapshot import install
+from metaraft.protocol.messages import LeaderNote
+from metaraft.snapshot import fetch, install
 from metaraft.snapshot.fetch import FAILURES_MAX, RETRY_S
 from metaraft.snapshot.log_retention import LogRetention
 from metaraft.snapshot.snapshot_file import SnapshotInfo
@@ -66,15 +67,16 @@ class Snapshots:
         self._send = send
         self._world = process.world
         self.retention = LogRetention()
-        # of the leader
+        # of a source
         self._snapshot: Snapshot | None = None
-        self._taken_at: int | None = None
+        self._is_taking = False
         # of a member that lags
         self.fetching: Snapshot | None = None
         """The snapshot that is being fetched."""
         self._pieces = 0
         self._needed = self._requesting = self._heard = False
-        self._leader = self._source = self._attempts_left = 0
+        self._sources: tuple[int, ...] = ()
+        self._source = self._turns = self._attempts_left = self._index_min = 0
 
     def receive(self, sender: int, frame: Frame) -> None:
         """Handle a frame of another member."""
@@ -88,18 +90,15 @@ class Snapshots:
             case Piece(name, number):
                 self._on_piece(name, number)
 
-    # ---- on the leader
+    # ---- on a source
 
     def _on_request(self, slot: int, last_index: int) -> None:
         process, snapshot = self._process, self._snapshot
-        if snapshot is not None and snapshot.info.index >= max(last_index + 1, process.journal.first_index):
-            self.retention.use(slot, snapshot.info.index, self._world.now)
+        if snapshot is not None and snapshot.info.index > last_index:
             self._send(slot, SnapshotOffer(snapshot))
-        elif process.database.applied > last_index and (process.logic.leads or self._taken_at is not None):
-            if self._taken_at is None:
-                self._taken_at = process.database.applied
-                process.later(self._world.random_delay(MAKE_S), self._on_taken, self._take_snapshot())
-            self.retention.use(slot, self._taken_at, self._world.now)
+        elif process.database.applied > last_index and not self._is_taking:
+            self._is_taking = True
+            process.later(self._world.random_delay(MAKE_S), self._on_taken, self._take_snapshot())
 
     def _take_snapshot(self) -> Snapshot:
         """The rows now. One read transaction sees all that is committed, and nothing committed later."""
@@ -108,26 +107,29 @@ class Snapshots:
         term = process.journal.term_at(index)
         assert term is not None, "the log is never cut beyond what is applied"
         process.cluster.count("snapshots begun")
+        if not process.logic.leads:
+            process.cluster.count("snapshots begun by followers")
         name = f"{process.cluster.checker.counts['snapshots begun']:0{2 * NAME_BYTES}x}"
         return Snapshot(SnapshotInfo(CLUSTER_ID, index, term, f"{rows.set_hash:x}", PIECES * PIECE_BYTES, name), rows)
 
     def _on_taken(self, snapshot: Snapshot) -> None:
-        self._snapshot, self._taken_at = snapshot, None
+        self._snapshot, self._is_taking = snapshot, False
         self._process.cluster.count("snapshots made")
 
     def _on_piece_request(self, slot: int, name: str, number: int) -> None:
         snapshot = self._snapshot
-        if snapshot is not None and snapshot.name == name:
-            self.retention.use(slot, snapshot.info.index, self._world.now)
-            if number < PIECES:
-                self._send(slot, Piece(name, number))
+        if snapshot is not None and snapshot.name == name and number < PIECES:
+            self._send(slot, Piece(name, number))
 
     # ---- on a member that lags
 
-    def on_leader_note(self, leader: int, *, needed: bool) -> None:
+    def on_leader_note(self, leader: int, note: LeaderNote) -> None:
         """The leader's note says whether this member needs a snapshot."""
-        self._leader, self._needed = leader, needed
-        if needed and not self._requesting:
+        slot = self._process.slot
+        connected = [other for other, channel in self._process.channels.items() if channel.outgoing is not None]
+        self._sources, self._index_min = (*note.sources_among(connected), leader), note.retained.get(slot, 0)
+        self._needed = slot in note.need_snapshot
+        if self._needed and not self._requesting:
             self._request()
 
     def _request(self) -> None:
@@ -135,11 +137,13 @@ class Snapshots:
         self._requesting = self._needed
         if not self._needed:
             return
-        if not self._heard:
+        is_verifying = self.fetching is not None and self._pieces == PIECES
+        if not self._heard and not is_verifying:
             if self._attempts_left <= 0:
-                self._source = self._leader
+                self._source = self._sources[self._turns % len(self._sources)]
+                self._turns, self._attempts_left = self._turns + 1, 2  # the first request only begins the snapshot
             self._attempts_left -= 1
-            self._send(self._source, SnapshotRequest(self._process.journal.last_index))
+            self._send(self._source, SnapshotRequest(max(self._process.journal.last_index, self._index_min - 1)))
         self._heard = False
         self._process.later(RETRY_S, self._request)
 
@@ -177,7 +181,8 @@ class Snapshots:
         if self._pieces < PIECES:
             self._send(self._source, PieceRequest(name, self._pieces))
         else:
-            self._process.later(self._world.random_delay(VERIFY_S), self._install, self.fetching)
+            verify_s = self._world.random_delay(VERIFY_S) + self._process.cluster.verify_extra_s
+            self._process.later(verify_s, self._install, self.fetching)
 
     def _install(self, snapshot: Snapshot) -> None:
         """All pieces are there: mark the snapshot for installation, and exit."""
@@ -193,6 +198,7 @@ class Snapshots:
             return
         process.member.snapshots[snapshot.name] = snapshot
         try:
+            fetch.require_log_after(snapshot.info, self._index_min)
             install.mark(MEMBER, snapshot.info, process.journal, disk)
         except Refused:
             process.cluster.count("snapshots refused before installation")

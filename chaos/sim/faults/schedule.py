@@ -290,7 +290,7 @@ class Faults:
     @kind("late snapshot", elections=True)
     def deliver_snapshot_late(self) -> bool:
         leader = self.cluster.leading()
-        if leader is None or self.cluster.tail_bytes[leader] == TAIL_BYTES_MAX:
+        if leader is None or self.cluster.allowances[leader].tail == TAIL_BYTES_MAX:
             return False
         return self._start_scenario(LateSnapshot)
 

@@ -14,7 +14,7 @@ from structlog.testing import capture_logs
 
 from chaos.sim.cluster.client import Client
 from chaos.sim.cluster.cluster import Cluster
-from chaos.sim.cluster.environment import SCRIPTED_DELAY_S, SCRIPTED_SIZE, TAIL_BYTES, TAIL_BYTES_MAX
+from chaos.sim.cluster.environment import SCRIPTED_DELAY_S, SCRIPTED_SIZE, TAIL_BYTES, TAIL_BYTES_MAX, keeping
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.cluster.workload import Request, Workload
 from chaos.sim.cluster.world import World
@@ -86,13 +86,13 @@ def idle_cluster(seed: int, transcript: Transcript | None) -> Cluster:
     cluster = Cluster(World(seed, transcript or Transcript()), SCRIPTED_SIZE, scripted=True)
     cluster.limits = msgspec.structs.replace(cluster.limits, journal_segment_bytes=2 * KIB)
     cluster.second_batch_min = 1  # two commands get an entry each
-    cluster.tail_bytes = dict.fromkeys(cluster.slots, TAIL_BYTES_MAX)
+    cluster.allowances = dict.fromkeys(cluster.slots, keeping(TAIL_BYTES_MAX))
     for client in cluster.clients:
         client.stopping = True
     cluster.world.run(0.5)
     cluster.heal_and_check()
     cluster.network.slow_down(cluster.slots, SCRIPTED_DELAY_S, 0.0)  # healing made the links fast
-    cluster.tail_bytes[cluster.leader()] = TAIL_BYTES
+    cluster.allowances[cluster.leader()] = keeping(TAIL_BYTES)
     return cluster
 
 

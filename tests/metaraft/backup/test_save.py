@@ -421,11 +421,12 @@ async def test_a_member_that_disconnects_during_the_transfer_is_skipped(tmp_path
             assert done == [verify(tmp_path / "file")[0]]
 
 
-async def test_a_member_creates_one_snapshot_at_a_time_for_any_purpose(tmp_path: Path) -> None:
+async def test_a_member_creates_one_backup_at_a_time(tmp_path: Path) -> None:
     with cluster_folder(members=1) as config:
         async with members_of(config) as (members, client):
             await fill(client, 1)
-            async with members.running[1].copying:
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(members.running[1]._backups, "_sending", True)
                 with pytest.raises(Unavailable, match="is creating another"), (tmp_path / "file").open("wb") as target:
                     await fetch(pool_of(config), "meta-1", 0, target.fileno(), Heard())
             assert await saved(members, tmp_path / "next") == verify(tmp_path / "next")[0]

@@ -34,7 +34,11 @@ def open_on(disk: MemoryDisk, limits: Limits = LIMITS) -> Journal:
     journal = Journal.open(
         FOLDER, cluster_id="a-cluster", slot=2, incarnation=incarnation, limits=limits, disk=disk, skim=True
     )
-    journal.verify_from(0)
+    try:
+        journal.verify_from(0)
+    except BaseException:
+        journal.close()
+        raise
     return journal
 
 

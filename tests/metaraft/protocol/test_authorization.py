@@ -118,9 +118,9 @@ async def test_an_unfinished_copy_is_logged_with_its_requester(tmp_path: Path) -
             where = address(config.member[0].listen, config.base)
             who = identity(config, OPERATOR_NAME)
             pool = TransferPool(where, "meta-1", SERVICE, who, config.limits, config.timings)
-            async with members.running[1].copying:  # so that no copy is created
-                with (tmp_path / "file").open("wb") as target, pytest.raises(Unavailable):
-                    await fetch(pool, "meta-1", 0, target.fileno(), Watcher())
+            members.running[1]._backups._sending = True  # so that no copy is created
+            with (tmp_path / "file").open("wb") as target, pytest.raises(Unavailable):
+                await fetch(pool, "meta-1", 0, target.fileno(), Watcher())
     assert [line["by"] for line in logs if line["event"] == "copy_asked"] == [OPERATOR_NAME]
     assert not [line for line in logs if line["event"] == "copy_sent"]
 

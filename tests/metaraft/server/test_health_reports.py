@@ -8,7 +8,7 @@ from metaraft.raft.membership import Membership, SlotAssignment
 from metaraft.server.health_reports import AGE_S_MAX, FIRST_REPORT_S, HAND_OVER_S, HealthReports
 
 SEATS = Membership({slot: SlotAssignment(f"{slot}.1", retired=(f"{slot}.0",)) for slot in (1, 2, 3)})
-LIMITS = Limits()
+LIMITS = Limits(log_bytes_max=1 << 32)
 
 
 def report(
@@ -118,3 +118,20 @@ def test_a_report_without_an_incarnation_of_an_older_program_counts() -> None:
 
 def test_the_largest_clock_offset_is_reported_with_its_sign() -> None:
     assert weighed(report("2.1", wall_ms=40), report("3.1", wall_ms=-50)).skew_ms == -50
+
+
+def behind(one):
+    return msgspec.structs.replace(one, is_behind=True)
+
+
+def test_only_current_followers_with_room_and_of_this_release_send_snapshots():
+    assert weighed(report("2.1"), report("3.1")).snapshot_sources({2: 0, 3: 1000}) == (2,)
+    for unfit in (report("2.1", short=True), report("2.1", level=3), behind(report("2.1")), report("2.0")):
+        assert weighed(unfit, report("3.1")).snapshot_sources({2: 0, 3: 0}) == (3,)
+
+
+def test_a_leader_with_a_backlog_hands_over_to_a_member_without_one():
+    reports = weighed(behind(report("2.1")), report("3.1"))
+    assert reports.take_successor({2: 0, 3: 5}, 0.0) is None
+    reports.weigh(behind(report("1.1")), SEATS, 0.0)
+    assert reports.take_successor({2: 0, 3: 5}, 0.0) == 3

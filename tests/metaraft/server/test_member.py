@@ -16,9 +16,9 @@ from cluster.rpc.server import Channel
 from metaraft.journal.journal import Journal
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.command_and_query import Done
-from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting
 from metaraft.protocol.commands.steward import RaiseLevel, Touch
-from metaraft.protocol.messages import SERVICE, Method
+from metaraft.protocol.messages import SERVICE, LeaderNote, Method
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import BucketFound, GetBucket, ListBuckets
 from metaraft.protocol.results import BucketDone
@@ -381,7 +381,7 @@ async def test_no_cut_removes_the_log_after_a_snapshot_that_was_offered_meanwhil
             sync, cut, cuts = member.store.sync, member.ready_loop.cut, list[int]()
 
             def offered_meanwhile() -> int:
-                member._retention.use(2, 1, float("inf"))
+                member._retention.follow(LeaderNote(1, 0, 0, retained={2: 1}), float("inf"))
                 return sync()
 
             def note(below: int) -> None:
@@ -505,3 +505,49 @@ async def test_a_journal_that_ends_before_its_database_ends_the_member() -> None
                     await member.run()
             finally:
                 member.close()
+
+
+async def add_setting(client, name, size):
+    """Whether the database had room."""
+    try:
+        await client.commit(SetBucketSetting("a", name, bytes(size)), deadline=soon())
+    except Unavailable as error:
+        if error.code != "NoSpace" or "map_bytes" not in error.message:
+            raise
+        return False
+    return True
+
+
+@pytest.mark.slow
+async def test_near_the_end_of_the_map_only_deletions_pass_and_they_make_room():
+    with cluster_folder(members=1, limits=msgspec.structs.replace(SMALL, map_bytes=3 << 20)) as config:
+        async with members_of(config) as (members, client):
+            await client.commit(bucket("a"), deadline=soon())
+            member, count = members.running[1], 0
+            while await add_setting(client, f"s{(count := count + 1)}", 60_000):
+                await names(client)  # waits for the transaction
+                member._weigh(member._own_report())
+            (status,) = await client.status()
+            assert 0.9 <= status.database_bytes / status.map_bytes < 0.93
+            assert "trilith settings set limits.map_bytes=1GiB" in status.shortage
+            await client.commit(DeleteBucket("a"), deadline=soon())
+            await until(client.status, lambda found: not found[0].refusal)
+            await client.commit(bucket("a"), deadline=soon())
+
+
+@pytest.mark.slow
+async def test_a_member_whose_map_is_full_says_so_and_catches_up_with_a_larger_one():
+    with cluster_folder() as config:
+        async with members_of(config) as (members, client):
+            await members.stop(3)
+            await client.commit(bucket("a"), deadline=soon())
+            for number in range(20):
+                assert await add_setting(client, f"s{number}", 60_000)
+            members.config = msgspec.structs.replace(config, limits=msgspec.structs.replace(SMALL, map_bytes=1 << 19))
+            await members.start(3)
+            await until(client.status, lambda found: "takes no changes" in (found[2].shortage or ""))
+            assert await add_setting(client, "more", 1)
+            await members.stop(3)
+            members.config = config
+            await members.start(3)
+            await until(client.status, equal_rows)

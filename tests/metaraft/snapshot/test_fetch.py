@@ -20,7 +20,14 @@ from cluster.disk import Disk
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.limits import MIB, Limits
 from metaraft.journal.journal import Journal
-from metaraft.protocol.messages import Method, SnapshotPiece, decode_snapshot_piece, decode_snapshot_request, encode
+from metaraft.protocol.messages import (
+    UNHASHED,
+    Method,
+    SnapshotPiece,
+    decode_snapshot_piece,
+    decode_snapshot_request,
+    encode,
+)
 from metaraft.rows.lmdb import LMDB_MAJOR
 from metaraft.snapshot import fetch
 from metaraft.snapshot.fetch import SnapshotFetcher
@@ -69,6 +76,8 @@ class Leader:
                 piece = decode_snapshot_piece(body)
                 if not piece.length:
                     return b""
+                if piece.offset == self.snapshot.size and piece.blake3.startswith(UNHASHED):
+                    return self.snapshot.blake3.encode()
                 self.read.append(piece)
                 content = self.file.read_bytes()[piece.offset : piece.offset + piece.length]
                 return self.spoil(len(self.read), content)
@@ -249,7 +258,7 @@ async def test_a_transfer_that_filled_the_disk_restarts_when_there_is_space(
     with contextlib.ExitStack() as full:
 
         def emptied(number: int, piece: bytes) -> bytes:
-            if number == 7:
+            if leader.asked == 2:
                 full.close()
             return piece
 
@@ -362,3 +371,38 @@ async def test_entries_acknowledged_during_the_transfer_are_kept(
     leader.spoil = acknowledge
     await lagging.fetch_in_vain(lambda: leader.asked > 1)
     assert leader.done
+
+
+async def test_a_snapshot_whose_hash_comes_last_is_checked_by_it(leader, lagging, autojump_clock):
+    leader.offers = [msgspec.structs.replace(leader.snapshot, blake3=UNHASHED)]
+    leader.spoil = lambda number, piece: piece[:4000] + b"?" + piece[4001:] if number == 1 else piece  # in no row
+    await lagging.fetch()
+    assert leader.refused == ["", UNHASHED]
+    lagging.install(leader)
+
+
+async def test_followers_are_asked_before_the_leader(leader, lagging, autojump_clock):
+    asked = []
+
+    async def call(slot, *rest):
+        asked.append(slot)
+        if slot != 2:
+            raise Unavailable("CopyFailed", "no room")
+        return await leader.call(slot, *rest)
+
+    fetcher = SnapshotFetcher(lagging.folder, lagging.journal, cluster_id=CLUSTER, call=call)
+    fetcher.set_needed(2, needed=True, followers=(3, 4))
+    with pytest.raises(RestartToInstall):
+        await fetcher.run()
+    assert asked[:3] == [3, 4, 2]
+
+
+async def test_a_snapshot_whose_log_was_released_is_given_up_with_a_reason(leader, lagging, autojump_clock):
+    def release(number, piece):
+        lagging.fetcher.set_needed(2, needed=True, index_min=ENTRIES + 1)
+        return piece
+
+    leader.spoil = release
+    await lagging.fetch_in_vain(lambda: leader.asked > 1)
+    assert (len(leader.read), any(leader.refused)) == (3, False)
+    assert "no room to keep its log" in lagging.fetcher.progress(0).failure

@@ -1,10 +1,14 @@
-"""The log after a snapshot is kept as long as its member makes progress, and no longer."""
+"""The log is kept for absent members within an allowance, and after a snapshot as long as its member makes progress."""
+
+from types import SimpleNamespace
 
 import pytest
 
+from cluster.limits import GIB, MIB, Limits
+from metaraft.protocol.messages import LeaderNote
 from metaraft.raft.core import CoreStatus
 from metaraft.raft.membership import LAG_MAX, NO_MEMBERS
-from metaraft.snapshot.log_retention import KEEP_S, LogRetention
+from metaraft.snapshot.log_retention import KEEP_S, Allowance, LogRetention
 
 SNAPSHOT, LAST = 1000, 9000
 
@@ -13,15 +17,25 @@ SNAPSHOT, LAST = 1000, 9000
 def retention():
     """Slot 2 has requested a snapshot at time 0."""
     retention = LogRetention()
-    retention.use(2, SNAPSHOT, 0.0)
+    kept_from(retention, 0.0)
     return retention
+
+
+def cut(retention, last=LAST, *, tail=0, absent=0, most=GIB):
+    """Where a log is cut whose entries have one byte each."""
+    journal = SimpleNamespace(tail_from=lambda size: max(1, last - size))
+    return retention.cut_below(journal, Allowance(tail, absent, most), last)
+
+
+def note(retained):
+    return LeaderNote(1, 0, 0, retained=retained)
 
 
 def kept_from(retention, now, *, match=0, last=LAST, responds=True):
     """Where a leader cuts its log at this time, if it would otherwise keep only the last entry."""
     status = CoreStatus("leader", 1, 1, last, last, {2: match}, 0, () if match else (2,), NO_MEMBERS)
-    retention.lead(status, {2: last - match} if responds else {}, now)
-    return retention.limit(last)
+    retention.lead(status, {2: last - match} if responds else {}, SNAPSHOT, now)
+    return cut(retention, last)
 
 
 def test_the_log_is_kept_for_a_member_that_responds_and_released_for_a_silent_one(retention):
@@ -43,15 +57,47 @@ def test_the_log_is_released_for_a_member_that_falls_further_behind(retention):
 
 
 def test_the_member_that_needs_most_decides(retention):
-    retention.use(3, SNAPSHOT + 1, 0.0)
-    assert retention.limit(LAST) == SNAPSHOT
+    retention.follow(note({2: SNAPSHOT, 3: SNAPSHOT + 1}), 0.0)
+    assert cut(retention) == SNAPSHOT
     assert kept_from(retention, 1, match=LAST) == SNAPSHOT + 1
 
 
 def test_a_follower_keeps_what_its_leader_keeps_and_goes_on_as_the_next_leader(retention):
     follower = LogRetention()
-    follower.follow(retention.starts, 0.0)
-    assert follower.limit(LAST) == SNAPSHOT
+    follower.follow(note(retention.starts), 0.0)
+    assert cut(follower) == SNAPSHOT
     assert kept_from(follower, 10 * KEEP_S) == SNAPSHOT
-    follower.follow({}, 11 * KEEP_S)
-    assert follower.limit(LAST) == LAST
+    follower.follow(note({}), 11 * KEEP_S)
+    assert cut(follower) == LAST
+
+
+def test_no_hold_keeps_more_than_there_is_room_for(retention):
+    assert cut(retention, most=500) == LAST - 500
+
+
+def test_the_log_is_kept_for_an_absent_member_unless_it_needs_a_snapshot_anyway():
+    retention = LogRetention()
+    assert cut(retention, tail=10, absent=8000) == LAST - 8000  # nothing is known after a start
+    kept_from(retention, 0, match=3000, responds=False)
+    assert cut(retention, tail=10, absent=8000) == 3000
+    assert cut(retention, tail=10, absent=500) == LAST - 500
+    kept_from(retention, 0, responds=False)
+    assert cut(retention, tail=10, absent=8000) == LAST - 10
+
+
+@pytest.mark.parametrize(
+    ("limits", "database", "free", "expected"),
+    [
+        ({}, 1, 23_200, (64, 1024, 10_000)),
+        ({}, 5000, 23_200, (64, 5000, 10_000)),
+        ({}, 5000, 100, (64, 5000, 64)),
+        ({"journal_tail_bytes": 0}, 5000, 23_200, (0, 0, 10_000)),
+        ({"journal_tail_bytes": 64 * MIB}, 5000, 23_200, (64, 64, 10_000)),
+        ({"journal_tail_bytes": 15_000 * MIB}, 1, 23_200, (15_000, 15_000, 15_000)),
+        ({"log_bytes_max": 4 * GIB}, 5000, 23_200, (64, 5000, 4096 - 128)),
+        ({"log_bytes_max": 400 * GIB}, 5000, 23_200, (64, 5000, 20_000)),
+    ],
+)
+def test_the_allowance_follows_database_and_drive_unless_the_operator_has_set_it(limits, database, free, expected):
+    sizes = {"log_bytes": 50 * MIB, "database_bytes": database * MIB, "free": (free - 50) * MIB, "total": 30 * GIB}
+    assert Allowance.of(Limits(**limits), **sizes) == tuple(size * MIB for size in expected)

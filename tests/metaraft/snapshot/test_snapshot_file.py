@@ -17,6 +17,7 @@ from blake3 import blake3
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.limits import MIB
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
+from metaraft.snapshot import row_sums
 from metaraft.snapshot.snapshot_file import FileSink, SnapshotInfo, create_snapshot, require_room, verify_snapshot
 from metaraft.storage.database import Store
 from tests.metaraft.databases import CLUSTER, Twin, faults_of_file, new_store, open_store, run
@@ -201,3 +202,18 @@ def test_a_snapshot_that_does_not_match_its_description_is_refused(tmp_path: Pat
     with pytest.raises(TrilithError) as caught:
         verify_snapshot(tmp_path / "copy", msgspec.structs.replace(snapshot, **wrong))
     assert isinstance(caught.value, Refused if "cluster_id" in wrong else Corrupt)
+
+
+@pytest.mark.slow
+def test_several_processes_check_each_row_once(tmp_path, monkeypatch):
+    store, _ = filled(tmp_path / "store", 50)
+    snapshot, sum_of, own_parts = create(store, file := tmp_path / "copy"), row_sums._sum_of, []
+    monkeypatch.setattr(row_sums, "ROWS_MIN", 1)
+    monkeypatch.setattr("os.process_cpu_count", lambda: 2)
+    monkeypatch.setattr(row_sums, "_sum_of", lambda txn, *part: own_parts.append(part) or sum_of(txn, *part))
+    verify_snapshot(file, snapshot)
+    assert own_parts == [(0, 2)]
+    with lmdb.open(str(file), subdir=False, lock=False, lib_version=LMDB_MAJOR) as env, env.begin(write=True) as txn:
+        txn.put([key for key, _ in txn.cursor()][21], b"a row of the child")
+    with pytest.raises(Corrupt, match="checksum"):
+        verify_snapshot(file, msgspec.structs.replace(snapshot, size=file.stat().st_size))

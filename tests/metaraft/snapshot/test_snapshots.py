@@ -1,4 +1,4 @@
-"""Members that lag more than the kept tail of the log catch up by a snapshot of the leader's database, under load."""
+"""Members that lag more than the kept tail of the log catch up by a snapshot of a follower's database, under load."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -69,6 +69,7 @@ async def test_a_member_that_lags_more_than_the_tail_catches_up_by_a_snapshot_un
             await until(client.status, lambda _: members.installed == [slot])
         await until(client.status, equal_rows)
         assert members.installed == [slot]
+        assert [one.ready_loop.leads for one in members.running.values() if one._snapshots._transfers] == [False]
         assert {member.store.verify_rows().set_hash for member in members.running.values()} == {
             members.running[slot].store.facts().set_hash
         }

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 import trio
 
-from cluster.config import Config
+from cluster.config import FILE_NAME, Config
 from cluster.exit_codes import RoleExit
 from cluster.limits import KIB, MIB, Limits
 from metaraft.protocol.client import MetaClient
@@ -20,11 +20,13 @@ from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import GetBucketSetting
+from metaraft.rows.schema import LEVEL
 from metaraft.snapshot.install import MARKER_FILE, next_file
 from metaraft.snapshot.serve import COPY_FILE
 from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, processes_of, soon
 from tests.metaraft.snapshot.dying_member import DIED, PROGRAM
 from tests.polling import until
+from tests.stored.releases import RELEASES, extract_source
 
 pytestmark = pytest.mark.probe
 
@@ -47,6 +49,8 @@ class World:
         self.settings: dict[str, int] = {}
         self.programs: dict[int, list[str]] = {}
         """The program to start a member with the next time after it ended to install a snapshot; else its own."""
+        self.releases: dict[int, list[str]] = {}
+        """The programs of the members that run an earlier release."""
         self._numbers = itertools.count(1)
 
     async def keep(self) -> None:
@@ -55,7 +59,7 @@ class World:
         while True:
             for slot, process in list(self.processes.running.items()):
                 if process.poll() == RoleExit.AGAIN:
-                    self.processes.start(slot, program=self.programs.pop(slot, None))
+                    self.processes.start(slot, program=self.programs.pop(slot, self.releases.get(slot)))
             await trio.sleep(0.02)
 
     async def leader(self) -> int:
@@ -108,7 +112,7 @@ class World:
 
     def installed(self, slot: int) -> int:
         """How many snapshots a member has installed."""
-        return self.processes.log(slot).count('"snapshot_installed"')
+        return self.processes.log(slot).count('_installed"')  # the first release calls the event copy_installed
 
     def leftovers(self) -> list[str]:
         """Files that transfers left."""
@@ -118,8 +122,8 @@ class World:
 
 
 @asynccontextmanager
-async def running(limits: Limits = LIMITS) -> AsyncIterator[World]:
-    with cluster_folder(limits=limits) as config, processes_of(config) as processes:
+async def running(limits: Limits = LIMITS, level: int = LEVEL) -> AsyncIterator[World]:
+    with cluster_folder(limits=limits, level=level) as config, processes_of(config) as processes:
         processes.start(1, 2, 3)
         async with client_of(config) as client:
             world = World(config, processes, client)
@@ -204,15 +208,14 @@ INSTALLING = [
 ]
 """Points at its next start."""
 
-LEADING = [
-    "before metaraft.snapshot.snapshot_file:FileSink.write",
-    "before metaraft.snapshot.snapshot_file:FileSink.sync",
-    "after metaraft.snapshot.snapshot_file:FileSink.sync",
-    "before metaraft.snapshot.serve:_read",
-    "after metaraft.snapshot.serve:_read",
+SENDING = [
+    "before metaraft.snapshot.serve:copy_in_pieces",
+    "before metaraft.snapshot.serve:_Transfer.add",
+    "before metaraft.snapshot.serve:_Transfer.read",
+    "after metaraft.storage.frozen_database:FrozenDatabase.copy_into",
     "before metaraft.snapshot.serve:SnapshotServer.done",
 ]
-"""Points at the leader."""
+"""Points at the source."""
 
 
 @pytest.mark.long
@@ -240,14 +243,14 @@ async def test_a_member_that_crashes_anywhere_in_an_installation_restarts_and_ha
 
 
 @pytest.mark.long
-async def test_after_a_leader_crashes_anywhere_in_a_transfer_another_leader_creates_a_snapshot() -> None:
+async def test_after_a_source_crashes_anywhere_in_a_transfer_another_snapshot_is_sent() -> None:
     async with running() as world:
-        for point in LEADING:
+        for point in SENDING:
             leader = await world.leader()
             lagging = leader % 3 + 1
             other = ({1, 2, 3} - {leader, lagging}).pop()
             await world.leave_behind(lagging)
-            for slot in (leader, other):  # any later leader crashes there, too
+            for slot in (leader, other):  # any later source crashes there, too
                 await world.processes.kill(slot)
                 world.processes.start(slot, program=[*PROGRAM, point])
             await world.write(1)
@@ -258,3 +261,54 @@ async def test_after_a_leader_crashes_anywhere_in_a_transfer_another_leader_crea
                 world.processes.start(slot)
             await world.comes_back()
             assert world.installed(lagging)
+
+
+@pytest.mark.long
+async def test_a_member_that_missed_640_mib_of_log_and_restarts_of_the_others_returns_without_a_snapshot():
+    async with running(SMALL) as world:
+        await world.processes.kill(3)
+        for slot in (1, 2):
+            for _ in range(640):
+                await world.touch(MIB // 2)
+            await world.processes.kill(slot)
+            world.processes.start(slot)
+        await world.write(60)
+        await until(world.client.status, lambda found: min(one.log_bytes for one in found[:2]) > 640 * MIB)
+        world.processes.start(3)
+        await world.comes_back()
+        assert not world.installed(3)
+        await until(world.client.status, lambda found: max(one.log_bytes for one in found) < 130 * MIB)
+
+
+async def test_no_client_is_refused_for_a_snapshot_that_outlasts_the_room_for_the_log():
+    limits = msgspec.structs.replace(LIMITS, log_bytes_max=MIB, snapshot_bytes_per_s=64 * KIB)
+    async with running(limits) as world:
+        slot = await world.leader() % 3 + 1
+        await world.leave_behind(slot)
+        world.processes.start(slot)
+        async with loaded(world):  # raises a refusal
+            await until(world.client.status, lambda found: "no room to keep its log" in str(found[slot - 1]))
+        await world.comes_back()
+        assert world.installed(slot)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit[:7])
+@pytest.mark.parametrize("old", [(3,), (1, 2)], ids=["to it", "from it"])
+async def test_snapshots_are_exchanged_with_an_earlier_release(tmp_path, release, old):
+    extract_source(release.commit, tmp_path)
+    program = f"import sys; sys.path.insert(0, {str(tmp_path)!r}); from metaraft.__main__ import main; sys.exit(main())"
+    async with running(msgspec.structs.replace(LIMITS, snapshot_bytes_per_s=None), level=1) as world:
+        file = trio.Path(world.config.base, FILE_NAME)
+        await file.write_text((await file.read_text()).replace("founding_level = 1", ""))  # unknown to the first one
+        for slot in old:
+            await world.processes.kill(slot)
+            world.processes.start(slot, program=world.releases.setdefault(slot, ["-c", program]))
+        for number in range(100):  # several pieces
+            await world.client.commit(CreateBucket(f"b{number}", "owner", Replicated(3)), deadline=soon())
+            await world.client.commit(SetBucketSetting(f"b{number}", "s", bytes(60_000)), deadline=soon())
+        await world.leave_behind(3)
+        async with loaded(world):
+            world.processes.start(3, program=world.releases.get(3))
+            await world.installs(3)
+        await world.comes_back()

@@ -1,6 +1,7 @@
 """The database equals its twin in memory, is consistent after every transaction, and refuses to open anything else."""
 
 import itertools
+import re
 import shutil
 import subprocess
 import sys
@@ -11,7 +12,7 @@ import lmdb
 import msgspec
 import pytest
 
-from cluster.errors import Corrupt, Refused
+from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import GIB, MIB, Limits
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.buckets import CreateBucket
@@ -409,4 +410,31 @@ def test_a_reader_that_died_counts_only_if_it_was_in_a_transaction(tmp_path: Pat
     )
     subprocess.run([sys.executable, "-c", program, str(tmp_path / "s")], check=True)
     assert [store.release_dead_readers(), store.release_dead_readers()] == [reading, False]
+    store.close()
+
+
+def test_the_kernel_reads_ahead_only_while_all_rows_are_read(tmp_path):
+    def reads_ahead():
+        maps = Path("/proc/self/smaps").read_text().partition(str(tmp_path / "s" / "data.mdb"))[2]
+        return "rr" not in re.search("VmFlags:(.*)", maps)[1].split()
+
+    store = new_store(tmp_path / "s")
+    assert not reads_ahead()
+    with store.frozen():
+        store.scrub.piece(1.0)
+        assert reads_ahead()
+    assert not reads_ahead()
+    store.close()
+
+
+def test_a_copy_must_end_before_the_pages_that_it_pins_fill_the_map(tmp_path):
+    Store.create(tmp_path / "s", cluster_id=CLUSTER, limits=SMALL)
+    store = Store.open(tmp_path / "s", cluster_id=CLUSTER, limits=Limits(map_bytes=MIB))
+    store.apply([BUCKET])
+    with store.frozen() as frozen:
+        while store.used_bytes <= 0.9 * MIB:
+            frozen.require_room()
+            store.apply([put_entry(store.applied + 1, b"1")])
+        with pytest.raises(Unavailable, match="map_bytes"):
+            frozen.require_room()
     store.close()

@@ -1,0 +1,86 @@
+"""How long it takes to replace a member that has a large database, and what a client notices meanwhile.
+
+The members can run the source of another release, so that one run compares two releases.
+"""
+
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+import trio
+
+from chaos.bench.large_database import leader_slot, write_members
+from chaos.harness.processes import Roles
+from cluster.exit_codes import RoleExit
+from cluster.identity import OPERATOR_NAME, load_identity
+from cluster.local.create import Shape
+from metaraft.members.operator import connected
+from metaraft.members.replace import Replacement
+from metaraft.members.replacement_state import make_note
+from metaraft.protocol.commands.steward import Touch
+from metaraft.storage.member_folder import prepare
+
+COMMIT_EVERY_S = 0.01
+
+WARM_UP_S = 3.0
+"""The leader learns how long commits usually take."""
+
+
+class Replaced(msgspec.Struct):
+    """The time from the command to the successor's vote, and the latency of the commits in that time."""
+
+    rows: int
+    seconds: float
+    commit_p50_ms: float
+    commit_p99_ms: float
+
+
+async def run(
+    folder: Path, *, size: int, object_bytes: int, source: Path | None, say: Callable[[str], None]
+) -> Replaced:
+    """Create a cluster in `folder`, and replace a follower. A commit that is refused ends the measurement."""
+    roles = Roles(folder, Shape(members=3, chunkds=1))
+    roles.configure(config := msgspec.structs.replace(roles.config, founding_level=1))  # which each release knows
+    for member in config.member:
+        shutil.rmtree(config.path(member.directory))
+        prepare(config, member)
+    _, rows, _ = await trio.to_thread.run_sync(write_members, config, size, 0, object_bytes)
+    latencies: list[float] = []
+
+    def start(name: str) -> None:
+        roles.start(name, wait=False, wrap=["env", f"PYTHONPATH={source}"] if source else [])
+
+    async def supervise() -> None:
+        while True:
+            code = roles.processes[node.name].poll()
+            if code is not None and (code == RoleExit.AGAIN or code < 0) and config.path(node.directory).exists():
+                start(node.name)
+            await trio.sleep(0.05)
+
+    async def commit() -> None:
+        while True:
+            sent = trio.current_time()
+            await operator.client.commit(Touch(bytes(400)), deadline=sent + 30)
+            latencies.append(trio.current_time() - sent)
+            await trio.sleep_until(sent + COMMIT_EVERY_S)
+
+    try:
+        for member in config.member:
+            start(member.name)
+        async with connected(config, load_identity(config, OPERATOR_NAME)) as operator, trio.open_nursery() as nursery:
+            node = config.member[await leader_slot(operator.client) % 3]
+            roles.kill(node.name)
+            shutil.rmtree(config.path(node.directory))
+            nursery.start_soon(supervise)
+            nursery.start_soon(commit)
+            await trio.sleep(WARM_UP_S)
+            latencies.clear()
+            began = trio.current_time()
+            await Replacement(operator, node, make_note(config, node, address="", other_host=False), say).run()
+            seconds = trio.current_time() - began
+            nursery.cancel_scope.cancel()
+    finally:
+        await trio.to_thread.run_sync(roles.end)
+    p50, p99 = (round(1000 * sorted(latencies)[int(share * len(latencies))], 1) for share in (0.5, 0.99))
+    return Replaced(rows, round(seconds, 1), p50, p99)

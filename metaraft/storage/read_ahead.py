@@ -1,0 +1,34 @@
+"""Turns the kernel's read-ahead on for a database, only while something reads all of its rows.
+
+A lookup in a cold database needs a few scattered pages, and read-ahead multiplies what it reads. A scan needs all
+pages, and is much slower without it. LMDB sets the advice only when it opens the database. Source: madvise(2).
+"""
+
+import ctypes
+import mmap
+import threading
+
+import lmdb
+
+_madvise = ctypes.CDLL(None).madvise
+_madvise.argtypes = ctypes.c_size_t, ctypes.c_size_t, ctypes.c_int
+
+
+class ReadAhead:
+    """A context with read-ahead, which several threads may be in."""
+
+    def __init__(self, env: lmdb.Environment) -> None:
+        self._map = env.info()["map_addr"], env.info()["map_size"]
+        self._lock = threading.Lock()
+        self._scans = 0
+
+    def __enter__(self) -> None:
+        self._count(1)
+
+    def __exit__(self, *_: object) -> None:
+        self._count(-1)
+
+    def _count(self, scans: int) -> None:
+        with self._lock:
+            self._scans += scans
+            _madvise(*self._map, mmap.MADV_NORMAL if self._scans else mmap.MADV_RANDOM)  # a failure only costs speed

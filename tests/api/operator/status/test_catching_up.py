@@ -1,0 +1,22 @@
+"""The status says how a member catches up, and warns of a database that nears its limit."""
+
+from msgspec.structs import replace
+
+from api.operator.status import handler
+from cluster.limits import GIB
+from metaraft.protocol.messages import CatchUp
+from tests.api.operator.status.watched import parse_command, watched
+
+
+async def test_the_state_of_a_member_is_shown_with_reason_and_remedy(monkeypatch):
+    fields, facts = {}, handler.members.member_facts
+    monkeypatch.setattr(handler.members, "member_facts", lambda status, *rest: facts(replace(status, **fields), *rest))
+    async with watched() as cluster:
+        fields.update(database_bytes=GIB * 13 // 16, map_bytes=GIB)
+        command = "trilith settings set limits.map_bytes=2GiB"
+        await cluster.shows("ok", 0, "fills 81 %", command)
+        parse_command(command)
+        fields.update(catch_up=CatchUp("log", 12_000))
+        await cluster.shows("degraded", 0, "from the log, and has 12,000 entries left")
+        fields.update(catch_up=CatchUp("copy", 5, 1, GIB, 4 * GIB, "no room"))
+        await cluster.shows("degraded", 0, "from meta-1, and has 25 %", "failed: no room")
