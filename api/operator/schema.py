@@ -12,7 +12,7 @@ from api.access.rights import Grant, Right
 from api.native.schema import QuotaEntry
 from api.operations.replication.states import LinkState
 from api.origin.schema import EdgeFacts
-from chunkd.protocol.messages import VerifierStatus
+from chunkd.protocol.messages import PackUsage, VerifierStatus
 from cluster.volumes import Capacity
 from metaraft.protocol.messages import CatchUp, MirrorStatus
 
@@ -105,6 +105,8 @@ class ChunkdFacts(msgspec.Struct):
     The last scrub ended at `scrubbed_ms` (wall clock). The present scrub is `scrub_percent` done, and ends in about
     `scrub_seconds_left`. `verifier` counts the replicas that the daemon has verified since its start.
 
+    While the daemon is `loading` the list of its chunks, `chunks` is too low and `packs` is None.
+
     `host` is where other nodes reach the daemon. It is empty for a Unix socket, and for a daemon of another host while
     there is no leader.
     """
@@ -133,6 +135,8 @@ class ChunkdFacts(msgspec.Struct):
     errors: int = 0
     host: str = ""
     verifier: VerifierStatus | None = None
+    packs: PackUsage | None = None
+    loading: bool = False
 
 
 class ApiFacts(msgspec.Struct):

@@ -77,7 +77,7 @@ def listed(info: SpaceInfo, states: list[NodeState], now_ms: int) -> Iterator[Li
             up=state is not None,
             down_s=_down_s(disk, now_ms) if state is None else None,
             chunks_left=draining.get(disk.disk_id) if disk.state == "draining" else None,
-            chunks=None if status is None else status.chunks,
+            chunks=None if status is None or status.loading else status.chunks,
             bytes_total=None if status is None else status.bytes_total,
             bytes_free=None if status is None else status.bytes_free,
         )

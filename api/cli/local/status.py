@@ -273,13 +273,17 @@ def _scrub(member: MemberFacts) -> str:
 
 
 def _disk_facts(chunkd: ChunkdFacts) -> Iterator[str]:
-    """Yield the latency, fault counts and scrub state of a daemon. Values that are zero are left out."""
+    """Yield the latency, fault counts and background work of a daemon. Values that are zero are left out."""
     if chunkd.latency_ms:
         yield f"{chunkd.latency_ms:g} ms"
     if chunkd.errors:
         yield plural(chunkd.errors, "error")
     if chunkd.bad:
         yield f"{chunkd.bad} corrupt"
+    if chunkd.loading:
+        yield "still listing its chunks"
+    if chunkd.packs and chunkd.packs.expired_bytes:
+        yield f"{human_bytes(chunkd.packs.expired_bytes)} to compact"
     if chunkd.scrub_seconds_left:
         yield f"scrub {chunkd.scrub_percent:.0f} %, {human_seconds(chunkd.scrub_seconds_left)} left"
     if chunkd.scrubbed_ms:

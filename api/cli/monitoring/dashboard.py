@@ -159,6 +159,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
     "Disks and processes": (
         _graph("Latency of disks", "s", "max by (disk) (trilith_disk_latency_seconds)"),
         _graph("Scrub", "percentunit", "max by (disk) (trilith_disk_scrub_progress_ratio)"),
+        _graph("Bytes to compact", "bytes", "max by (disk) (trilith_disk_pack_expired_bytes)"),
         _graph("CPU", "percentunit", f"max by (process) (rate(trilith_process_cpu_seconds_total{_RATE}))"),
         _graph("Memory", "bytes", "max by (process) (trilith_process_resident_memory_bytes)"),
     ),

@@ -28,7 +28,7 @@ _DRAINING: Row[ChunkdFacts] = ("trilith_disk_draining", "Whether it is being emp
 _RUNNING_DISKS: tuple[Row[ChunkdFacts], ...] = (
     ("trilith_disk_size_bytes", "Size of the disk.", lambda disk: disk.bytes_total),
     ("trilith_disk_free_bytes", "Free space on the disk.", lambda disk: disk.bytes_free),
-    ("trilith_disk_chunks", "Replicas on the disk.", lambda disk: disk.chunks),
+    ("trilith_disk_chunks", "Replicas on the disk.", lambda disk: None if disk.loading else disk.chunks),
     ("trilith_disk_corrupt_replicas", "Corrupt replicas that are not restored yet.", lambda disk: disk.bad),
     ("trilith_disk_scrub_progress_ratio", "Share of the present scrub.", lambda disk: disk.scrub_percent / 100),
     (
@@ -65,6 +65,8 @@ def read(survey: Survey, report: Report) -> None:
             elsewhere = "; its replicas are made on other disks" if disk.absent else ""
             text = f"{disk.name} is {disk.state.replace('_', ' ')}{disk.reason and ': '}{disk.reason}{elsewhere}"
             report.add("degraded", text, *_remedy(disk), host=disk.host, node=disk.name, since_ms=disk.down_since_ms)
+        if disk.loading and report.is_failing("loading", disk.name, age_s=0):
+            report.add("advice", f"{disk.name} is still listing its chunks", host=disk.host, node=disk.name)
     present = [(disk.name, disk.state) for disk in disks]
     report.measure_states(
         "trilith_disk_state", "State of the daemon and its disk.", ("disk", "state"), _STATES, present
@@ -154,6 +156,8 @@ def chunkd_facts(node: NodeState, space: SpaceInfo | None, config: Config, now_m
         bad_bytes=0 if status is None else status.bad_bytes,
         errors=0 if status is None else status.errors,
         verifier=None if status is None else status.verifier,
+        packs=None if status is None or status.loading else status.packs,
+        loading=status is not None and status.loading,
         host=_chunkd_host(node.name, disk, config),
     )
 

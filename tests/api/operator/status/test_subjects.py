@@ -56,6 +56,7 @@ from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, WholeCluster
 from tests.folders import short_folder
 from tests.metaraft.mirror.drives import Drives
 from tests.polling import PATIENCE_S, until
+from tests.replicas import OPEN_STORES
 from tests.steady import skip_idle_time
 
 CASES = []
@@ -204,6 +205,17 @@ async def a_replica_rots(_patch):
         file.zero()
         node = w.cluster.apps.nodes.node(disk_id(int(file.disk.name[-1])))
         await node.report(bytes.fromhex(file.name), deadline=trio.current_time() + PATIENCE_S)
+        yield w
+
+
+@breaks("packs", "chunk-1 cannot free the space of deleted chunks", "process restart chunk-1")
+async def a_pack_cannot_be_opened_for_compaction(_patch):
+    async with watched(1) as w:
+        replica = w.files()[0]
+        pack = replica.locate().path
+        replica.unlink()
+        pack.symlink_to(pack.rename(replica.disk / "moved"))
+        await trio.to_thread.run_sync(OPEN_STORES[replica.disk].compact)
         yield w
 
 

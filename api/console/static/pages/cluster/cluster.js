@@ -14,12 +14,14 @@ function scrubbed({ scrubbed_ms: ended, scrub_percent: percent }) {
   return ended ? `${ago(ended)}; the next ${progress}` : `the first ${progress}`;
 }
 
+const toCompact = ({ packs }) => (packs?.expired_bytes ? `, ${size(packs.expired_bytes)} to compact` : "");
+
 const Disk = ({ disk }) => html`
   <tr>
     <th scope="row"><span>${disk.name}</span><small>${disk.host}</small></th>
     <td data-name="State"><span><${DiskState} disk=${disk} /></span></td>
-    <td data-name="Space" class="space-used"><${Space} disk=${disk} /><span>${freeOf(disk)}</span></td>
-    <td data-name="Chunks" class="number">${disk.up ? count(disk.chunks) : "unknown"}</td>
+    <td data-name="Space" class="space-used"><${Space} disk=${disk} /><span>${freeOf(disk)}${toCompact(disk)}</span></td>
+    <td data-name="Chunks" class="number">${disk.up && !disk.loading ? count(disk.chunks) : "unknown"}</td>
     <td data-name="Response" class="number">${disk.latency_ms ? milliseconds(disk.latency_ms) : "–"}</td>
     <td data-name="Verified">${disk.up ? scrubbed(disk) : "unknown"}</td>
   </tr>
