@@ -9,7 +9,7 @@ from typing import NamedTuple
 from chunkd.store.contents import Replica
 from chunkd.store.layout import Layout
 from chunkd.store.pack_format import PAGE_BYTES, parse_pack_id
-from chunkd.store.pack_reader import read_contents, read_marks
+from chunkd.store.pack_reader import pack_ids, read_contents, read_marks
 from cluster.disk import Disk
 
 _HEADER_BYTES = 60
@@ -34,9 +34,9 @@ class Damage(NamedTuple):
                 return found.st_ino == self.inode
             if any(mark.record.offset == start for mark in read_marks(Disk(), layout, pack)):
                 return False
-            if not layout.pack(pack, ".index").exists():
-                return True
-            # The index lacks the record if a restarted daemon could not find it.
+            if pack_ids(Disk(), layout)[-1:] == [pack] and not layout.pack(pack, ".index").exists():
+                return True  # the pack may be open
+            # A restarted daemon knows only the records that it can find.
             return any(one.offset == start for one in read_contents(Disk(), layout, pack, found.st_size).records)
         except FileNotFoundError:
             return False

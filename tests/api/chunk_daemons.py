@@ -32,6 +32,7 @@ from metaraft.protocol.queries.chunks import GetHolders, GetSpace, HoldersFound,
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.queries.stripes import GetStripes, StripesFound
 from metaraft.protocol.results import Result
+from metaraft.rows.schema import LEVEL
 from tests.api.local_metadata import FakeMetadata
 from tests.chunkd.daemon import make_config, node_store
 from tests.chunkd.sparse_disk import SparseDisk
@@ -80,7 +81,7 @@ class SpaceMetadata(FakeMetadata):
         """Return the space, or the holders of chunks."""
         match query:
             case GetSpace():
-                return SpaceFound(SpaceInfo(1, self.revision, 0, tuple(self.disks.values())))
+                return SpaceFound(SpaceInfo(1, self.revision, 0, tuple(self.disks.values()), level=LEVEL))
             case GetHolders():
                 return HoldersFound({name: self.chunks[name] for name in query.chunk_ids if name in self.chunks})
             case GetStripes():

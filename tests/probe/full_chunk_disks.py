@@ -9,8 +9,10 @@ import shutil
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from random import Random
 
 import msgspec
 
@@ -138,6 +140,26 @@ def fill_with_orphans(cluster: LocalCluster, _disks: Disks) -> Report:
     return report
 
 
+def fill_with_packs(cluster: LocalCluster, disks: Disks) -> Report:
+    """Another program takes the last byte of each disk, and then three of four small objects are deleted."""
+    http, report = Http(cluster.access()), Report()
+    block_until(cluster.all_up, logs=cluster.logs)
+    bodies = {f"key-{number}": Random(number).randbytes(200_000) for number in range(320)}
+    report.stored = sum(http("PUT", f"/objects/{key}", body).status == 201 for key, body in bodies.items())
+    for folder in disks.folders:
+        with suppress(OSError):
+            (folder / "ballast").write_bytes(bytes(DISK_BYTES))
+        assert shutil.disk_usage(folder).free == 0
+    report.refused_put = http("PUT", "/objects/more", bytes(5000)).status
+    kept = list(bodies)[::4]
+    report.deleted = [http("DELETE", f"/objects/{key}").status for key in bodies if key not in kept]
+    block_until(lambda: all(shutil.disk_usage(one).free > 25 * MIB for one in disks.folders), logs=cluster.logs)
+    block_until(lambda: http("PUT", "/objects/more", bytes(5000)).status == 201, logs=cluster.logs)
+    report.damaged = [key for key in kept if http("GET", f"/objects/{key}").body != bodies[key]]
+    assert "none corrupt" in cluster.command("check", str(cluster.folder), "--read", check=False).stdout
+    return report
+
+
 def main(folder: str, filling: str, horizon_full_s: str = "") -> None:
     """Run from the command line."""
     cluster = LocalCluster(Path(folder))
@@ -152,7 +174,8 @@ def main(folder: str, filling: str, horizon_full_s: str = "") -> None:
         sys.exit(NOT_MOUNTED)
     with cluster:
         pids = {name: cluster.pid(name) for name in ("api-1", "steward-1", *(f"chunk-{n + 1}" for n in range(NODES)))}
-        report = {"objects": fill_with_objects, "orphans": fill_with_orphans}[filling](cluster, disks)
+        fillings = {"objects": fill_with_objects, "orphans": fill_with_orphans, "packs": fill_with_packs}
+        report = fillings[filling](cluster, disks)
         report.restarted = any(cluster.pid(name) != pid for name, pid in pids.items())
     sys.stdout.write(msgspec.json.encode(report).decode())
 

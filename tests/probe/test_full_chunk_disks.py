@@ -41,3 +41,10 @@ def test_a_cluster_full_of_failed_uploads_takes_writes_again(folder: Path) -> No
     assert report.refused_put == 507
     assert report.damaged == []
     assert not report.restarted
+
+
+def test_disks_without_a_free_byte_compact_their_packs(folder: Path) -> None:
+    report = fill(folder, "packs")
+    assert (report.stored, report.refused_put, set(report.deleted)) == (320, 507, {204})
+    assert report.damaged == []
+    assert not report.restarted

@@ -29,7 +29,7 @@ def cluster(short_folder: Path) -> Iterator[LocalCluster]:
 
 
 def files(cluster: LocalCluster) -> list[Path]:
-    """The files of chunks on the chunk disks."""
+    """The chunk files and packs on the chunk disks."""
     folders = [cluster.folder / node.directory for node in cluster.config.chunkd]
     found = [Path(place, name) for folder in folders for place, _, names in os.walk(folder) for name in names]
     return [path for path in found if path.name not in ("format", "scrub")]

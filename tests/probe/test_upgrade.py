@@ -11,6 +11,7 @@ from botocore.exceptions import ClientError
 
 from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.processes import Roles
 from cluster.exit_codes import CommandExit
 from cluster.local.supervisor import RUN_NAME, STOP_SUFFIX
 from cluster.text import plural
@@ -19,9 +20,11 @@ from tests.patience import be_patient
 from tests.polling import block_until
 from tests.ports import move_to_own_ports
 from tests.probe.conftest import Http, status_text
+from tests.replicas import replicas_on
+from tests.seeded import random_bytes
 from tests.stored import make, make_3, unpack
 from tests.stored.contents import read_contents
-from tests.stored.releases import RELEASES
+from tests.stored.releases import RELEASES, extract_source
 
 pytestmark = pytest.mark.probe
 
@@ -39,7 +42,7 @@ def stored_cluster(name: str, folder: Path) -> LocalCluster:
 
 def without_steward(cluster: LocalCluster) -> LocalCluster:
     """The steward would change what was recorded, and call targets at ports that others may have by now."""
-    (cluster.folder / RUN_NAME).mkdir(mode=0o700)
+    (cluster.folder / RUN_NAME).mkdir(mode=0o700, exist_ok=True)
     (cluster.folder / RUN_NAME / f"steward-1{STOP_SUFFIX}").touch()
     return cluster
 
@@ -79,6 +82,40 @@ def test_the_cluster_of_each_release_is_recovered_from_one_member(number: int, f
             assert bodies(read_contents(str(folder), level)).items() >= bodies(recorded_contents(number)).items()
     finally:
         cluster.down()
+
+
+@pytest.mark.parametrize("number", range(1, len(RELEASES) + 1))
+def test_each_release_can_return_to_its_disks_until_the_level_is_raised_and_packs_begin(number, folder):
+    extract_source(RELEASES[number - 1].commit, source := folder.with_name("release"))
+    cluster, stored = stored_cluster(f"cluster-{number}", folder), dict(make.OBJECTS)
+    disks = [folder / node.directory for node in cluster.config.chunkd]
+
+    def put_and_count_disks_with_packs():
+        key, data = f"new-{len(stored)}", random_bytes(20_000)
+        assert Http(cluster.access())("PUT", f"/objects/{key}", data).status == 201
+        stored["default", key] = data
+        return sum(any(disk.glob("packs/*.pack")) for disk in disks)
+
+    def start_old_daemon():
+        roles = Roles(folder)
+        try:
+            roles.start("chunk-1", wrap=["env", f"PYTHONPATH={source}"])
+            return roles.log_entries("chunk-1", "ready")[0]
+        finally:
+            roles.end()
+
+    with without_steward(cluster):
+        block_until(cluster.all_up)
+        assert put_and_count_disks_with_packs() == 0
+    assert start_old_daemon()["chunks"] == len(replicas_on(disks[0])) > 0
+    with without_steward(cluster):
+        cluster.command("level", "--raise", str(LEVEL), "--dir", str(folder))
+        block_until(put_and_count_disks_with_packs, lambda count: count == len(disks))
+    with pytest.raises(RuntimeError, match="has format 2"):
+        start_old_daemon()
+    with without_steward(cluster):
+        for (bucket, key), data in stored.items():
+            assert Http(cluster.access())("GET", f"/buckets/{bucket}/objects/{quote(key)}").body == data
 
 
 def recorded_contents(number: int) -> dict:

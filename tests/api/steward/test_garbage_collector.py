@@ -38,6 +38,7 @@ from tests.api.steward.local_steward import (
     stored,
 )
 from tests.polling import until
+from tests.replicas import OPEN_STORES
 from tests.seeded import random_bytes
 
 # ---- what is deleted
@@ -282,13 +283,13 @@ async def test_a_failing_daemon_is_tried_once_per_round(tmp_path: Path, monkeypa
         await s.later()
         tried = []
 
-        def fail(source: Path, _target: Path) -> None:
-            tried.append(source)
+        def fail(names, *, erase):
+            tried.extend(names)
             raise OSError(errno.EMFILE, "too many open files")
 
         with monkeypatch.context() as patched:
             patched.setattr(garbage_queues, "DELETED", 1)
-            patched.setattr(o.disks.files[1], "rename", fail)
+            patched.setattr(OPEN_STORES[tmp_path / "n2"].packs, "delete", fail)
             for times in (1, 2):
                 assert await s.round() == Tally(deleted=6 if times == 1 else 0, waiting=3)
                 assert len(tried) == times

@@ -17,5 +17,6 @@ def test_small_objects_are_stored_repaired_and_freed(tmp_path):
     assert done.exit_code == 0, done.output
     report = json.loads((tmp_path / "report").read_text())
     assert all(report[phase]["times_fill"] > 0 for phase in ("repair", "deletion", "space_back"))
-    assert report["space_ratio"] > 1
-    assert report["syncs_per_replica"] > 0
+    assert 1 < report["space_ratio"] < 1.1
+    assert report["files_per_object"] < 0.05
+    assert 0 < report["syncs_per_replica"] < 1

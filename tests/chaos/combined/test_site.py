@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 import trio
-from msgspec.structs import replace
 
 from chaos.combined.corruption import CORRUPTIONS, corrupt
 from chaos.combined.site import Site
@@ -46,13 +45,14 @@ async def test_enough_processes_stay_without_a_fault_to_serve(autojump_clock: tr
 @pytest.mark.parametrize("kind", CORRUPTIONS)
 @pytest.mark.parametrize("size", [5000, 300_000], ids=["record", "file"])
 def test_a_corrupted_replica_counts_until_it_is_noticed_and_harms_no_other(kind, size, tmp_path):
-    config = replace(make_config(tmp_path), founding_level=LEVEL)
+    config = make_config(tmp_path)
     disk, found = config.path(config.chunkd[0].directory), site()
     with node_store(config, config.chunkd[0], SparseDisk()) as store:
+        store.packs.note_level(LEVEL)
         for seed in range(50):
             put(store, Random(seed).randbytes(size))
         for seed, replica in enumerate(list(replicas(disk))):
-            assert store.report(replica.name) == "good"
+            assert (store.report(replica.name), replica.is_packed) == ("good", size == 5000)
             found.damaged.add(corrupt(disk, replica, kind, Random(seed)))
             assert found.unrepaired() == [replica]
             assert store.report(replica.name) == "bad"
