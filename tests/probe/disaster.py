@@ -25,6 +25,7 @@ from tests.seeded import random_bytes
 PAGE = Path(__file__).parents[2] / "docs" / "recovery.md"
 BUCKETS = ("plain", "coded", "secret", "locked", "kept")
 CLIENT = 4
+UP = "trilith up /srv/trilith --detach --disk /mnt/a --disk /mnt/b"
 
 
 def commands(title):
@@ -75,8 +76,14 @@ class Site(Hosts):
             finally:
                 process.kill()
 
-    def create(self, hosts, up="trilith up /srv/trilith --detach --disk /mnt/a --disk /mnt/b"):
+    def create(self, hosts, up=UP):
         """Start a cluster, and store objects in a bucket of each kind."""
+        self.start(hosts, up)
+        self._fill("4+2" if hosts == 3 else "2+2")
+        self.typed = 0
+
+    def start(self, hosts, up=UP):
+        """Start an empty cluster."""
         own = f" --public-url https://{address_of(1)}:9000" + (f" --address {address_of(1)}" if hosts > 1 else "")
         self.type(1, up.replace(" up ", " init ").replace(" --detach", "") + own)
         be_patient(self.folders[1])
@@ -87,8 +94,6 @@ class Site(Hosts):
             with self.inviting(1, f"trilith host add --count {hosts - 1} --dir /srv/trilith") as join:
                 for host in range(2, hosts + 1):
                     join(host, "trilith join TOKEN /srv/trilith --disk /mnt/a --disk /mnt/b")
-        self._fill("4+2" if hosts == 3 else "2+2")
-        self.typed = 0
 
     def s3(self, host):
         """A client with the first root key, which trusts only the first authority."""

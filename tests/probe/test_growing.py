@@ -236,6 +236,8 @@ def test_a_running_cluster_opens_to_clients_and_grows_to_five_members(hosts: Hos
             assert process.returncode == 0, errors
     facts = hosts.wait_safe(5, "five")
     assert sorted(member["host"] for member in facts["members"]) == [address_of(host) for host in range(1, 6)]
+    stewards = [one["host"] for one in facts["services"] if (one["role"], one["state"]) == ("steward", "up")]
+    assert sorted(stewards) == [address_of(host) for host in range(1, 6)]
     assert load(hosts.folders[5] / FILE_NAME).s3.public_url == "https://s3.example.com"
     authority = trust(hosts, printed, tmp_path)
     with entered(CLIENT):

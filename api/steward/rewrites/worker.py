@@ -4,7 +4,8 @@ The queue is in the metadata, and a version leaves it with its swap. So another 
 Each steward rewrites the versions of its slices. Buckets take turns, a page of versions each.
 
 A version that cannot be rewritten, because a chunk is lost for example, is marked and retried ever more rarely. Any
-other error is an obstacle for the whole bucket, such as a key that cannot be reached. Both are stored for the operator.
+other error is an obstacle for the steward's slices of the bucket, such as a key that cannot be reached. Both are
+stored for the operator.
 """
 
 from collections.abc import Iterator
@@ -32,7 +33,8 @@ from metaraft.protocol.rewrites import RewriteProgress
 from metaraft.protocol.slices import Share
 
 POLL_S = 2.0
-"""How often a steward looks for queued versions (chosen). While there are none, the stewards take turns."""
+"""How often a steward looks for queued versions (chosen). While there are none, all stewards together look that
+often."""
 
 OBSTACLE_S_MAX = 30.0
 """The longest pause of a bucket after an obstacle (chosen)."""
@@ -84,7 +86,8 @@ class _Retry:
 
 
 class _Pass:
-    """The position in a bucket's queue. `with_failed` says whether this pass includes the versions that have failed."""
+    """The position in a bucket's queue. `with_failed` says whether this pass includes the versions that have failed,
+    and `has_found` whether it has met a version of this steward."""
 
     def __init__(self) -> None:
         self.cursor = b""

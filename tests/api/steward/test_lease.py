@@ -1,15 +1,20 @@
 """The lease: one process works and the others wait; one that cannot renew it is replaced."""
 
 import math
+from functools import partial
 
+import pytest
 import trio
 from trio.testing import MockClock
 
 from api.steward.lease import RENEW_S, StewardLease
+from api.workers import worker as workers
+from api.workers.throttle import SharedPace
 from cluster.errors import Unavailable
 from cluster.limits import Timings
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.command_and_query import Command, Query
-from metaraft.protocol.commands.steward import AcquireLease
+from metaraft.protocol.commands.steward import AcquireLease, RenewShare, ReserveTime
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from tests.api.local_metadata import FakeMetadata
 from tests.metaraft.metadata import START_MS
@@ -26,8 +31,8 @@ class Clocked(FakeMetadata):
         self.before = self._arrive_now
 
     async def _arrive_now(self, command: Command | Query) -> None:
-        assert isinstance(command, AcquireLease)
-        if command.holder in self.cut_off:
+        assert isinstance(command, AcquireLease | RenewShare | ReserveTime)
+        if not isinstance(command, ReserveTime) and command.holder in self.cut_off:
             await trio.sleep(Timings().metadata_deadline_s)
             raise Unavailable("NoQuorum", "cut off")
         self.state.now_ms = START_MS + math.ceil(trio.current_time() * 1000)
@@ -132,3 +137,30 @@ async def test_the_lease_is_acquired_as_soon_as_there_is_a_quorum(autojump_clock
         await trio.sleep(10)
         worker.scope.cancel()
     assert [epoch for epoch, _, _ in worker.spans] == [1]
+
+
+@pytest.mark.parametrize("busy", ["", "b", "abc"])
+async def test_the_busy_stewards_get_one_rate_together_and_each_renews_with_one_command(busy, autojump_clock):
+    meta, sent = Clocked(), []
+
+    def share_workers(name, share):
+        pace = SharedPace(MetaCalls(meta, Timings()), share, "rate")
+
+        async def send():
+            await pace.wait(100, 1000)
+            sent.append(name)
+            return 0.0
+
+        return [workers.Worker("send", send if name in busy else trio.sleep_forever, 1.0)]
+
+    async with trio.open_nursery() as nursery:
+        for name in "abc":
+            lease = StewardLease(name, meta, Timings())
+            nursery.start_soon(lease.hold, lambda _epoch: trio.Event().wait(), partial(share_workers, name))
+        await trio.sleep(LEASE_S + 1)
+        sent.clear()
+        meta.commits.clear()
+        await trio.sleep(30)
+        nursery.cancel_scope.cancel()
+    assert (len(sent), set(sent)) == (pytest.approx(300 if busy else 0, rel=0.03), set(busy))
+    assert sum(not isinstance(one, ReserveTime) for one in meta.commits) == 3 * round(30 / RENEW_S)
