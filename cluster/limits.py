@@ -119,7 +119,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     transfers_max: int = 64  # chunk bodies in flight per daemon
     disk_reserve_bytes: int = 256 * MIB  # puts are refused below this
     verified_after_read_max: int = 100_000  # replicas a day; a daemon remembers each in about 200 bytes
-    repair_bytes_per_s: int = 64 * MIB  # replicas that the steward restores; clients must not slow down
+    repair_bytes_per_s: int | None = None  # ceiling for the repair of the whole cluster, and also for rewrites
 
     # uploads
     part_bytes_min: int = 5 * MIB  # of all parts but the last (S3: Amazon S3 multipart upload limits)
@@ -133,6 +133,11 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     def is_low(self, total_bytes: int, free_bytes: int) -> bool:
         """Whether a disk has less free space than commands that need space must leave."""
         return free_bytes < self.free_bytes_min or free_bytes * 100 < total_bytes * self.free_percent_min
+
+    @property
+    def rewrite_bytes_per_s(self) -> int:
+        """The ceiling for rewrites. They always have one, because the disks treat them like the writes of clients."""
+        return 64 * MIB if self.repair_bytes_per_s is None else self.repair_bytes_per_s
 
     def is_nearly_full(self, total_bytes: int, free_bytes: int) -> bool:
         """Whether garbage on the disk of a chunk daemon must be freed soon.

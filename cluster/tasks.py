@@ -25,6 +25,19 @@ async def open_tasks() -> AsyncIterator[trio.Nursery]:
         raise failure
 
 
+@asynccontextmanager
+async def open_calls() -> AsyncIterator[trio.Nursery]:
+    """A nursery whose tasks may fail too. The first TrilithError of the block or of a task is raised as it is, unless
+    there are other exceptions."""
+    try:
+        async with trio.open_nursery() as nursery:
+            yield nursery
+    except ExceptionGroup as errors:
+        if all(isinstance(error, TrilithError) for error in errors.exceptions):
+            raise errors.exceptions[0] from None
+        raise
+
+
 async def in_thread[*A, T](call: Callable[[*A], T], *arguments: *A) -> T:
     """As `trio.to_thread.run_sync`: a call that has begun is awaited even after a cancel. The caller limits the number
     of threads.

@@ -135,7 +135,7 @@ async def maintain(
     horizon = Horizon(int(timings.horizon_s * 1000), int(full_s(timings) * 1000))
     garbage = GarbageCollector(meta, nodes, horizon, timings)
     orphans = OrphanSweep(meta, nodes, timings)
-    reconciler = Reconciler(meta, nodes, timings, config.limits.repair_bytes_per_s, orphans.sweep_soon)
+    reconciler = Reconciler(meta, nodes, timings, config.limits.repair_bytes_per_s, orphans.sweep_soon, is_shared=True)
     conversion = BucketConversion(meta, nodes, timings, reconciler.check_soon)
     expiration = Expiration(meta, timings)
     deliveries = Deliveries(config, meta, FileSealer(config.path(config.identity.cluster_key)))
@@ -165,7 +165,7 @@ async def maintain(
             nodes.polls.is_sparing, nodes.workers.epoch = True, 0
 
     def share_workers(share: Share) -> list[Worker]:
-        return [worker(share) for worker in for_share]
+        return [reconciler.share_worker(share), *(worker(share) for worker in for_share)]
 
     # Sampling also runs without the lease, so that a new steward need not wait for `horizon_s` to pass.
     sampling = Worker("horizon", partial(_sample, horizon, meta, nodes, timings), period_s(timings, nearly_full=True))

@@ -24,6 +24,7 @@ _ROUTINE = (
     steward.ReserveTime,
     steward.Touch,
     steward.ReportRepair,
+    steward.ReportSlices,
     steward.CountUnderReplicated,
     chunks.Dereference,
     chunks.MarkGarbage,

@@ -471,19 +471,40 @@ class UnderReplicated(msgspec.Struct, frozen=True, array_like=True):
     grown: int = 0
 
 
+class Scan(msgspec.Struct, frozen=True, array_like=True):
+    """One run of the stewards over chunk rows, in one `step` of a repair.
+
+    * `chunks` selects all chunks, the chunks whose rows name too few disks, or the chunks on draining disks.
+    * `places_all` asks for the placement of each chunk.
+    * `spare_max` leaves out the chunks that may still lose more files than this.
+    * `after_second_failure` puts the chunks first that lack two files or more.
+    * `number` is the revision at which the scan was divided among the stewards.
+    """
+
+    step: Literal["counting", "restoring", "moving"]
+    chunks: Literal["all", "short", "draining"] = "all"
+    places_all: bool = False
+    spare_max: int | None = None
+    after_second_failure: bool = False
+    number: int = 0
+
+
 class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     """The steward's progress in restoring replicas and moving them to their disks.
 
     * `disks` identifies the set of disks, with their weights and states, that this progress applies to.
     * `step` is the current step, or `done` if no work is left for these disks.
     * `cursor` is the position at which the next steward continues the step.
-    * `checked` counts the chunks that this step has examined, out of `chunks`.
+    * `checked` counts the chunks that this step has examined, out of `chunks`. That number is 0 until the chunks are
+      counted, and `left`, `draining` and `fragile` are estimates meanwhile.
     * `made` and `made_bytes` count the replicas created since `started_ms`.
     * `left` and `left_bytes` count the replicas that are still to be created.
     * `draining` has the number of chunks that each draining disk still holds.
     * `garbage_bytes` is the size of the chunks without references, with each chunk counted once.
     * `crowded` is the number of chunks whose replicas shared a host or a drive at the last count.
     * `fragile` is the number of readable stripes that would not have survived the loss of a zone at the last count.
+    * `scan` is what all stewards are to do in their slices.
+    * `unanswered` names the running daemons that did not answer in time, and so left the last count incomplete.
     """
 
     disks: bytes
@@ -501,8 +522,10 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     garbage_bytes: int = 0
     crowded: int = 0
     fragile: int = 0
+    scan: Scan | None = None
+    unanswered: tuple[str, ...] = ()
 
-    added: ClassVar = {"crowded": 3, "fragile": 3}
+    added: ClassVar = {"crowded": 3, "fragile": 3, "scan": 4, "unanswered": 4}
 
 
 class Chunk(msgspec.Struct, frozen=True, array_like=True):

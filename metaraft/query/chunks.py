@@ -5,7 +5,7 @@ cursor names a row, and says how many parts of that row were already listed.
 """
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from itertools import islice
 
 import msgspec
@@ -16,14 +16,18 @@ from metaraft.protocol.queries.chunks import (
     CountGarbage,
     FindChunks,
     GarbageCounted,
+    GetSliceScans,
     ListChunks,
     ListedChunk,
     ListReferences,
     NamedChunksFound,
     Reference,
     ReferencesFound,
+    SliceScansFound,
 )
 from metaraft.protocol.results import Failed, refused
+from metaraft.protocol.scans import SliceScan
+from metaraft.protocol.slices import SLICES
 from metaraft.query.key_ranges import scan_after
 from metaraft.rows.lookups import (
     RegisteredDisks,
@@ -32,6 +36,7 @@ from metaraft.rows.lookups import (
     decode_chunk,
     decode_stripe,
     decode_version,
+    disks_of,
     find_part,
     listed_stripe,
     rows_below,
@@ -59,6 +64,9 @@ from metaraft.rows.schema import (
 CHUNKS_MAX = 1000
 """Chunks in one response: about 100 KB, read in about 2 ms."""
 
+SEARCHED_MAX = 2000
+"""Rows that a search reads for one response (chosen: other reads wait for some milliseconds)."""
+
 REFERENCES_MAX = 10_000
 """References in one response (about 350 KB). Only the last part of a response may exceed this limit."""
 
@@ -72,6 +80,8 @@ _CURSOR_BYTES_MAX = 2048
 
 _WITH_PARTS = (Kind.VERSION, Kind.UPLOAD, Kind.PAST)
 
+_decode_slice_scan = msgspec.msgpack.Decoder(SliceScan).decode
+
 
 type _Part = tuple[Scheme, tuple[ChunkRef, ...]]
 
@@ -82,10 +92,12 @@ def list_chunks(rows: Reader, space: int, query: ListChunks, rows_max: int) -> C
     if len(query.cursor) not in (0, SCHEME_BYTES + CHUNK_ID_BYTES):
         return refused("BadQuery", "the cursor is not one that was given")
     left = min(max(query.limit, 1), CHUNKS_MAX)
+    if query.disks or query.lacking:
+        return _search(rows, space, query, left, min(rows_max, SEARCHED_MAX))
     registered, schemes = RegisteredDisks(rows), chunk_schemes(rows, space)
     chunks: list[ListedChunk] = []
     last, garbage_bytes = b"", 0
-    for rows_read, (key, value) in enumerate(scan_after(rows, space_key(space, Kind.CHUNK), query.cursor)):
+    for rows_read, (key, value) in enumerate(_chunk_rows(rows, space, query)):
         if rows_read == rows_max or left <= 0:
             return ChunksFound(tuple(chunks), last, garbage_bytes)
         last = key[_SPACE_BYTES:]
@@ -105,6 +117,54 @@ def list_chunks(rows: Reader, space: int, query: ListChunks, rows_max: int) -> C
         elif not _is_counted_elsewhere(rows, space, schemes, last):
             garbage_bytes += chunk.size
     return ChunksFound(tuple(chunks), None, garbage_bytes)
+
+
+def _chunk_rows(rows: Reader, space: int, query: ListChunks) -> Iterator[tuple[bytes, bytes]]:
+    """The rows after the cursor. A slice is one range of rows under each scheme."""
+    begin = space_key(space, Kind.CHUNK)
+    if query.slice_number is None:
+        yield from scan_after(rows, begin, query.cursor)
+        return
+    first_bytes = range(256)[query.slice_number * 256 // SLICES :][: 256 // SLICES]
+    for scheme in chunk_schemes(rows, space):
+        start = max(scheme + bytes(first_bytes[:1]), query.cursor + b"\x00")
+        yield from rows.scan(begin + start, successor(begin + scheme + bytes(first_bytes[-1:])))
+
+
+def _search(rows: Reader, space: int, query: ListChunks, left: int, rows_max: int) -> ChunksFound:
+    """A page of a search. A stripe that lacks fragments is listed at the row of the first one that it lacks."""
+    registered = {disk.disk_id for disk in disks_of(rows) if disk.state != "removed"}
+    counting, wanted = registered.difference(query.absent), {*query.disks}
+    schemes = {scheme: parse_scheme(scheme) for scheme in chunk_schemes(rows, space)}
+    copies = {name: 1 if isinstance(scheme, Coded) else scheme.disks for name, scheme in schemes.items()}
+    found: dict[tuple[Scheme, bytes], ListedChunk] = {}
+    last = b""
+    for rows_read, (key, value) in enumerate(_chunk_rows(rows, space, query)):
+        if rows_read == rows_max or left <= 0:
+            return ChunksFound(tuple(found.values()), last)
+        last, chunk = key[_SPACE_BYTES:], decode_chunk(value)
+        scheme = last[:SCHEME_BYTES]
+        if not chunk.count or (wanted and wanted.isdisjoint(chunk.holders)):
+            continue
+        if query.lacking and len(counting.intersection(chunk.holders)) >= copies[scheme]:
+            continue
+        if not chunk.stripe:
+            listed = _listed(scheme, last[SCHEME_BYTES:], chunk, registered)
+        elif (stripe := _stripe(rows, space, scheme, chunk.stripe)) is not None and stripe.count:
+            listed = _listed_stripe(rows, space, scheme, chunk.stripe, stripe, registered)
+        else:
+            continue
+        lacked = [one.chunk_id for one in listed.files for _ in range(copies[scheme] - len(counting & {*one.holders}))]
+        if query.lacking <= 0 or (len(lacked) >= query.lacking and last.endswith(lacked[0])):
+            removed = tuple(disk_id for disk_id in chunk.holders if disk_id not in registered)
+            found[listed.place] = msgspec.structs.replace(listed, removed=removed)
+            left -= len(listed.files)
+    return ChunksFound(tuple(found.values()), None)
+
+
+def get_slice_scans(rows: Reader, space: int, query: GetSliceScans, _rows_max: int) -> SliceScansFound:
+    stored = (_decode_slice_scan(value) for _, value in rows_below(rows, space_key(space, Kind.SLICE_SCAN)))
+    return SliceScansFound(tuple(one for one in stored if one.scan == query.scan))
 
 
 def find_chunks(rows: Reader, space: int, query: FindChunks, _rows_max: int) -> NamedChunksFound:
@@ -130,7 +190,7 @@ def find_chunks(rows: Reader, space: int, query: FindChunks, _rows_max: int) -> 
     return NamedChunksFound(tuple(found.values()), answered)
 
 
-def _listed(scheme: bytes, chunk_id: bytes, chunk: Chunk, registered: RegisteredDisks) -> ListedChunk:
+def _listed(scheme: bytes, chunk_id: bytes, chunk: Chunk, registered: Container[bytes]) -> ListedChunk:
     holders = tuple(disk_id for disk_id in chunk.holders if disk_id in registered)
     return ListedChunk(parse_scheme(scheme), chunk_id, chunk.size, holders)
 
@@ -141,7 +201,7 @@ def _stripe(rows: Reader, space: int, scheme: bytes, chunk_id: bytes) -> Stripe 
 
 
 def _listed_stripe(
-    rows: Reader, space: int, in_key: bytes, chunk_id: bytes, stripe: Stripe, registered: RegisteredDisks
+    rows: Reader, space: int, in_key: bytes, chunk_id: bytes, stripe: Stripe, registered: Container[bytes]
 ) -> ListedChunk:
     scheme = parse_scheme(in_key)
     assert isinstance(scheme, Coded), "only coded schemes have stripes"

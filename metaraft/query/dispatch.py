@@ -304,6 +304,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.stripes.ListCodings: list_codings,
     queries.chunks.CountGarbage: chunks.count_garbage,
     queries.chunks.FindOrphans: _find_orphans,
+    queries.chunks.GetSliceScans: chunks.get_slice_scans,
     queries.chunks.FindChunks: chunks.find_chunks,
     queries.chunks.ListChunks: chunks.list_chunks,
     queries.chunks.ListReferences: chunks.list_references,

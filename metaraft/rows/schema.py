@@ -31,6 +31,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | MEMBERSHIP | | `Membership`. Missing in a store older than this row, until the membership changes |
 | UNDER_REPLICATED | space | `UnderReplicated`, from the replacement of a disk until all replicas are restored |
 | REPAIR | space | `RepairProgress`, as last reported by a steward |
+| SLICE_SCAN | space, slice | `SliceScan`: the latest scan of the chunks in that slice |
 | BUCKET_USAGE, OWNER_USAGE | space, and bucket id or owner | `Usage` |
 | SAVING | space, and perhaps bucket id | a `Usage` with the bytes that compression saves, unless they are 0 |
 | QUOTA | space, `b` and bucket name, or `u` and account | `Quota` |
@@ -175,6 +176,7 @@ class Kind(enum.IntEnum):
     RESERVATIONS = 0x77
     TWIN = 0x7C
     SIGN_OUT = 0x7D
+    SLICE_SCAN = 0x7E
     SAVING = 0x80
 
 

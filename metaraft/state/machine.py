@@ -64,6 +64,7 @@ from metaraft.state import (
     replication_verification,
     rewrapping,
     rewrites,
+    scans,
     sign_outs,
     targets,
     trash,
@@ -80,7 +81,7 @@ from metaraft.state.iam.changes import changed_subjects
 from metaraft.state.jobs import advance_job, rename_prefix, set_job_state, start_job
 from metaraft.state.lease import fenced
 from metaraft.state.node_keys import set_host_state, set_registry, set_shared_files
-from metaraft.state.slices import fenced_by_share, renew_share, reserve_time
+from metaraft.state.slices import fenced_by_lease_or_share, fenced_by_share, renew_share, reserve_time
 from metaraft.state.transactions import check_object, rename_object, transact
 
 RESULT_KEPT_MS = 60_000
@@ -260,9 +261,10 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.disks.RemoveDisk: disks.remove_disk,
     commands.disks.NoteDown: fenced(disks.note_down),
     commands.steward.ReportRepair: fenced(disks.report_repair),
+    commands.steward.ReportSlices: fenced_by_share(scans.report_slices),
     commands.steward.CountUnderReplicated: fenced(disks.count_under_replicated),
     commands.chunks.AddHolders: chunks.add_holders,
-    commands.chunks.DropSurplus: fenced(chunks.drop_surplus),
+    commands.chunks.DropSurplus: fenced_by_lease_or_share(chunks.drop_surplus),
     commands.chunks.DropGarbage: fenced(chunks.drop_garbage),
     commands.chunks.DropHolder: fenced(chunks.drop_holder),
     commands.chunks.Dereference: fenced(trash.dereference),

@@ -72,6 +72,18 @@ def fenced_by_share[C: WithEpoch](apply: Callable[[Counters, int, C], Result]) -
     return apply_fenced
 
 
+def fenced_by_lease_or_share[C: WithEpoch](
+    apply: Callable[[Counters, int, C], Result],
+) -> Callable[[Counters, int, C], Result]:
+    """As `fenced`, for a command that the holder of the lease and the holders of slices may all send."""
+    by_lease, by_share = fenced(apply), fenced_by_share(apply)
+
+    def apply_fenced(counters: Counters, space: int, command: C) -> Result:
+        return (by_lease if command.epoch == lease_of(counters).epoch else by_share)(counters, space, command)
+
+    return apply_fenced
+
+
 def reserve_time(counters: Counters, _space: int, command: ReserveTime) -> Result:
     """Append a span to the reservations of a rate. The row has the end of the last span of each rate that is in use."""
     now_ms, row = counters.state.state_time_ms, counters.rows.get(RESERVATIONS_KEY)

@@ -94,6 +94,8 @@ async def check_consistency(admin: Admin, *, repair: bool = False, without: byte
         is_lost = found.state == "lost"
         report.missing += is_lost
         report.thin += not is_lost
+        if without is not None and not is_lost:  # tracing reads all references, and only a loss prevents a removal
+            return
         if len(is_missing) < LACKING_MAX:
             is_missing[chunk.place] = is_lost
         else:
@@ -108,7 +110,7 @@ async def check_consistency(admin: Admin, *, repair: bool = False, without: byte
             report.objects.append(Affected(*name, missing, len(places) - missing, reference.ended))
 
     before = await admin.space()
-    await check.scan(count, repair=repair, everywhere=True)
+    await check.scan(count, repair=repair, everywhere=without is None)
     unserved = {disk.node for disk in awaited_disks(before, admin.config) if admin.nodes.node(disk.disk_id) is None}
     report.chunks, report.silent = check.chunks, sorted(check.silent | unserved, key=name_order)
     report.untold, report.told, report.made = check.unregistered - check.added, check.added, check.made

@@ -23,7 +23,6 @@ from api.client.names import Name
 from api.data.chunk_rows import Place, batches, read_rows
 from api.steward.repair.decoding import fragments_of, read_stripe
 from api.steward.repair.located import Located
-from api.steward.repair.repair import REST_PER_COPY
 from api.workers.throttle import throttled
 from chunkd.protocol.client import ChunkClient, Verdict
 from cluster.errors import Refused, TrilithError, Unavailable
@@ -121,7 +120,7 @@ class Reading:
     async def _compare_fragments(self, stripe: ListedChunk) -> None:
         """Encode a stripe's chunk again, and compare the ids. One that cannot be read is left to the comparison."""
         disks = {node.disk_id: node for node in self._nodes.responding()}
-        async with throttled(REST_PER_COPY):
+        async with throttled(sleep_per_step=1.0):
             content = await read_stripe(Located.of(stripe, {}), disks, self._timings, set())
             if content is not None:
                 self.read.stripes += 1

@@ -119,8 +119,13 @@ class ReplicaCheck:
     async def scan(self, visit: Callable[[Located], object], *, repair: bool, everywhere: bool) -> None:
         """Locate each chunk, repair it if `repair` is set, and pass it to `visit`. `everywhere` is as for `_find`."""
         self._admin.progress.start("chunks", None)
-        async for page in self._meta.pages(ListChunks(), throttled):
-            chunks = [chunk for chunk in page.chunks if self._without is None or self._without in chunk.holders]
+        query = ListChunks(disks=() if self._without is None else (self._without,))
+        doubled: set[Place] = set()  # a search lists a stripe for each of its fragments on the disk
+        async for page in self._meta.pages(query, throttled):
+            chunks = [*page.chunks]
+            if self._without is not None:
+                chunks = [chunk for chunk in chunks if self._without in chunk.holders and chunk.place not in doubled]
+                doubled.update(one.place for one in chunks if sum(self._without in at for at in one.file_holders) > 1)
             async with throttled():
                 there = await self._find(chunks, everywhere=everywhere)
                 located = [Located.of(chunk, there) for chunk in chunks]

@@ -52,7 +52,7 @@ async def restore_if_needed(
     """
     disks = tuple(disks)
     lost_before: set[Place] = set()
-    while disks and (lost := await _unsafe(meta, is_safe, lost_before)):
+    while disks and (lost := await _unsafe(meta, disks, is_safe, lost_before)):
         for disk_id in disks:
             await meta.commit(RemoveDisk(disk_id, restore=True))
             if await _holds_any(meta, disk_id, lost):
@@ -62,9 +62,11 @@ async def restore_if_needed(
     return None
 
 
-async def _unsafe(meta: MetaCalls, is_safe: Callable[[ListedChunk], bool], but: set[Place]) -> list[Place]:
-    """The referenced chunks that are not safe."""
-    pages = meta.pages(ListChunks(), throttled)
+async def _unsafe(
+    meta: MetaCalls, disks: tuple[bytes, ...], is_safe: Callable[[ListedChunk], bool], but: set[Place]
+) -> list[Place]:
+    """The chunks of these disks that are not safe."""
+    pages = meta.pages(ListChunks(disks=disks), throttled)
     return [chunk.place async for page in pages for chunk in page.chunks if not (is_safe(chunk) or chunk.place in but)]
 
 

@@ -6,11 +6,11 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 import msgspec
 
 from api.admin.action import Admin
+from api.data.chunk_sample import read_sample
 from api.data.coding.bucket_schemes import buckets_by_scheme, schemes_in_use
 from api.data.coding.placement import not_carried
 from api.data.layout import Layout, Site
 from api.steward.repair.replica_plan import DiskSet
-from api.workers.throttle import throttled
 from cluster.config import Config, address
 from cluster.ports import host_of
 from cluster.text import human_bytes, human_seconds
@@ -25,21 +25,24 @@ class Movement(msgspec.Struct):
 
     replicas: int = 0
     bytes: int = 0
+    is_estimate: bool = False
 
     def describe(self, config: Config) -> str:
-        """The movement as text, with the expected time."""
+        """The movement as text, with the time that a ceiling of the repair allows."""
         if not self.replicas:
             return "no replicas are copied"
-        seconds = max(60, self.bytes / max(1, config.limits.repair_bytes_per_s))
-        return (
-            f"{self.replicas} replicas with {human_bytes(self.bytes)} are copied, in about {human_seconds(seconds)} at "
-            "limits.repair_bytes_per_s"
+        text = (
+            f"{'about ' if self.is_estimate else ''}{self.replicas} replicas with {human_bytes(self.bytes)} are copied"
         )
+        if (ceiling := config.limits.repair_bytes_per_s) is None:
+            return text
+        return f"{text}, in about {human_seconds(max(60, self.bytes / max(1, ceiling)))} at limits.repair_bytes_per_s"
 
 
 async def leaving(admin: Admin, disk_id: bytes) -> Movement:
     """The replicas that must be copied before a disk can be removed, which are all replicas on that disk."""
-    return await _sum(admin, lambda chunk: sum(disk_id in file.holders for file in chunk.files))
+    query = ListChunks(disks=(disk_id,))
+    return await _sum(admin, query, lambda chunk: sum(disk_id in file.holders for file in chunk.files))
 
 
 async def rebalancing(admin: Admin, *changed: Disk) -> Movement:
@@ -51,19 +54,17 @@ async def rebalancing(admin: Admin, *changed: Disk) -> Movement:
         now, then = ({*disks.order(chunk, disks.zones.by_disk.keys())[: chunk.scheme.disks]} for disks in (old, new))
         return len(then - now - {*chunk.holders})
 
-    return await _sum(admin, moves)
+    return await _sum(admin, ListChunks(), moves)
 
 
-async def _sum(admin: Admin, moves: Callable[[ListedChunk], int]) -> Movement:
-    found = Movement()
-    admin.progress.start("chunks", None)
-    async for page in admin.meta.pages(ListChunks(), throttled):
-        for chunk in page.chunks:
-            replicas = moves(chunk)
-            found.replicas += replicas
-            found.bytes += replicas * chunk.files[0].size
-        admin.progress.add(len(page.chunks))
-    return found
+async def _sum(admin: Admin, query: ListChunks, moves: Callable[[ListedChunk], int]) -> Movement:
+    sample = await read_sample(admin.meta, query)
+    moved = [(weight * moves(chunk), chunk.files[0].size) for chunk, weight in sample]
+    return Movement(
+        round(sum(replicas for replicas, _ in moved)),
+        round(sum(replicas * size for replicas, size in moved)),
+        is_estimate=any(weight > 1 for _, weight in sample),
+    )
 
 
 def _after(disks: Iterable[Disk], *changed: Disk) -> list[Disk]:

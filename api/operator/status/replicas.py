@@ -59,6 +59,9 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     if repair and repair.left and repair.step != "done" and report.is_stalled(repair.made, repair.checked):
         left = plural(repair.left, "replica")
         report.add("degraded", f"the repair does not advance, with {left} left to make or move", "check", "--repair")
+    if space.repair and space.repair.unanswered:
+        names = ", ".join(space.repair.unanswered)
+        report.add("degraded", f"the last check of all replicas is incomplete: {names} did not answer in time", "check")
     if repair:
         rate = repair.bytes_per_s if repair.left else 0
         per_s = rate * repair.made / max(1, repair.made_bytes)
@@ -114,11 +117,13 @@ async def _read_short(survey: Survey, space: SpaceInfo) -> UnderReplicatedFacts 
     suspects = {chunk.place: chunk for chunk in (*reported, *filter(is_suspect, sample))}
     short, lost, unreachable = _count(suspects.values(), reachable.keys(), damaged)
     repair = space.repair
-    counted_ms = 0 if repair is None or repair.step == "counting" else repair.changed_ms
+    is_counted = repair is not None and (repair.step == "done" or (repair.step != "counting" and repair.chunks > 0))
+    counted_ms = repair.changed_ms if repair and is_counted else 0
+    is_searching = repair is not None and repair.step == "restoring" and not repair.chunks
     is_uncounted = has_reports or not all(is_absent(disk, counted_ms, absent_after_s) for disk in away)
     stored = space.under_replicated or UnderReplicated(0, chunks=0)
     short, lost = max(short, stored.chunks or 0), max(lost, stored.lost)
-    is_unknown = stored.chunks is None or (is_uncounted and not is_complete)
+    is_unknown = stored.chunks is None or is_searching or (is_uncounted and not is_complete)
     return UnderReplicatedFacts(short or None, lost, unreachable, is_unknown) if short or is_unknown else None
 
 

@@ -1,62 +1,41 @@
 """Sums up what the chunks need. Pure."""
 
 from collections import Counter
-from collections.abc import Set
-from dataclasses import dataclass, field
+from collections.abc import Sequence, Set
 
-from api.data.chunk_rows import Place
+from msgspec.structs import asdict
+
 from api.steward.repair.located import Located
 from api.steward.repair.replica_plan import ChunkPlan
+from metaraft.protocol.scans import Tally
+
+_NUMBERS = [name for name, default in asdict(Tally()).items() if default == 0]
 
 
-@dataclass(slots=True)
-class Count:
-    """The result of a check of all chunks.
+def add_plan(tally: Tally, one: Located, plan: ChunkPlan, absent: Set[bytes], names_max: int) -> None:
+    """Count what a chunk needs. `names_max` limits each group of `Tally.names`."""
+    files = size = 0
+    if plan.missing and one.confirmed().state != "lost":
+        files, size = plan.missing, plan.missing_bytes(one.chunk)
+    if not plan.lacking:
+        tally.moving += files
+        tally.moving_bytes += size
+        tally.surplus += plan.surplus if plan.is_confirmed(file.confirmed for file in one.files) else 0
+        return
+    tally.missing += files
+    tally.missing_bytes += size
+    tally.lost += one.expected().state == "lost"
+    spare = max(0, one.expected(absent).spare)
+    tally.by_spare[spare] = tally.by_spare.get(spare, 0) + 1
+    if len(names := tally.names.setdefault(spare, [])) < names_max:
+        names.append(one.chunk.place)
 
-    `short` counts the chunks that lack replicas or fragments, and `lost` those of them that cannot be read. `by_spare`
-    counts the short chunks by how many more files they may lose, and `names` lists the first `remembered_max` of each
-    group. `missing` is the number and the bytes of the files to make for short chunks. `moving` is the same for files
-    that belong on another disk. `surplus` counts the files to drop, and `crowded` the chunks with too many files on one
-    host or drive. `fragile` counts the readable stripes that would not survive the loss of a zone.
-    """
 
-    remembered_max: int
-    chunks: int = 0
-    lost: int = 0
-    by_spare: Counter[int] = field(default_factory=Counter)
-    names: dict[int, list[Place]] = field(default_factory=dict)
-    missing: tuple[int, int] = (0, 0)
-    moving: tuple[int, int] = (0, 0)
-    surplus: int = 0
-    crowded: int = 0
-    fragile: int = 0
-    garbage_bytes: int = 0
-    draining: dict[bytes, int] = field(default_factory=dict)
-
-    @property
-    def short(self) -> int:
-        """The number of chunks that are not whole."""
-        return self.by_spare.total()
-
-    @property
-    def to_do(self) -> int:
-        """How much work is left for a further pass. Lost chunks do not count, because they cannot be repaired."""
-        return self.short - self.lost + self.moving[0] + self.surplus
-
-    def add(self, one: Located, plan: ChunkPlan, absent: Set[bytes]) -> None:
-        """Count a chunk."""
-        self.chunks += 1
-        files = size = 0
-        if plan.missing and one.confirmed().state != "lost":
-            files = plan.missing
-            size = sum(file.size * wanted.missing for file, wanted in zip(one.chunk.files, plan.files, strict=True))
-        if not plan.lacking:
-            self.moving = (self.moving[0] + files, self.moving[1] + size)
-            self.surplus += plan.surplus if plan.is_confirmed(file.confirmed for file in one.files) else 0
-            return
-        self.missing = (self.missing[0] + files, self.missing[1] + size)
-        self.lost += one.expected().state == "lost"
-        spare = max(0, one.expected(absent).spare)
-        self.by_spare[spare] += 1
-        if self.by_spare[spare] <= self.remembered_max:
-            self.names.setdefault(spare, []).append(one.chunk.place)
+def total(tallies: Sequence[Tally]) -> Tally:
+    """The sum of the tallies of different chunks."""
+    whole = Tally(**{name: sum(getattr(one, name) for one in tallies) for name in _NUMBERS})
+    whole.by_spare = dict(sum((Counter(one.by_spare) for one in tallies), Counter[int]()))
+    whole.draining = dict(sum((Counter(one.draining) for one in tallies), Counter[bytes]()))
+    whole.names = {spare: [name for one in tallies for name in one.names.get(spare, ())] for spare in whole.by_spare}
+    whole.unanswered = sorted({disk_id for one in tallies for disk_id in one.unanswered})
+    return whole

@@ -33,7 +33,7 @@ async def decode_fragments(
     """The fragments with these indexes, as far as they can be made and have the ids in the stripe's row. A corrupt
     source goes to quarantine."""
     corrupt: list[tuple[ChunkClient, bytes]] = []
-    content = await read_stripe(stripe, disks, timings, silent, on_corrupt=corrupt.append)
+    content = await read_stripe(stripe, disks, timings, silent, background=True, on_corrupt=corrupt.append)
     for disk, fragment_id in dict.fromkeys(corrupt):
         with suppress(TrilithError):
             await disk.report(fragment_id, deadline=trio.current_time() + timings.request_deadline_s)
@@ -65,12 +65,13 @@ async def read_stripe(
     silent: set[bytes],
     *,
     everywhere: bool = False,
+    background: bool = False,
     on_corrupt: OnCorrupt = lambda _file: None,
 ) -> bytearray | None:
     """The bytes of a coded chunk, or None if a block is valid in too few fragments. Decoded blocks are not verified.
 
     The disks in `silent` are skipped, and those that do not respond are added to it. With `everywhere`, disks are also
-    asked for fragments whose rows do not name them.
+    asked for fragments whose rows do not name them. A `background` read counts against the budgets of the disks.
     """
     shape = _shape(stripe.chunk)
     k, content = shape.scheme.k, bytearray(shape.length)
@@ -80,17 +81,27 @@ async def read_stripe(
         {index for index in range(k) if len(payloads[index]) <= block * BLOCK_BYTES}
         for block in range(block_count(len(payloads[0])))
     ]
-    for index, one in sorted(enumerate(stripe.files), key=lambda pair: not pair[1].confirmed):
+
+    async def read_fragment(index: int) -> None:
+        one = stripe.files[index]
         for disk_id in dict.fromkeys((*sorted(one.confirmed), *one.file.holders, *(disks if everywhere else ()))):
             wanted = [block for block, some in enumerate(known) if len(some) < k and index not in some]
             if not wanted or disk_id in silent or disk_id not in disks:
                 continue
             if index not in payloads:
                 payloads[index] = memoryview(bytearray(shape.payload_bytes(index)))
+            file = disks[disk_id], one.file.chunk_id
             for block in await _read(
-                disks[disk_id], one.file.chunk_id, payloads[index], wanted, timings, silent, on_corrupt
+                *file, payloads[index], wanted, timings, silent, on_corrupt, background=background
             ):
                 known[block].add(index)
+
+    unread = sorted(range(len(stripe.files)), key=lambda index: not stripe.files[index].confirmed)
+    while unread and (needed := k - min(map(len, known))) > 0:
+        async with trio.open_nursery() as nursery:
+            for index in unread[:needed]:
+                nursery.start_soon(read_fragment, index)
+        del unread[:needed]
     if any(len(some) < k for some in known):
         return None
     for block, some in enumerate(known):
@@ -108,6 +119,8 @@ async def _read(
     timings: Timings,
     silent: set[bytes],
     on_corrupt: OnCorrupt,
+    *,
+    background: bool,
 ) -> list[int]:
     """Read from the first of these blocks to the last into `payload`, and return the valid ones."""
     valid: list[int] = []
@@ -115,7 +128,7 @@ async def _read(
     deadline = trio.current_time() + timings.request_deadline_s
     while start < stop:
         try:
-            async with disk.get(fragment_id, start, stop - start, deadline=deadline) as pieces:
+            async with disk.get(fragment_id, start, stop - start, deadline=deadline, background=background) as pieces:
                 async for piece in pieces:
                     payload[start : start + len(piece)] = piece
                     valid += range(start // BLOCK_BYTES, block_count(start + len(piece)))
@@ -124,7 +137,7 @@ async def _read(
             on_corrupt((disk, fragment_id))
             start += BLOCK_BYTES
         except TrilithError as error:
-            if error.code != "NoSuchChunk":
+            if error.code not in ("NoSuchChunk", "Overloaded"):
                 silent.add(disk.disk_id)
             break
     return valid

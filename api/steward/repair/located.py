@@ -6,6 +6,7 @@ from typing import Self
 
 from msgspec.structs import replace
 
+from api.steward.repair.replica_plan import DiskSet
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.redundancy import Redundancy, redundancy
 from metaraft.protocol.zones import Zones
@@ -69,6 +70,18 @@ class Located:
     def expected(self, absent: Set[bytes] = frozenset()) -> Redundancy:
         """The redundancy if all daemons return that do not respond, except those of the `absent` disks."""
         return redundancy(self.chunk.scheme, [one.there - absent for one in self.files])
+
+    def is_sound(self, disks: DiskSet) -> bool:
+        """Whether only its placement could show that it needs work. It has no file too few or too many, and each file
+        is on a disk of its own that takes chunks, in enough zones."""
+        chunk, copies = self.chunk, self.chunk.copies
+        if any(not len(one.there) == len(one.file.holders) == copies for one in self.files):
+            return False
+        if len(disks.taking(chunk.scheme.pool) & {*chunk.holders}) != chunk.scheme.disks:
+            return False
+        if chunk.fragments:
+            return disks.zones.keeps(chunk.scheme, chunk.file_holders)
+        return not disks.zones.is_crowded(chunk.scheme, chunk.holders)
 
     def is_fragile(self, zones: Zones, absent: Set[bytes]) -> bool:
         """Whether it is a stripe that can be read, but would not survive the loss of a zone."""

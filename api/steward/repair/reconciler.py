@@ -13,54 +13,58 @@ Rules (`api.steward.repair.replica_plan` and `api.steward.repair.stripe_plan` de
   drained, is absent, has returned, or has a new weight. A bucket was converted. Or some chunks may have too few
   replicas without a report (`api.steward.repair.count_triggers`). The check repeats until nothing is left to do.
   Without an event it runs once in `HORIZONS` times `timings.horizon_s`, because a replica may vanish unnoticed.
+* A check begins with searches for what the rows alone show: chunks with too few holders, and chunks on draining disks.
+  So copying begins with the first page. Only a complete count afterwards declares the work done.
 * Chunks are restored in the order of how many more files they may lose; only then do replicas move.
-* The metadata stores the progress, so another steward continues where the last one stopped. The progress has no cursor
-  until the chunks closest to loss were tried. A steward that takes over before then begins with a count.
+* The metadata stores the progress, so another steward continues where the last one stopped. A search for short chunks
+  also continues after the disks have changed, and is then repeated.
 * The last replicas of a new chunk arrive after its commit. Repair may copy some of these replicas as well, which is
   harmless.
 """
 
 import math
-from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, replace
+from collections import defaultdict
+from collections.abc import Callable, Sequence, Set
+from dataclasses import dataclass
 from functools import partial
 from itertools import batched
-from typing import Any
 
-import msgspec
 import trio
+from msgspec.structs import replace
 
-from api.data.chunk_rows import batches, read_named, read_rows
-from api.data.layout import Layout
+from api.data.chunk_rows import QUERIED_MAX, batches, read_named, read_rows
+from api.data.chunk_sample import read_sample
 from api.data.nodes import Nodes
-from api.steward.repair.count import Count
+from api.steward.repair import scanner
+from api.steward.repair.count import add_plan
 from api.steward.repair.count_triggers import CountTriggers
+from api.steward.repair.located import Located
+from api.steward.repair.progress import Progress
 from api.steward.repair.repair import Repair
 from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.replicas import Replicas, Work
+from api.steward.repair.shared_scans import SharedScans
 from api.steward.repair.short_reports import restore_short
-from api.workers.throttle import throttled
-from api.workers.worker import Worker, note_postponed
+from api.workers.throttle import SharedPace
+from api.workers.worker import Worker, note_error, note_postponed
 from cluster.backoff import Backoff
-from cluster.errors import Refused
+from cluster.errors import Unavailable, suppress_refused
 from cluster.limits import Timings
 from cluster.log import get_logger
+from cluster.tasks import open_calls
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
-from metaraft.protocol.command_and_query import Command
-from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
-from metaraft.protocol.model import RepairProgress, SpaceInfo
-from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListedChunk
+from metaraft.protocol.commands.steward import CountUnderReplicated
+from metaraft.protocol.model import RepairProgress, Scan, SpaceInfo
+from metaraft.protocol.queries.chunks import ListedChunk
+from metaraft.protocol.scans import Tally
+from metaraft.protocol.slices import Share
 
 POLL_S = 2.0
 """How often the steward checks if there is something to repair (chosen)."""
 
 PAUSE_S = 30.0
 """Shortest pause before something that failed is tried again (chosen)."""
-
-REPORT_S = 10.0
-"""How often progress is reported (chosen)."""
 
 SETTLE_S = 5.0
 """After this time late replicas have arrived, and were reported (chosen)."""
@@ -74,22 +78,10 @@ DRAINING_S = 300.0
 Uploads that began before the drain may still store chunks on that disk.
 """
 
-REMEMBERED_MAX = 10_000
-"""The most chunks whose ids a count keeps in memory, for each number of spare files."""
-
-_QUERIED_MAX = 1000
-
-WORKED_MAX = 100
-"""Chunks in one batch (chosen).
-
-The surplus replicas of a batch are dropped before the next batch is copied, so disks need little extra space.
-"""
+SAMPLE_PAGE_MAX = 200
+"""Files in each page of the sample that estimates a backlog (chosen: an error of a few per cent)."""
 
 _log = get_logger("steward")
-
-
-class DisksChanged(Exception):
-    """The disks have changed since the work was planned."""
 
 
 @dataclass(slots=True)
@@ -105,28 +97,30 @@ class _Attempt:
 
 
 class Reconciler:
-    """The repair workers, and the progress that they share. `on_surplus` is called when replicas have become
-    orphans."""
+    """The repair workers. `on_surplus` is called when replicas have become orphans. If the work `is_shared`, every
+    steward must run a `share_worker`."""
 
     def __init__(
         self,
         meta: TimedMetadata,
         nodes: Nodes,
         timings: Timings,
-        bytes_per_s: float = math.inf,
+        bytes_per_s: float | None = None,
         on_surplus: Callable[[], object] = lambda: None,
+        *,
+        is_shared: bool = False,
     ) -> None:
         self._meta = MetaCalls(meta, timings)
         self._nodes = nodes
         self._timings = timings
-        self._replicas = Replicas(meta, nodes, timings, Repair(meta, timings, bytes_per_s, self._note_made))
-        self._on_surplus = on_surplus
+        self._repair = Repair(meta, timings, bytes_per_s)
+        self._replicas = Replicas(meta, nodes, timings, self._repair, on_surplus)
+        self._is_shared = is_shared
+        self._scan_shared = trio.Event()
         self._tried: dict[bytes, float] = {}
-        self._progress = RepairProgress(b"", "done", 0, 0)
-        self._reported_at = -math.inf
-        self._epoch = 0
+        self._progress = self._new_progress(0)
         self._lost = 0  # chunks without a replica, by the last count
-        self._can_drop = True
+        self._unanswered: tuple[str, ...] = ()
         self._check_soon = False
         self._triggers = CountTriggers()
 
@@ -138,13 +132,34 @@ class Reconciler:
         self._triggers = CountTriggers()
         # Forget the progress of an interrupted pass. Storing it would use the old epoch, and the metadata's refusal
         # would end the new lease.
-        self._progress = RepairProgress(b"", "done", 0, 0)
+        self._progress = self._new_progress(epoch)
         return [
             Worker("watch_disks", self._watch_nodes, POLL_S),
             Worker("repair_all", partial(self._repair_if_due, epoch, _Attempt()), POLL_S),
             Worker("repair_short", self._restore_short, POLL_S),
             Worker("repair_reported", self._restore_reported, POLL_S),
         ]
+
+    def share_worker(self, share: Share) -> Worker:
+        """The worker that scans the chunks of a share."""
+        # The workers of the lease keep to the same ceiling and outlast the share, so its epoch must not fence them.
+        self._repair.pace = SharedPace(self._meta, replace(share, epoch=0), "repair")
+        scans = SharedScans(self._meta, self._nodes, self._replicas, share)
+
+        async def step() -> float:
+            self._scan_shared = trio.Event()
+            await scans.work()
+            with trio.move_on_after(POLL_S):
+                await self._scan_shared.wait()
+            return 0.0
+
+        return Worker("repair_slices", step, POLL_S)
+
+    def _new_progress(self, epoch: int) -> Progress:
+        return Progress(self._meta, self._nodes, self._replicas, epoch, self._wake if self._is_shared else None)
+
+    def _wake(self) -> None:
+        self._scan_shared.set()
 
     async def _watch_nodes(self) -> float:
         self._triggers.note_nodes(self._nodes.status())
@@ -162,7 +177,7 @@ class Reconciler:
         """Work on all chunks if that is due. The pause between attempts doubles while they do not help."""
         longest_s = HORIZONS * self._timings.horizon_s
         space = await self._nodes.space.read()
-        disks, last = self._disks(space), space.repair or self._progress
+        disks, last = self._replicas.disks(space), space.repair or self._progress.now
         identity = disks.identity
         interval_s = min(longest_s, DRAINING_S) if disks.draining else longest_s
         is_done = (last.disks, last.step) == (identity, "done") and space.under_replicated is None
@@ -173,14 +188,19 @@ class Reconciler:
             due = self._meta.client.state_time_ms >= last.changed_ms + interval_s * 1000
         else:
             pause_s = Backoff(PAUSE_S, max(longest_s, PAUSE_S)).after(tried.in_vain + 1)
-            due = is_mended or identity != tried.disks or trio.current_time() >= tried.at + pause_s
+            due = (
+                is_mended
+                or last.scan is not None
+                or identity != tried.disks
+                or trio.current_time() >= tried.at + pause_s
+            )
         if due or triggered or self._check_soon:
             self._check_soon = False
             tried.in_vain = 0 if triggered or identity != tried.disks else tried.in_vain + 1
             tried.disks, tried.at, tried.has_failed = identity, trio.current_time(), True
             if await self.repair_all(epoch):
                 tried.in_vain = 0
-            tried.at, tried.has_failed = trio.current_time(), False
+            tried.at, tried.has_failed = trio.current_time(), bool(self._unanswered)
         elif tried.has_failed and not is_done:
             note_postponed()
         return POLL_S
@@ -199,7 +219,7 @@ class Reconciler:
             return 0
         self._tried |= dict.fromkeys(chunk_ids, now)
         made = lost = 0
-        for batch in batched(chunk_ids, _QUERIED_MAX, strict=False):
+        for batch in batched(chunk_ids, QUERIED_MAX, strict=False):
             work = await self._restore_named(batch)
             made, lost = made + work.made, lost + work.lost
         if lost > self._lost:
@@ -208,208 +228,206 @@ class Reconciler:
 
     async def _restore_named(self, ids: Sequence[bytes]) -> Work:
         """Restore chunks under whichever schemes they have. An id may be that of a fragment."""
-        disks = self._disks(await self._nodes.space.read(since=trio.current_time()))
-        return await self._replicas.restore(await read_named(self._meta, ids), disks)
+        disks = self._replicas.disks(await self._read_space())
+        located = await self._replicas.restore(await read_named(self._meta, ids), disks, self._progress.note_made)
+        return self._replicas.judge(located, disks)
 
     # ---- all chunks
 
     async def repair_all(self, epoch: int) -> bool:
         """Repair all chunks, continuing where an earlier steward stopped. Returns True if that made progress or no work
         was needed. Raises what the metadata raises."""
-        self._epoch = epoch
-        try:
-            return await self._repair_for(await self._nodes.space.read(since=trio.current_time()))
-        except DisksChanged:
-            return True
+        self._progress.epoch = epoch
+        with suppress_refused("DisksChanged"):
+            return await self._repair_for(await self._read_space())
+        return True
 
     async def _repair_for(self, space: SpaceInfo) -> bool:
-        """Repeat passes over all chunks as long as each pass leaves less to do than the one before."""
-        disks, last = self._disks(space), space.repair or self._progress
-        has_place = last.step == "moving" or (last.step == "restoring" and last.cursor != b"")
-        resumed = last.disks == disks.identity and has_place
-        if resumed:
-            self._progress = last
-            await self._finish_pass(disks)
+        """Repeat scans of all chunks as long as each round leaves less to do than the one before."""
+        disks, progress = self._replicas.disks(space), self._progress
+        last = space.repair or progress.now
+        scan, is_same = last.scan, last.disks == disks.identity
+        if scan is None and last.cursor and last.step in ("restoring", "moving"):
+            scan = Scan("moving", places_all=True) if last.step == "moving" else Scan("restoring")
+        if scan is not None and not is_same and scan.chunks != "short":
+            scan = None
+        self._begin(last, disks, is_continued=scan is not None)
+        places_all = not is_same or last.step in ("restoring", "moving") or last.left > 0
+        made = progress.now.made
+        if scan is not None and scan.step == "counting":
+            found = await self._count(scan, disks)
         else:
-            self._progress = msgspec.structs.replace(self._progress, step="done")  # the earlier work is over
-        found = await self.count(self._epoch)
+            if scan is not None and scan.chunks == "short":
+                await self._search(replace(scan, after_second_failure=_may_lack_two(disks)), disks)
+            elif scan is not None:
+                await progress.scan(scan, disks, last.cursor)
+            await self._search_where_needed(space, disks)
+            found = await self._count(Scan("counting", places_all=places_all), disks)
+        has_helped = (scan is not None and scan.step != "counting") or progress.now.made > made
         if not found.to_do:
-            return resumed or not found.lost
+            return has_helped or not (found.lost or self._unanswered)
         first, before = found.to_do, math.inf
         while 0 < found.to_do < before:
-            before = found.to_do
-            await self._save(step="restoring" if found.short > found.lost else "moving", checked=0)
+            before, places_all = found.to_do, places_all or found.moving > 0
             await self._restore_found(found, disks)
-            await self._finish_pass(disks)
-            found = await self.count(self._epoch)
-        return resumed or found.to_do < first
+            if progress.is_stored:  # at level 1 the metadata drops no surplus replicas either
+                await progress.scan(Scan("moving", places_all=places_all), disks)
+            found = await self._count(Scan("counting", places_all=places_all), disks)
+        return has_helped or found.to_do < first
 
-    async def _finish_pass(self, disks: DiskSet) -> None:
-        """Scan the chunks from the cursor on, to finish the present step and the next. Raises DisksChanged."""
-        if self._progress.step == "restoring":
-            await self._each_page(disks, partial(self._work_on, disks, self._replicas.restore))
-            await self._save(step="moving", cursor=b"", checked=0)
-        move = partial(self._replicas.move, epoch=self._epoch)
-        if self._can_drop and await self._each_page(disks, partial(self._work_on, disks, move)):
-            self._on_surplus()
+    def _begin(self, last: RepairProgress, disks: DiskSet, *, is_continued: bool) -> None:
+        """Set the progress at the start of an attempt. The findings of the last count stay until the next one, because
+        commands rely on them. Only the draining disks must be counted anew after a change."""
+        self._progress.now = replace(last, step="counting")
+        if not is_continued:
+            now_ms = self._meta.client.state_time_ms
+            self._progress.change(started_ms=now_ms, chunks=0, made=0, made_bytes=0, left=0, left_bytes=0)
+        if last.disks != disks.identity:
+            self._progress.change(draining={})
 
-    async def _restore_found(self, found: Count, disks: DiskSet) -> None:
-        """Restore the short chunks that a count has found, those closest to loss first.
+    async def _search_where_needed(self, space: SpaceInfo, disks: DiskSet) -> None:
+        """Run the searches for which a sample shows work."""
+        # Without a known cause, a few rows with too few holders belong to new chunks whose last replicas are late.
+        ignored = 0 if disks.absent or space.under_replicated is not None else scanner.REMEMBERED_MAX
+        short = Scan("restoring", "short", after_second_failure=_may_lack_two(disks))
+        if await self._has_work(short, disks, ignored):
+            await self._search(short, disks)
+        if disks.draining and await self._has_work(Scan("moving", "draining"), disks, 0):
+            await self._search(Scan("moving", "draining"), disks)
 
-        If the count kept the ids of all short chunks, the pass skips its scan for them. Raises DisksChanged.
-        """
-        for spare, count in sorted(found.by_spare.items()):
-            is_remembered = len(found.names[spare]) == count
-            if not is_remembered and 0 < spare == max(found.by_spare):
-                return  # the scan of the pass finds them, and stores its progress
-            for scheme, chunk_ids in batches(found.names[spare], WORKED_MAX):
-                await self._check_disks(disks)
-                await self._replicas.restore(await read_rows(self._meta, scheme, chunk_ids), disks)
-            if not is_remembered:
-                await self._restore_closest(disks, spare)
-        await self._save(step="moving", checked=0)
+    async def _has_work(self, scan: Scan, disks: DiskSet, ignored: int) -> bool:
+        """Whether a search would make more files than `ignored`. After a loss, the first page already shows that."""
+        query = replace(scanner.query_of(scan, disks), limit=SAMPLE_PAGE_MAX)
+        page = await self._meta.read(query)
+        estimate = self._estimate(scan, disks, [(chunk, 1.0) for chunk in page.chunks])
+        if estimate.left <= ignored and page.cursor is not None:
+            estimate = self._estimate(scan, disks, await read_sample(self._meta, query))
+        if estimate.left > ignored:
+            self._progress.now = estimate
+        return estimate.left > ignored
 
-    async def _restore_closest(self, disks: DiskSet, spare: int) -> None:
-        """Search all chunks for short ones with at most so many spare files, and restore them. Raises DisksChanged."""
-        async for page in self._meta.pages(ListChunks(limit=_QUERIED_MAX), throttled):
-            await self._check_disks(disks)
-            left = [(one.chunk, one.expected(disks.absent)) for one in await self._replicas.locate(page.chunks)]
-            closest = [chunk for chunk, found in left if found.lacking and found.spare <= spare]
-            for batch in batched(closest, WORKED_MAX, strict=False):
-                await self._check_disks(disks)
-                await self._replicas.restore(batch, disks)
+    async def _search(self, scan: Scan, disks: DiskSet) -> None:
+        """Carry out a search, and estimate its backlog meanwhile."""
+        query = replace(scanner.query_of(scan, disks), limit=SAMPLE_PAGE_MAX)
 
-    async def _work_on(
-        self, disks: DiskSet, work: Callable[[Sequence[ListedChunk], DiskSet], Awaitable[Work]], page: ChunksFound
-    ) -> int:
-        """Work on those chunks of a page that need it, `WORKED_MAX` at a time. Returns the dropped replicas."""
-        plans = self._replicas.plan(await self._replicas.locate(page.chunks), disks)
-        dropped = 0
-        for batch in batched([one.chunk for one, plan in plans if plan.to_do], WORKED_MAX, strict=False):
-            await self._check_disks(disks)
-            dropped += (await work(batch, disks)).dropped
-        return dropped
+        async def estimate() -> None:
+            self._progress.now = self._estimate(scan, disks, await read_sample(self._meta, query))
 
-    async def count(self, epoch: int) -> Count:
-        """Check all chunks, and report the number of under-replicated ones. Raises DisksChanged."""
-        self._epoch = epoch
-        space = await self._nodes.space.read(since=trio.current_time())
-        disks, now_ms = self._disks(space), self._meta.client.state_time_ms
-        last = self._progress
-        if last.step == "done":
-            last = RepairProgress(b"", "counting", now_ms, now_ms, draining=last.draining, crowded=last.crowded)
-        fragile = (space.repair or last).fragile  # `trilith process stop` relies on it during the count
-        self._progress = msgspec.structs.replace(
-            last, disks=disks.identity, step="counting", cursor=b"", checked=0, fragile=fragile
+        async with open_calls() as nursery:
+            nursery.start_soon(estimate)
+            await self._progress.scan(scan, disks)
+        self._progress.change(left=0, left_bytes=0)
+
+    def _estimate(self, scan: Scan, disks: DiskSet, sample: Sequence[tuple[ListedChunk, float]]) -> RepairProgress:
+        """The progress with the backlog of a search, judged by the rows of a sample."""
+        plans = self._replicas.plan((Located.of(chunk, {}) for chunk, _ in sample), disks)
+        left = left_bytes = fragile = 0.0
+        draining = defaultdict[bytes, float](float)
+        for (one, plan), (chunk, weight) in zip(plans, sample, strict=True):
+            fragile += weight * one.is_fragile(disks.zones, disks.absent)
+            for disk_id in sorted(disks.draining.intersection(chunk.holders)) if scan.step == "moving" else ():
+                draining[disk_id] += weight
+            if (plan.lacking or scan.step == "moving") and one.expected(disks.absent).state != "lost":
+                left += weight * plan.missing
+                left_bytes += weight * plan.missing_bytes(chunk)
+        now = self._progress.now
+        return replace(
+            now,
+            chunks=0,
+            left=round(left),
+            left_bytes=round(left_bytes),
+            fragile=max(now.fragile, round(fragile)),
+            draining=now.draining | {disk_id: round(chunks) for disk_id, chunks in draining.items()},
         )
-        found, layout = Count(REMEMBERED_MAX), Layout.of(space, self._nodes)
 
-        async def check(page: ChunksFound) -> int:
-            found.garbage_bytes += page.garbage_bytes
-            found.crowded += layout.count_crowded(page.chunks)
-            located = await self._replicas.locate(page.chunks)
-            for one, plan in self._replicas.plan(located, disks):
-                found.add(one, plan, disks.absent)
-                found.fragile += one.is_fragile(disks.zones, disks.absent)
-                for disk_id in disks.draining.intersection(one.chunk.holders):
-                    found.draining[disk_id] = found.draining.get(disk_id, 0) + 1
-            return 0
+    async def _restore_found(self, found: Tally, disks: DiskSet) -> None:
+        """Restore the short chunks that a count has found, those closest to loss first. A group is scanned for unless
+        the count has kept all its ids."""
+        progress = self._progress
+        if found.short > found.lost:
+            await progress.save(step="restoring", checked=0)
+        for spare, count in sorted(found.by_spare.items()):
+            if len(found.names[spare]) < count:
+                is_last = 0 < spare == max(found.by_spare)
+                await progress.scan(Scan("restoring", spare_max=None if is_last else spare), disks)
+                continue
+            for scheme, chunk_ids in batches(found.names[spare]):
+                await progress.check_disks(disks)
+                await self._replicas.restore(await read_rows(self._meta, scheme, chunk_ids), disks, progress.note_made)
 
+    async def count(self, epoch: int) -> Tally:
+        """Check all chunks as a routine pass does, and repair nothing. Raises Refused (DisksChanged)."""
+        self._progress.epoch, space = epoch, await self._read_space()
+        disks = self._replicas.disks(space)
+        self._begin(space.repair or self._progress.now, disks, is_continued=False)
+        return await self._count(Scan("counting"), disks)
+
+    async def _count(self, scan: Scan, disks: DiskSet) -> Tally:
+        """Check all chunks, and report the number of under-replicated ones."""
+        space, began, running = await self._read_space(), trio.current_time(), self._running()
+        revision = scan.number or space.revision
         self._triggers.note_nodes(self._nodes.status())
-        self._triggers.note_begun()
-        began = trio.current_time()
+        if not scan.number:  # a continued count does not cover the events since its start
+            self._triggers.note_begun()
         try:
-            await self._each_page(disks, check)
+            found = await self._progress.scan(scan, disks)
         finally:
             self._triggers.note_scanned(trio.current_time(), trio.current_time() - began)
-        if 0 < found.short <= REMEMBERED_MAX:
+        self._unanswered = self._missed(found, running)
+        for name in self._unanswered:
+            note_error(Unavailable("NoResponse", "the check of all replicas is incomplete"), name)
+        if 0 < found.short == sum(map(len, found.names.values())):
             if found.lost or space.under_replicated is not None:  # otherwise their replicas may be in flight
-                await self._report_count(space.revision, found)
+                await self._report_count(revision, found)
             await trio.sleep(SETTLE_S)
             found = await self._recheck(found, disks)
-        await self._report_count(space.revision, found)
-        await self._save(
-            step="counting" if found.short or found.to_do else "done",
-            cursor=b"",
+        if found.short or not self._unanswered:
+            await self._report_count(revision, found)
+        await self._progress.save(
+            step="counting" if found.short or found.to_do or self._unanswered else "done",
             chunks=found.chunks,
-            left=found.missing[0] + found.moving[0],
-            left_bytes=found.missing[1] + found.moving[1],
+            left=found.missing + found.moving,
+            left_bytes=found.missing_bytes + found.moving_bytes,
             garbage_bytes=found.garbage_bytes,
             crowded=found.crowded,
             fragile=found.fragile,
             draining={disk_id: found.draining.get(disk_id, 0) for disk_id in sorted(disks.draining)},
+            unanswered=self._unanswered,
         )
         self._triggers.note_finished()
         return found
 
-    async def _recheck(self, found: Count, disks: DiskSet) -> Count:
+    def _missed(self, found: Tally, running: Set[tuple[str, bytes, int]]) -> tuple[str, ...]:
+        """The daemons that did not answer a count, although they were `running` before it and have run since. Any
+        other daemon is known to be down, and its return causes a further count."""
+        return tuple(sorted(name for name, disk_id, _ in running & self._running() if disk_id in found.unanswered))
+
+    def _running(self) -> set[tuple[str, bytes, int]]:
+        """The name, disk and connection of each daemon that responds, unless its disk has failed."""
+        statuses = ((node, self._nodes.last_status(node)) for node in self._nodes.responding())
+        working = (node for node, status in statuses if status is None or status.state != "failed")
+        return {(node.name, node.disk_id, node.connections) for node in working}
+
+    async def _recheck(self, found: Tally, disks: DiskSet) -> Tally:
         """Check the short chunks of a count again, and return the corrected count."""
         names = [place for some in found.names.values() for place in some]
-        others = found.chunks - found.short
-        found = replace(found, chunks=others, lost=0, by_spare=Counter(), names={}, missing=(0, 0))
-        for scheme, chunk_ids in batches(names, _QUERIED_MAX):
+        found = replace(found, lost=0, by_spare={}, names={}, missing=0, missing_bytes=0)
+        for scheme, chunk_ids in batches(names):
             located = await self._replicas.locate(await read_rows(self._meta, scheme, chunk_ids))
             for one, plan in self._replicas.plan(located, disks):
-                found.add(one, plan, disks.absent)
+                add_plan(found, one, plan, disks.absent, len(names))
         return found
 
-    async def _each_page(self, disks: DiskSet, work: Callable[[ChunksFound], Awaitable[int]]) -> int:
-        """Work on all chunks from the cursor on. Returns how many replicas were dropped. Raises DisksChanged."""
-        dropped = 0
-        async for page in self._meta.pages(ListChunks(self._progress.cursor, _QUERIED_MAX), throttled):
-            await self._check_disks(disks)
-            dropped += await work(page)
-            checked = self._progress.checked + len(page.chunks)
-            self._progress = msgspec.structs.replace(self._progress, cursor=page.cursor or b"", checked=checked)
-            if page.cursor is not None:
-                await self._save_sometimes()
-        return dropped
-
-    async def _check_disks(self, disks: DiskSet) -> None:
-        """Raises DisksChanged if the disks in use differ from `disks`."""
-        if self._disks(await self._nodes.space.read()).identity != disks.identity:
-            raise DisksChanged
-
-    # ---- progress
-
-    async def _note_made(self, sizes: Sequence[int]) -> None:
-        """Count new replicas."""
-        now = self._progress
-        self._progress = msgspec.structs.replace(
-            now,
-            made=now.made + len(sizes),
-            made_bytes=now.made_bytes + sum(sizes),
-            left=max(0, now.left - len(sizes)),
-            left_bytes=max(0, now.left_bytes - sum(sizes)),
-        )
-        if now.step in ("restoring", "moving"):
-            await self._save_sometimes()
-
-    async def _save_sometimes(self) -> None:
-        if trio.current_time() >= self._reported_at + REPORT_S:
-            await self._save()
-
-    async def _save(self, **changes: Any) -> None:
-        """Change the progress, and store it for the next steward and the operator."""
-        self._progress = msgspec.structs.replace(self._progress, changed_ms=self._meta.client.state_time_ms, **changes)
-        self._reported_at = trio.current_time()
-        await self._report(ReportRepair(self._progress, self._epoch))
-
-    async def _report_count(self, revision: int, found: Count) -> None:
-        await self._report(CountUnderReplicated(revision, found.short, found.lost, self._epoch))
+    async def _report_count(self, revision: int, found: Tally) -> None:
+        with suppress_refused("LevelTooLow"):
+            await self._meta.commit(CountUnderReplicated(revision, found.short, found.lost, self._progress.epoch))
         self._lost = found.lost
         _log.info("under_replication_counted", chunks=found.short, lost=found.lost)
 
-    async def _report(self, command: Command[Any]) -> None:
-        try:
-            await self._meta.commit(command)
-            self._can_drop = True
-        except Refused as error:
-            if error.code != "LevelTooLow":
-                raise
-            if self._progress.crowded:  # below level 3 the progress is stored without this number
-                return await self._save(crowded=0)
-            self._can_drop = False  # at level 1 the metadata has no progress, and drops no surplus replicas
+    async def _read_space(self) -> SpaceInfo:
+        return await self._nodes.space.read(since=trio.current_time())
 
-    def _disks(self, space: SpaceInfo) -> DiskSet:
-        return DiskSet.of(space.disks, self._meta.client.state_time_ms, self._timings.absent_after_s)
+
+def _may_lack_two(disks: DiskSet) -> bool:
+    """Whether rows may name two disks that do not count."""
+    return len(disks.absent) + len(disks.removed) > 1

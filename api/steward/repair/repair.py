@@ -8,10 +8,14 @@ The chunk's id chooses the source, so all nodes share the work. After an error t
 error is the target's own.
 
 A fragment that a disk has is copied like a replica. One that no disk has is decoded in this process
-(`api.steward.repair.decoding`), under the same limits as a copy of the whole chunk.
+(`api.steward.repair.decoding`).
+
+The daemons keep this work within the budgets of their disks, so this module never rests. It only limits the calls that
+wait at each disk, and the memory for decoding.
 """
 
 import math
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -21,6 +25,7 @@ from typing import Literal
 import trio
 
 from api.data.chunk_rows import QUERIED_MAX, Place
+from api.data.coding.fragments import Fragment
 from api.data.space import disks_in_use
 from api.steward.repair.decoding import decode_fragments
 from api.steward.repair.located import Located, LocatedFile
@@ -28,32 +33,36 @@ from api.steward.repair.rebuild import rebuild
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet
 from api.steward.repair.stripe_plan import plan_chunk
 from api.workers.throttle import Pace
+from api.workers.worker import note_progress
 from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.messages import BATCH_BYTES_MAX, BATCH_CHUNKS_MAX
 from cluster.errors import Corrupt, TrilithError
-from cluster.limits import MIB, Timings
+from cluster.limits import KIB, MIB, Timings
 from cluster.log import get_logger
+from cluster.tasks import open_calls
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
 from metaraft.protocol.queries.chunks import GetSpace, ListedChunk
 
-LARGE_AT_ONCE = 4
-"""Large chunks that are copied at the same time (chosen). The limit leaves capacity for clients."""
+CALLS_PER_DISK = 4
+"""Calls in progress that read from one disk, and also calls that write to it (chosen)."""
 
-SMALL_AT_ONCE = 16
-"""The same limit for chunks of up to `SMALL_BYTES` (chosen).
+BATCHED_BYTES_MAX = 256 * KIB
+"""Chunks up to this size are copied in batches, which take one call and one sync."""
 
-Small copies mostly wait, and a disk syncs several of them together.
-"""
+DECODED_MIN, DECODED_MAX = 4, 32
+"""Stripes that are decoded at the same time: one for two disks, within these bounds (chosen). Beside them, twice as
+many stripes of up to `SMALL_STRIPE_BYTES` are decoded."""
 
-SMALL_BYTES = MIB
+SMALL_STRIPE_BYTES = 2 * MIB
 
-REST_PER_COPY = 1.0
-"""Pause after a copy, in multiples of its duration (chosen): copies slow down when clients load the disks."""
+COMMIT_S = 1.0
+"""How often new files are committed, and later calls get a newer revision (chosen). An acknowledgement is void once the
+horizon has passed its revision, which takes three minutes while a disk is nearly full (`timings.horizon_full_s`)."""
 
-CHUNKS_PER_REVISION = 50
-"""Chunks copied under one revision (chosen): 400 MiB take some seconds. An acknowledgement is void once the horizon has
-passed its revision, which takes three minutes while a disk is nearly full (`timings.horizon_full_s`)."""
+OVERLOADED_RETRIES = 2
+"""Further tries of a copy that a busy daemon has refused (chosen)."""
 
 _TRANSIENT = ("NotConnected", "Overloaded", "ShuttingDown")
 """Errors that end a copy at once, and that the source may have caused."""
@@ -61,7 +70,7 @@ _TRANSIENT = ("NotConnected", "Overloaded", "ShuttingDown")
 _OF_TARGET = ("DiskFull", "DiskFailed", "DiskReadOnly", "WrongDisk")
 """Errors of a copy that only its target raises."""
 
-type Outcome = Literal["made", "source failed", "target failed", "either failed"]
+type Outcome = Literal["source failed", "target failed", "either failed"]
 """`either failed` is a stall or a lost connection. Such an error does not show which daemon caused it."""
 
 type Made = dict[Place, set[bytes]]
@@ -119,24 +128,56 @@ class _Failures:
 
 
 type OnMade = Callable[[Sequence[int]], Awaitable[object]]
-"""Called with the sizes of new replicas."""
+"""Called with the sizes of new files after their commit, and at least once in `COMMIT_S`."""
+
+
+@dataclass(slots=True)
+class _Copy:
+    """One replica to make, with the `sources` that are left to try for its `target`. The copies of one task share the
+    iterator of further `targets`."""
+
+    task: CopyTask
+    targets: Iterator[bytes]
+    target: bytes = b""
+    sources: list[bytes] = field(default_factory=list)
+    retries: int = OVERLOADED_RETRIES
+
+    def route(self, failures: _Failures) -> tuple[bytes, bytes] | None:
+        """The source and the target to try next, if any are left."""
+        while (source := failures.next_source(self.sources, self.target)) is None:
+            self.target, self.sources = next(self.targets, b""), self.task.ordered_sources()
+            if not self.target:
+                return None
+        return source, self.target
+
+
+@dataclass(slots=True)
+class _Run:
+    """One call of `Repair.make`. `seen` is the revision for the next calls, and `acks` wait for their commit."""
+
+    disks: Mapping[bytes, ChunkClient]
+    seen: int
+    failures: _Failures = field(default_factory=_Failures)
+    acks: list[tuple[ListedChunk, Ack]] = field(default_factory=list)
+    ended: trio.Event = field(default_factory=trio.Event)
+
 
 _log = get_logger("repair")
 
 
 class Repair:
-    """Works on the daemons that respond."""
+    """Works on the daemons that respond. `pace` keeps the work below `bytes_per_s`, unless that is None."""
 
-    def __init__(
-        self, meta: Metadata, timings: Timings, bytes_per_s: float = math.inf, on_made: OnMade | None = None
-    ) -> None:
+    def __init__(self, meta: Metadata, timings: Timings, bytes_per_s: float | None = None) -> None:
         self._meta = MetaCalls(meta, timings)
-        self._on_made = on_made
         self._bytes_per_s = bytes_per_s
-        self._pace = Pace()
+        self.pace = Pace()
         self._timings = timings
-        self._small = trio.CapacityLimiter(SMALL_AT_ONCE)
-        self._large = trio.CapacityLimiter(LARGE_AT_ONCE)
+        self._disks_version = 0
+        self._reading = defaultdict[bytes, trio.Semaphore](lambda: trio.Semaphore(CALLS_PER_DISK))
+        self._writing = defaultdict[bytes, trio.Semaphore](lambda: trio.Semaphore(CALLS_PER_DISK))
+        self._small_stripes = trio.CapacityLimiter(DECODED_MIN)
+        self._large_stripes = trio.CapacityLimiter(DECODED_MIN)
 
     async def report(self, unknown: Sequence[tuple[LocatedFile, set[bytes]]], disks: Iterable[ChunkClient]) -> int:
         """Renew the files on disks that their rows do not name, and add these disks to the rows and to the
@@ -160,7 +201,8 @@ class Repair:
             for file, good in zip(mine, renewed, strict=True):
                 if good:
                     added.setdefault(file.place, set()).add(disk.disk_id)
-        await self._add(added, {one.file.place: one.file for one, _ in unknown}, space.revision)
+        renewed_files = ((one.file, disk_id) for one, _ in unknown for disk_id in sorted(added.get(one.file.place, ())))
+        await self._add([(file, Ack(disk_id, space.revision)) for file, disk_id in renewed_files])
         for one, _ in unknown:
             one.add(added.get(one.file.place, ()), made=False)
         return sum(map(len, added.values()))
@@ -175,7 +217,12 @@ class Repair:
         plans = [(one, plan_chunk(one, used, by_id.keys())) for one in short]
         return await self.carry_out([(one, plan) for one, plan in plans if plan.lacking], by_id)
 
-    async def carry_out(self, plans: Sequence[tuple[Located, ChunkPlan]], disks: Mapping[bytes, ChunkClient]) -> int:
+    async def carry_out(
+        self,
+        plans: Sequence[tuple[Located, ChunkPlan]],
+        disks: Mapping[bytes, ChunkClient],
+        on_made: OnMade | None = None,
+    ) -> int:
         """Make the files that the plans ask for, and record them in each `Located`. Returns their number."""
         tasks: list[CopyTask | DecodeTask] = []
         for one, plan in plans:
@@ -187,9 +234,9 @@ class Repair:
                     decoded[index] = wanted.targets
             if decoded and one.confirmed().state != "lost":
                 tasks.append(DecodeTask(one, decoded))
-        return _record(await self.make(tasks, disks), (one for one, _ in plans))
+        return _record(await self.make(tasks, disks, on_made), (one for one, _ in plans))
 
-    async def salvage(self, lost: Located, disks: Sequence[ChunkClient]) -> int:
+    async def salvage(self, lost: Located, disks: Sequence[ChunkClient], on_made: OnMade | None = None) -> int:
         """Store a chunk again that is lost unless the valid blocks of its corrupt files count, and record the new files
         in `lost`. Returns their number."""
         if not lost.chunk.fragments:
@@ -201,124 +248,181 @@ class Repair:
             for index, one in enumerate(lost.files)
             if not one.there
         }
-        return _record(await self.make([DecodeTask(lost, targets)], by_id), [lost])
+        return _record(await self.make([DecodeTask(lost, targets)], by_id, on_made), [lost])
 
-    async def make(self, tasks: Iterable[CopyTask | DecodeTask], disks: Mapping[bytes, ChunkClient]) -> Made:
-        """Make files, and add them to the metadata, a batch at a time."""
+    async def make(
+        self, tasks: Sequence[CopyTask | DecodeTask], disks: Mapping[bytes, ChunkClient], on_made: OnMade | None = None
+    ) -> Made:
+        """Make files, and add them to the metadata meanwhile. Raises what the metadata and `on_made` raise."""
         made: Made = {}
-        failures = _Failures()
-        for batch in batched(tasks, CHUNKS_PER_REVISION, strict=False):
-            space = (await self._meta.read(GetSpace())).space
-            chunks = (task.chunk if isinstance(task, CopyTask) else task.stripe.chunk for task in batch)
-            files = {file.place: file for chunk in chunks for file in chunk.files}
-            new = await self._make(batch, disks, space.revision, failures)
-            await self._add(new, files, space.revision)
-            made |= new
-            if self._on_made is not None:
-                await self._on_made([files[place].size for place, disk_ids in new.items() for _ in disk_ids])
+        if not tasks:
+            return made
+        self._large_stripes.total_tokens = min(max(DECODED_MIN, len(disks) // 2), DECODED_MAX)
+        self._small_stripes.total_tokens = 2 * self._large_stripes.total_tokens
+        run = _Run(disks, await self._revision())
+        async with open_calls() as nursery:
+            nursery.start_soon(self._make, tasks, run)
+            while run.acks or not run.ended.is_set():
+                with trio.move_on_after(COMMIT_S):
+                    await run.ended.wait()
+                acks, run.acks = run.acks, []
+                await self._add(acks)
+                for file, ack in acks:
+                    made.setdefault(file.place, set()).add(ack.disk_id)
+                if on_made is not None:
+                    await on_made([file.size for file, _ in acks])
+                if not run.ended.is_set():
+                    await self._refresh(run)
         return made
 
-    async def _make(
-        self, tasks: Sequence[CopyTask | DecodeTask], disks: Mapping[bytes, ChunkClient], seen: int, failures: _Failures
-    ) -> Made:
-        """Make files under the revision `seen`, on disks that have not failed."""
-        made: Made = {}
+    async def _refresh(self, run: _Run) -> None:
+        run.seen = await self._revision()
 
-        async def make_one(task: CopyTask, targets: Iterator[bytes]) -> None:
-            """Make one replica, on the first target that accepts it. The calls for one chunk share the iterator."""
-            for target in targets:
-                sources = task.ordered_sources()
-                while sources:
-                    async with self._slot(task.chunk.size):
-                        if (source := failures.next_source(sources, target)) is None:
-                            break
-                        sources.remove(source)
-                        await self._pace.wait(task.chunk.size, self._bytes_per_s)
-                        began = trio.current_time()
-                        outcome = await self._copy(task.chunk.chunk_id, disks[source], disks[target], seen)
-                        failures.note(outcome, task, source, target)
-                        if outcome != "either failed":  # the time of a stall is no measure of load
-                            await trio.sleep(REST_PER_COPY * (trio.current_time() - began))
-                    if outcome == "made":
-                        made.setdefault(task.chunk.place, set()).add(target)
-                        return
+    async def _revision(self) -> int:
+        found = await self._meta.read(GetSpace(self._disks_version))
+        self._disks_version = found.disks_version
+        return found.space.revision
 
-        async with trio.open_nursery() as nursery:
+    async def _make(self, tasks: Sequence[CopyTask | DecodeTask], run: _Run) -> None:
+        copies: list[_Copy] = []
+        async with open_calls() as nursery:
             for task in tasks:
                 if isinstance(task, DecodeTask):
-                    nursery.start_soon(self._decode, task, disks, seen, failures, made)
-                    continue
-                targets = iter(task.targets)
-                for _ in range(task.count):
-                    nursery.start_soon(make_one, task, targets)
-        return made
+                    nursery.start_soon(self._decode, task, run)
+                else:
+                    targets = iter(task.targets)
+                    copies += (_Copy(task, targets) for _ in range(task.count))
+            self._start_copies(copies, run, nursery)
+        run.ended.set()
 
-    async def _decode(
-        self, task: DecodeTask, disks: Mapping[bytes, ChunkClient], seen: int, failures: _Failures, made: Made
+    def _start_copies(self, copies: Iterable[_Copy], run: _Run, nursery: trio.Nursery) -> None:
+        routes = defaultdict[tuple[bytes, bytes], list[_Copy]](list)
+        for copy in copies:
+            if route := copy.route(run.failures):
+                routes[route].append(copy)
+        for route, some in routes.items():
+            for batch in _batches(some):
+                nursery.start_soon(self._copy_in_turn, batch, route, run, nursery)
+
+    async def _copy_in_turn(
+        self, batch: Sequence[_Copy], route: tuple[bytes, bytes], run: _Run, nursery: trio.Nursery
     ) -> None:
-        """Decode fragments, store them, and add them to `made`."""
-        stripe = task.stripe.chunk
-        async with self._slot(stripe.size):
+        """Copy a batch when both disks have room for a call, and start what is left of it on other routes."""
+        source, target = route
+        async with self._writing[target], self._reading[source]:
+            if run.failures.next_source([source], target):  # an earlier batch may have failed meanwhile
+                batch = await self._copy(batch, run.disks[source], run.disks[target], run)
+        self._start_copies(batch, run, nursery)
+
+    async def _copy(self, batch: Sequence[_Copy], source: ChunkClient, target: ChunkClient, run: _Run) -> list[_Copy]:
+        """Copy chunks between two daemons, and return the copies that failed. A corrupt source goes to quarantine."""
+        for copy in batch:
+            await self._wait_for_ceiling(copy.task.chunk.size)
+        ack, failed, logged = Ack(target.disk_id, run.seen), [], set()
+        chunk_ids = [copy.task.chunk.chunk_id for copy in batch]
+        errors = await target.copy_many(chunk_ids, source, ack.seen, deadline=self._deadline())
+        run.acks += [(copy.task.chunk, ack) for copy, error in zip(batch, errors, strict=True) if error is None]
+        deadline = self._deadline()
+        for copy, chunk_id, error in zip(batch, chunk_ids, errors, strict=True):
+            if error is None:
+                continue
+            if _is_of_replica(error) or error.code not in logged:
+                names = {"chunk": chunk_id.hex(), "source": source.name, "node": target.name}
+                _log.warning("replica_not_made", code=error.code, reason=error.message, **names)
+                logged.add(error.code)
+            if _is_of_replica(error):
+                with suppress(TrilithError):
+                    await source.report(chunk_id, deadline=deadline)
+            run.failures.note(_blame(error, target), copy.task, source.disk_id, target.disk_id)
+            copy.sources.remove(source.disk_id)
+            if error.code == "Overloaded" and copy.retries:
+                copy.retries -= 1
+                copy.sources.append(source.disk_id)
+            failed.append(copy)
+        return failed
+
+    async def _decode(self, task: DecodeTask, run: _Run) -> None:
+        """Decode fragments, and store them."""
+        stripe, failures = task.stripe.chunk, run.failures
+        async with self._small_stripes if stripe.size <= SMALL_STRIPE_BYTES else self._large_stripes:
             if all(failures.targets.issuperset(targets) for targets in task.targets.values()):
                 return
-            await self._pace.wait(stripe.size, self._bytes_per_s)
-            began = trio.current_time()
-            fragments = await decode_fragments(task.stripe, disks, self._timings, failures.sources, task.targets)
+            await self._wait_for_ceiling(stripe.size)
+            fragments = await decode_fragments(task.stripe, run.disks, self._timings, failures.sources, task.targets)
             for index, fragment in fragments.items():
-                file, data = stripe.fragments[index], b"".join((fragment.blocks, fragment.tail))
                 for target in [disk_id for disk_id in task.targets[index] if disk_id not in failures.targets]:
-                    deadline, node = trio.current_time() + self._timings.request_deadline_s, disks[target]
-                    try:
-                        await node.put(file.chunk_id, fragment.hashes, data, seen=seen, deadline=deadline, cached=False)
-                    except TrilithError as error:
-                        names = {"chunk": file.chunk_id.hex(), "node": node.name}
-                        _log.warning("fragment_not_made", code=error.code, reason=error.message, **names)
-                        failures.targets.add(target)
-                    else:
-                        made.setdefault(file.place, set()).add(target)
-            took_s = trio.current_time() - began
-            await trio.sleep(REST_PER_COPY * took_s if took_s < self._timings.request_deadline_s else 0)
+                    async with self._writing[target]:
+                        await self._put(stripe.fragments[index], fragment, run.disks[target], run)
+
+    async def _put(self, file: ListedChunk, fragment: Fragment, node: ChunkClient, run: _Run) -> None:
+        data, seen, deadline = b"".join((fragment.blocks, fragment.tail)), run.seen, self._deadline()
+        try:
+            await node.put(
+                file.chunk_id, fragment.hashes, data, seen=seen, deadline=deadline, cached=False, background=True
+            )
+        except TrilithError as error:
+            names = {"chunk": file.chunk_id.hex(), "node": node.name}
+            _log.warning("fragment_not_made", code=error.code, reason=error.message, **names)
+            if error.code != "Overloaded":
+                run.failures.targets.add(node.disk_id)
+        else:
+            run.acks.append((file, Ack(node.disk_id, seen)))
 
     async def verify(self, chunk: ListedChunk, disks: Iterable[ChunkClient]) -> bool:
         """Whether the first of the replicas that can be verified is good. A corrupt one goes to quarantine."""
         for disk in disks:
-            async with self._slot(chunk.size):
-                await self._pace.wait(chunk.size, self._bytes_per_s)
+            async with self._reading[disk.disk_id]:
+                await self._wait_for_ceiling(chunk.size)
                 with suppress(TrilithError):
-                    deadline = trio.current_time() + self._timings.request_deadline_s
-                    return await disk.report(chunk.chunk_id, deadline=deadline) == "good"
+                    return await disk.report(chunk.chunk_id, deadline=self._deadline(), background=True) == "good"
         return False
 
-    def _slot(self, size: int) -> trio.CapacityLimiter:
-        """The limiter for copies of chunks of this size."""
-        return self._small if size <= SMALL_BYTES else self._large
+    async def _wait_for_ceiling(self, size: int) -> None:
+        note_progress()
+        if self._bytes_per_s is not None:
+            await self.pace.wait(size, self._bytes_per_s)
 
-    async def _copy(self, chunk_id: bytes, source: ChunkClient, target: ChunkClient, seen: int) -> Outcome:
-        """Copy a chunk between two daemons. A corrupt source goes to quarantine."""
-        deadline = trio.current_time() + self._timings.request_deadline_s
-        try:
-            await target.copy_from(chunk_id, source, seen, deadline=deadline)
-        except TrilithError as error:
-            names = {"chunk": chunk_id.hex(), "source": source.name, "node": target.name}
-            _log.warning("replica_not_made", code=error.code, reason=error.message, **names)
-            if isinstance(error, Corrupt) or error.code == "NoSuchChunk":
-                with suppress(TrilithError):
-                    await source.report(chunk_id, deadline=deadline)
-                return "source failed"
-            if error.code in _OF_TARGET or not target.connected:
-                return "target failed"
-            return "source failed" if error.code in _TRANSIENT else "either failed"
-        return "made"
+    def _deadline(self) -> float:
+        return trio.current_time() + self._timings.request_deadline_s
 
-    async def _add(self, found: Mapping[Place, set[bytes]], chunks: Mapping[Place, ListedChunk], seen: int) -> None:
-        for scheme in {scheme for scheme, _ in found}:
-            stored = tuple(
-                StoredChunk(where[1], chunks[where].size, tuple(Ack(disk, seen) for disk in disks))
-                for where, disks in found.items()
-                if where[0] == scheme
-            )
+    async def _add(self, acks: Iterable[tuple[ListedChunk, Ack]]) -> None:
+        by_file = defaultdict[ListedChunk, list[Ack]](list)
+        for file, ack in acks:
+            by_file[file].append(ack)
+        for scheme in dict.fromkeys(file.scheme for file in by_file):
+            files = (file for file in by_file if file.scheme == scheme)
+            stored = [StoredChunk(file.chunk_id, file.size, tuple(by_file[file])) for file in files]
             for batch in batched(stored, QUERIED_MAX, strict=False):
                 await self._meta.commit(AddHolders(scheme, batch))
+
+
+def _batches(copies: Iterable[_Copy]) -> Iterator[list[_Copy]]:
+    """Cut the copies of one route into calls."""
+    batch, batch_bytes = list[_Copy](), 0
+    for copy in copies:
+        if (size := copy.task.chunk.size) > BATCHED_BYTES_MAX:
+            yield [copy]
+            continue
+        if len(batch) == BATCH_CHUNKS_MAX or batch_bytes + size > BATCH_BYTES_MAX:
+            yield batch
+            batch, batch_bytes = [], 0
+        batch.append(copy)
+        batch_bytes += size
+    if batch:
+        yield batch
+
+
+def _is_of_replica(error: TrilithError) -> bool:
+    """Whether the source's replica is corrupt or missing."""
+    return isinstance(error, Corrupt) or error.code == "NoSuchChunk"
+
+
+def _blame(error: TrilithError, target: ChunkClient) -> Outcome:
+    if _is_of_replica(error):
+        return "source failed"
+    if error.code in _OF_TARGET or not target.connected:
+        return "target failed"
+    return "source failed" if error.code in _TRANSIENT else "either failed"
 
 
 def _record(made: Made, located: Iterable[Located]) -> int:

@@ -12,7 +12,7 @@ Rules:
   in one zone, a replica in another zone stays where it is, even on a draining disk.
 """
 
-from collections.abc import Iterable, Set
+from collections.abc import Collection, Iterable, Set
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Self
@@ -36,10 +36,12 @@ class DiskSet:
     absent: frozenset[bytes]
     draining: frozenset[bytes]
     identity: bytes
+    removed: tuple[Disk, ...] = ()
+    _taking: dict[int, Set[bytes]] = field(default_factory=dict, compare=False)
     _placements: dict[int, Placement[Disk]] = field(default_factory=dict, compare=False)
 
     @classmethod
-    def of(cls, disks: Iterable[Disk], state_time_ms: int, absent_after_s: float) -> Self:
+    def of(cls, disks: Collection[Disk], state_time_ms: int, absent_after_s: float) -> Self:
         """The disks as of a state time."""
         used = sorted((disk for disk in disks if disk.state != "removed"), key=lambda disk: disk.disk_id)
         absent = frozenset(disk.disk_id for disk in used if is_absent(disk, state_time_ms, absent_after_s))
@@ -51,15 +53,28 @@ class DiskSet:
             absent=absent,
             draining=frozenset(disk.disk_id for disk in used if disk.state == "draining"),
             identity=blake2b(msgspec.msgpack.encode([*facts, *pools]), digest_size=8).digest(),
+            removed=tuple(disk for disk in disks if disk.state == "removed"),
         )
 
     def order(self, chunk: ListedChunk, usable: Set[bytes]) -> list[bytes]:
         """The disks among `usable` that take chunks of this scheme, in the order of placement."""
-        pool = chunk.scheme.pool
+        return [disk.disk_id for disk in self.placement(chunk.scheme.pool).order(chunk.chunk_id, usable)]
+
+    def placement(self, pool: int) -> Placement[Disk]:
         if pool not in self._placements:
-            members = self.zones.pool(pool)
-            self._placements[pool] = Placement(disk for disk in self.places if disk.disk_id in members)
-        return [disk.disk_id for disk in self._placements[pool].order(chunk.chunk_id, usable)]
+            self._placements[pool] = Placement(disk for disk in self.places if disk.disk_id in self.taking(pool))
+        return self._placements[pool]
+
+    def taking(self, pool: int) -> Set[bytes]:
+        """The disks on which chunks of a pool may belong."""
+        if pool not in self._taking:
+            self._taking[pool] = self.zones.pool(pool) & {disk.disk_id for disk in self.places if disk.weight}
+        return self._taking[pool]
+
+    def replacements(self, removed: Collection[bytes]) -> set[bytes]:
+        """The disks that have replaced these removed disks."""
+        seats = {disk.seat or disk.disk_id for disk in self.removed if disk.disk_id in removed}
+        return {disk.disk_id for disk in self.places if disk.seat in seats} if seats else set()
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +114,10 @@ class ChunkPlan:
     def to_do(self) -> bool:
         """Whether files are lacking, or are to be made or dropped."""
         return bool(self.lacking or self.missing or self.surplus)
+
+    def missing_bytes(self, chunk: ListedChunk) -> int:
+        """The size of the files to make."""
+        return sum(file.size * plan.missing for file, plan in zip(chunk.files, self.files, strict=True))
 
     def is_confirmed(self, confirmed: Iterable[Set[bytes]]) -> bool:
         """Whether the disks that have each file include all that are to keep it."""

@@ -5,7 +5,7 @@ count. A silent daemon is neither the source nor the target of a copy, and its r
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import batched
@@ -15,19 +15,23 @@ import trio
 from api.data.nodes import Nodes
 from api.steward.repair.located import Located, LocatedFile
 from api.steward.repair.rebuild import Quarantined
-from api.steward.repair.repair import Repair
+from api.steward.repair.repair import OnMade, Repair
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet, ReplicaPlan
+from api.steward.repair.spreading import plan_spread
 from api.steward.repair.stripe_plan import plan_chunk
-from api.workers.throttle import throttled
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
+from cluster.tasks import open_calls
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.chunks import DropSurplus, SurplusReplica
-from metaraft.protocol.model import Scheme
+from metaraft.protocol.model import Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import ListedChunk
+
+_TRIES = 2
+"""Calls to a daemon for one page (chosen). A single lost response should not make a whole count incomplete."""
 
 _DROPPED_MAX = 1000
 """Replicas in one command."""
@@ -39,13 +43,12 @@ _log = get_logger("steward")
 class Work:
     """The result of work on some chunks.
 
-    `made` and `dropped` count files. `lost` counts the chunks that stay lost, and `short` those that are still not
+    `made` counts files. `lost` counts the chunks that stay lost, and `short` those that are still not
     whole. `failed` has the ids of the short chunks that a disk could have taken. `crowded` counts the chunks with
     replicas in the same zone, of which one could move to another zone, and the stripes with fragments to move or drop.
     """
 
     made: int = 0
-    dropped: int = 0
     lost: int = 0
     short: int = 0
     crowded: int = 0
@@ -53,28 +56,39 @@ class Work:
 
 
 class Replicas:
-    """The replicas of one space."""
+    """The replicas of one space. `on_surplus` is called when replicas have become orphans."""
 
-    def __init__(self, meta: Metadata, nodes: Nodes, timings: Timings, repair: Repair) -> None:
+    def __init__(
+        self, meta: TimedMetadata, nodes: Nodes, timings: Timings, repair: Repair, on_surplus: Callable[[], object]
+    ) -> None:
         self._meta = MetaCalls(meta, timings)
         self._nodes = nodes
+        self._timings = timings
         self._repair = repair
+        self._on_surplus = on_surplus
+
+    def disks(self, space: SpaceInfo) -> DiskSet:
+        """The disks of the space at the present state time."""
+        return DiskSet.of(space.disks, self._meta.client.state_time_ms, self._timings.absent_after_s)
 
     async def locate(self, chunks: Sequence[ListedChunk]) -> list[Located]:
         """Find the files of some chunks.
 
-        If too few disks have a file, disks that have it although its row does not name them are added to the row.
+        A chunk that its holders cannot supply is searched for on all disks. Those that have it are added to its row.
         """
-        files = [file for chunk in chunks for file in chunk.files]
-        async with throttled():
-            named = defaultdict[bytes, list[bytes]](list)
-            for file in files:
+        named = defaultdict[bytes, list[bytes]](list)
+        for chunk in chunks:
+            for file in chunk.files:
                 for disk_id in file.holders:
                     named[disk_id].append(file.chunk_id)
-            wanted = {node: named[node.disk_id] for node in self._nodes.responding()}
-            found = await find_replicas(wanted, self._meta.deadline())
+        found: dict[bytes, set[bytes]] = {}
+        for _ in range(_TRIES):
+            wanted = {node: named[node.disk_id] for node in self._nodes.responding() if node.disk_id not in found}
+            found |= await find_replicas(wanted, self._meta.deadline())
         located = [Located.of(chunk, found) for chunk in chunks]
-        await self._add_unknown([file for one in located for file in one.files if file.is_short])
+        unconfirmed = [(one, file) for one in located for file in one.files if not file.confirmed]
+        if without_source := [file for one, file in unconfirmed if one.confirmed().state == "lost"]:
+            await self._add_unknown(without_source)
         return located
 
     async def _add_unknown(self, short: Sequence[LocatedFile]) -> None:
@@ -84,21 +98,31 @@ class Replicas:
         found = await find_replicas(wanted, self._meta.deadline())
         await self._repair.report([(one, one.unknown(found)) for one in short], nodes)
 
-    def plan(self, located: Iterable[Located], disks: DiskSet) -> list[tuple[Located, ChunkPlan]]:
-        """The chunks, each with what it needs."""
+    def plan(
+        self, located: Iterable[Located], disks: DiskSet, *, spread: bool = False
+    ) -> list[tuple[Located, ChunkPlan]]:
+        """The chunks, each with what it needs. With `spread`, `api.steward.repair.spreading` chooses the disks."""
         states = {state.disk_id: state.status for state in self._nodes.status()}
         responding = [node.disk_id for node in self._nodes.responding()]
         able = {disk_id for disk_id in responding if (status := states[disk_id]) is None or status.state == "ok"}
         nearly_full = {disk_id for disk_id, status in states.items() if status is not None and status.nearly_full}
-        return [(one, plan_chunk(one, disks, able, nearly_full)) for one in located]
+        roomy = able - nearly_full
+        plans = ((one, plan_spread(one, disks, roomy) if spread else None) for one in located)
+        return [(one, plan or plan_chunk(one, disks, able, nearly_full)) for one, plan in plans]
 
-    async def restore(self, chunks: Sequence[ListedChunk], disks: DiskSet) -> Work:
-        """Make the missing files of chunks that are not whole."""
+    async def restore(
+        self, chunks: Sequence[ListedChunk], disks: DiskSet, on_made: OnMade, *, spread: bool = False
+    ) -> list[Located]:
+        """Make the missing files of chunks that are not whole. `spread` is as for `plan`."""
         located = await self.locate(chunks)
-        await self._salvage([one for one in located if one.expected().state == "lost"])
-        plans = self.plan(located, disks)
-        lacking = [(one, plan) for one, plan in plans if plan.lacking]
-        work = await self._make(lacking)
+        if lost := [one for one in located if one.expected().state == "lost"]:
+            await self._salvage(lost, on_made)
+        await self._make([pair for pair in self.plan(located, disks, spread=spread) if pair[1].lacking], on_made)
+        return located
+
+    def judge(self, located: Sequence[Located], disks: DiskSet) -> Work:
+        """What `restore` has done for these chunks, and what it has left."""
+        work = Work(made=sum(len(found.made) for one in located for found in one.files))
         work.lost = sum(one.expected().state == "lost" for one in located)
         for one, plan in self.plan(located, disks):
             work.short += plan.lacking > 0
@@ -110,22 +134,21 @@ class Replicas:
                 work.crowded += disks.zones.is_crowded(one.chunk.scheme, one.files[0].there)
         return work
 
-    async def _salvage(self, lost: Sequence[Located]) -> None:
+    async def _salvage(self, lost: Sequence[Located], on_made: OnMade) -> None:
         """Store chunks again that have too few good files, but whose corrupt files may have enough valid blocks."""
         quarantined = Quarantined.of({state.disk_id: state.status for state in self._nodes.status() if state.status})
         for one in lost:
             if quarantined.may_have(one.chunk):
-                await self._repair.salvage(one, self._nodes.responding())
+                await self._repair.salvage(one, self._nodes.responding(), on_made)
 
-    async def move(self, chunks: Sequence[ListedChunk], disks: DiskSet, epoch: int) -> Work:
+    async def move(self, chunks: Sequence[ListedChunk], disks: DiskSet, epoch: int, on_made: OnMade) -> None:
         """Make files on the disks where they belong, then drop the files that have become surplus."""
         located = await self.locate(chunks)
-        work = await self._make(self.plan(located, disks))
-        work.dropped = await self._drop([one for one, plan in self.plan(located, disks) if plan.surplus], disks, epoch)
-        return work
+        await self._make(self.plan(located, disks), on_made)
+        await self._drop([one for one, plan in self.plan(located, disks) if plan.surplus], disks, epoch)
 
-    async def _drop(self, crowded: Sequence[Located], disks: DiskSet, epoch: int) -> int:
-        """Drop the surplus files of chunks, and return their number.
+    async def _drop(self, crowded: Sequence[Located], disks: DiskSet, epoch: int) -> None:
+        """Drop the surplus files of chunks.
 
         All kept files of a chunk must exist on working disks. A replica or a fragment is dropped only if a kept file
         with the same bytes is newly made, or passes verification.
@@ -143,7 +166,7 @@ class Replicas:
                 replicas = surplus.setdefault(file.scheme, [])
                 replicas += [SurplusReplica(file.chunk_id, disk_id, plan.kept) for disk_id in plan.surplus]
 
-        async with trio.open_nursery() as nursery:
+        async with open_calls() as nursery:
             for one, plan in self.plan(located, disks):
                 if plan.is_confirmed(found.confirmed & nodes.keys() for found in one.files):
                     for file, of_file in zip(one.chunk.files, plan.files, strict=True):
@@ -152,14 +175,14 @@ class Replicas:
         for scheme, replicas in surplus.items():
             for batch in batched(replicas, _DROPPED_MAX, strict=False):
                 await self._meta.commit(DropSurplus(scheme, batch, epoch))
-        return sum(map(len, surplus.values()))
+        if surplus:
+            self._on_surplus()
 
-    async def _make(self, wanted: Sequence[tuple[Located, ChunkPlan]]) -> Work:
+    async def _make(self, wanted: Sequence[tuple[Located, ChunkPlan]], on_made: OnMade) -> None:
         """Make files, and record them in each chunk's `Located`."""
-        made = await self._repair.carry_out(wanted, {node.disk_id: node for node in self._nodes.responding()})
+        made = await self._repair.carry_out(wanted, {node.disk_id: node for node in self._nodes.responding()}, on_made)
         if made:
             _log.info("replicas_made", replicas=made)
-        return Work(made=made)
 
 
 async def find_replicas(wanted: Mapping[ChunkClient, Sequence[bytes]], deadline: float) -> dict[bytes, set[bytes]]:

@@ -45,7 +45,7 @@ class Room:
 
     async def wait(self, scheme: Scheme, content_bytes: int) -> None:
         """Wait until so much content may be stored. Near the end of the free space, the rate falls with that space."""
-        bytes_per_s = float(self._config.limits.repair_bytes_per_s)
+        bytes_per_s = float(self._config.limits.rewrite_bytes_per_s)
         pool = Zones.of((await self._nodes.space.read()).disks).pool(scheme.pool)
         if any(node.nearly_full for node in self._nodes.status() if node.disk_id in pool):
             share = GARBAGE_SHARE * capacity_of(self._nodes, pool).bytes_free

@@ -18,6 +18,7 @@ from chaos.sim.mutants import (  # noqa: F401 - they register their mutants
     garbage,
     lifecycle,
     locks,
+    repair,
     retention,
     rewrites,
     slices,

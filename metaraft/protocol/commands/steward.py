@@ -3,6 +3,7 @@
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.model import RepairProgress
 from metaraft.protocol.results import LeaseGranted, ShareGranted, TimeReserved
+from metaraft.protocol.scans import SliceScan
 
 
 class AcquireLease(Command[LeaseGranted], frozen=True, tag="take_stewardship"):
@@ -51,6 +52,15 @@ class ReportRepair(Command[Done], frozen=True, tag="report_repair"):
     epoch: int = 0
 
     level_min, heavy, grows = 2, False, False
+
+
+class ReportSlices(Command[Done], frozen=True, tag="report_slices"):
+    """Store the progress of a scan in slices of the share with this epoch. Refused: StaleSteward, BadCommand."""
+
+    slices: tuple[SliceScan, ...]
+    epoch: int = 0
+
+    level_min, heavy, grows = 4, False, False
 
 
 class CountUnderReplicated(Command[Done], frozen=True, tag="count_under_replicated"):
@@ -104,6 +114,7 @@ type StewardCommand = (
     | RenewShare
     | ReserveTime
     | ReportRepair
+    | ReportSlices
     | CountUnderReplicated
     | RaiseLevel
     | ConfirmClock

@@ -6,6 +6,8 @@ import msgspec
 
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import Chunk, Coded, Scheme, SpaceInfo
+from metaraft.protocol.scans import SliceScan
+from metaraft.protocol.slices import SLICES
 
 
 class HoldersFound(msgspec.Struct, frozen=True, tag="holders_found"):
@@ -30,7 +32,7 @@ class ListedChunk(msgspec.Struct, frozen=True, array_like=True):
     """A chunk row: the disks that should hold the chunk.
 
     A coded chunk has its `fragments` in order, each with an id, a size and holders of its own. The chunk's `holders`
-    are then the disks that hold any fragment.
+    are then the disks that hold any fragment. Only a search lists the `removed` disks that its matching row names.
     """
 
     scheme: Scheme
@@ -38,6 +40,7 @@ class ListedChunk(msgspec.Struct, frozen=True, array_like=True):
     size: int
     holders: tuple[bytes, ...]
     fragments: tuple["ListedChunk", ...] = ()
+    removed: tuple[bytes, ...] = ()
 
     @property
     def files(self) -> tuple["ListedChunk", ...]:
@@ -74,6 +77,10 @@ class NamedChunksFound(msgspec.Struct, frozen=True, tag="named_chunks_found"):
 
     chunks: tuple[ListedChunk, ...]
     answered: int
+
+
+class SliceScansFound(msgspec.Struct, frozen=True, tag="slice_scans_found"):
+    slices: tuple[SliceScan, ...]
 
 
 class Reference(msgspec.Struct, frozen=True, array_like=True):
@@ -134,10 +141,29 @@ class FindOrphans(Query[OrphansFound], frozen=True, tag="find_strays"):
 
 
 class ListChunks(Query[ChunksFound], frozen=True, tag="list_chunks"):
-    """Referenced chunks in order of their rows after `cursor`. Refused: BadQuery, for an invalid cursor."""
+    """Referenced chunks in order of their rows after `cursor`. Refused: BadQuery, for an invalid cursor.
+
+    `slice_number` limits the query to one slice. Each of two fields makes it a **search**, whose pages may be empty:
+
+    * `disks` selects the chunks whose rows name one of these disks, even a removed one. A stripe is listed on each page
+      that has such a row.
+    * `lacking` selects the chunks that lack at least so many files, if the `absent` and the removed disks do not count.
+
+    Members of earlier releases ignore these fields, and list all chunks.
+    """
 
     cursor: bytes = b""
     limit: int = 1000
+    slice_number: Annotated[int, msgspec.Meta(ge=0, lt=SLICES)] | None = None
+    disks: tuple[bytes, ...] = ()
+    lacking: int = 0
+    absent: tuple[bytes, ...] = ()
+
+
+class GetSliceScans(Query[SliceScansFound], frozen=True, tag="get_slice_scans"):
+    """The progress of the scan with this number, in the slices that have reported any."""
+
+    scan: int
 
 
 class FindChunks(Query[NamedChunksFound], frozen=True, tag="find_chunks"):
@@ -174,9 +200,18 @@ class GetSpace(Query[SpaceFound], frozen=True, tag="get_space"):
     known_disks: int | None = None
 
 
-type ChunkQuery = GetHolders | FindOrphans | ListChunks | FindChunks | ListReferences | CountGarbage | GetSpace
+type ChunkQuery = (
+    GetHolders | FindOrphans | ListChunks | GetSliceScans | FindChunks | ListReferences | CountGarbage | GetSpace
+)
 
 
 type ChunkResult = (
-    HoldersFound | OrphansFound | ChunksFound | NamedChunksFound | ReferencesFound | GarbageCounted | SpaceFound
+    HoldersFound
+    | OrphansFound
+    | ChunksFound
+    | SliceScansFound
+    | NamedChunksFound
+    | ReferencesFound
+    | GarbageCounted
+    | SpaceFound
 )

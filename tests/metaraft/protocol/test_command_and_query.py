@@ -80,6 +80,7 @@ AcquireLease          1  light  never      all
 RenewShare            4  light  never      none
 ReserveTime           4  light  never      none
 ReportRepair          2  light  never      all
+ReportSlices          4  light  never      all
 CountUnderReplicated  2  light  never      all
 RaiseLevel            1  light  never      all
 SetQuota              3  heavy  never      all

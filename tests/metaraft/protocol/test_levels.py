@@ -41,6 +41,7 @@ from metaraft.protocol.iam.model import (
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import Checksum, Coded, Disk, Inline, Part, Parts, RepairProgress, Replicated
 from metaraft.protocol.replication import Route
+from metaraft.protocol.scans import Tally
 from metaraft.protocol.targets import Target
 from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import put
@@ -272,6 +273,11 @@ FIELDS_OF_4 = {
     "NoteDeliveries": ["notes", "epoch"],
     "RenewShare": ["holder", "lease_epoch", "epoch", "is_working"],
     "ReserveTime": ["rate", "span_ms", "epoch"],
+    "ReportSlices": ["slices", "epoch"],
+    "RepairProgress": ["scan", "unanswered"],
+    "Scan": ["step", "chunks", "places_all", "spare_max", "after_second_failure", "number"],
+    "SliceScan": ["number", "scan", "cursor", "tally"],
+    "Tally": [*Tally.__struct_fields__[:16]],
     "AskLinks": ["bucket"],
     "NoteLinkChecked": ["link", "asked", "has_lost", "epoch", "still_fails"],
     "VerifyLinks": ["bucket", "target", "reads", "repairs", "overwrites", "cancels"],

@@ -7,11 +7,13 @@ import pytest
 
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.chunks import Dereference
+from metaraft.protocol.commands.disks import RemoveDisk
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListReferences, Reference, ReferencesFound
 from metaraft.protocol.results import Failed
-from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, put, put_chunks, with_bucket
+from metaraft.protocol.slices import SLICES, slice_of_chunk
+from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, put, put_chunks, with_bucket
 from tests.metaraft.versions import assembled, begin, put_parts
 
 TWO = Replicated(2)
@@ -162,3 +164,45 @@ def test_references_can_be_limited_to_a_bucket_and_a_prefix(bucket: str, prefix:
         cursor = page.cursor
     everything = metadata.ask(ListReferences()).references
     assert found == [one for one in everything if one.bucket == bucket and one.key.startswith(prefix)] != []
+
+
+def searched(metadata, **fields):
+    """All pages of three rows each."""
+    found, cursor = [], b""
+    while cursor is not None:
+        page = metadata.ask(ListChunks(cursor, **fields), rows_max=3)
+        found += page.chunks
+        cursor = page.cursor
+    return found
+
+
+def test_each_slice_has_its_own_chunks_of_all_schemes():
+    metadata, _ = world()
+    metadata.do(put_chunks("many", range(400), acks(1, 2)))
+    chunks = searched(metadata)
+    for number in range(SLICES):
+        assert searched(metadata, slice_number=number) == [c for c in chunks if slice_of_chunk(c.chunk_id) == number]
+
+
+def test_a_search_finds_the_chunks_of_a_disk_also_after_its_removal():
+    metadata, _ = world()
+    held = [chunk for chunk in searched(metadata) if disk_id(3) in chunk.holders]
+    assert searched(metadata, disks=(disk_id(3),)) == held
+    metadata.do(RemoveDisk(disk_id(3)))
+    found = searched(metadata, disks=(disk_id(3),))
+    assert [chunk.place for chunk in found] == [chunk.place for chunk in held]
+    assert {(chunk.removed, disk_id(3) in chunk.holders) for chunk in found} == {((disk_id(3),), False)}
+
+
+@pytest.mark.parametrize("lacking", [1, 2, 3])
+def test_a_search_counts_neither_absent_nor_removed_disks(lacking):
+    metadata, _ = world()
+    metadata.do(RemoveDisk(disk_id(3)))
+    short = [c.place for c in searched(metadata) if c.scheme.n - (disk_id(1) in c.holders) >= lacking]
+    assert [c.place for c in searched(metadata, lacking=lacking, absent=(disk_id(2),))] == short != []
+
+
+def test_a_page_of_a_search_ends_by_the_rows_that_it_has_read():
+    page = world()[0].ask(ListChunks(lacking=3), rows_max=3)
+    assert not page.chunks
+    assert page.cursor is not None

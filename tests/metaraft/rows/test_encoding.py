@@ -49,6 +49,7 @@ from metaraft.protocol.results import (
     UploadDone,
 )
 from metaraft.protocol.rewrites import Goal, Queued, RewriteProgress
+from metaraft.protocol.scans import SliceScan
 from metaraft.protocol.targets import Target
 from metaraft.raft.membership import Membership, SlotAssignment
 from metaraft.rows.access import AccountCounts
@@ -62,7 +63,7 @@ from tests.metaraft.structs import drawn, structs_in
 STORED = (
     *(BackupRecord, Change, Edge, Feed, ChangedFeeds, Subscription),
     *(Link, Rules, Waiting, Ancestor, Difference),
-    *(Queued, RewriteProgress, Shares),
+    *(Queued, RewriteProgress, Shares, SliceScan),
     *(Former, Heads, Snapshot, Timeline),
     *(State, Space, Name, Bucket, Disk, Result, LeaseRow, Membership, UnderReplicated, RepairProgress, Usage),
     *(User, AccessKey, Group, Role, ManagedPolicy, InstanceProfile, AccountCounts, str, int),
@@ -89,6 +90,7 @@ BucketJob=16 JobDone=1 Scope=8 Point=3 Starter=3 Counts=8 Skip=3
 Queued=4 Goal=2 Draft=5 RewriteProgress=8
 Shares=2 HeldShare=3 Share=2 ShareGranted=3 TimeReserved=1
 Encryption=7 WrappedKey=4 BucketEncryption=4 Compression=3 Frames=2
+Scan=6 SliceScan=4 Tally=16
 StorageClass=3 DefinedClass=4
 BackupRecord=7 BackupRun=10 BackupProgress=4 BackupSchedule=2
 """

@@ -6,7 +6,8 @@ import trio
 from api.operator.status import replicas
 from metaraft.protocol.commands.chunks import DropHolder
 from metaraft.protocol.commands.disks import ChangeDisk
-from metaraft.protocol.model import Replicated
+from metaraft.protocol.commands.steward import ReportRepair
+from metaraft.protocol.model import RepairProgress, Replicated
 from metaraft.protocol.queries.chunks import ListChunks
 from tests.api.operator.status.watched import disk_id, spread, watched
 from tests.polling import PATIENCE_S, until
@@ -104,3 +105,11 @@ async def test_the_steward_counts_the_crowded_chunks_beyond_the_sample(
         await w.shows(
             "degraded", 0, f"at least {'3 chunks have' if level == 3 else '1 chunk has'} several replicas on one host"
         )
+
+
+async def test_the_status_is_not_ok_during_a_search_or_after_an_incomplete_count():
+    async with watched() as w:
+        await w.commit(ReportRepair(RepairProgress(b"", "restoring", 0, 1000, made_bytes=9, left=5, left_bytes=90)))
+        await w.shows("degraded", 8, "the steward has not counted them yet", "5 (90 B) left, 9 B/s, about 10 seconds")
+        await w.commit(ReportRepair(RepairProgress(b"", "counting", 0, 0, unanswered=("chunk-2",))))
+        await w.shows("degraded", 0, "incomplete: chunk-2 did not answer in time")

@@ -10,20 +10,22 @@ import trio
 from structlog.testing import capture_logs
 
 from api.steward.orphans import OrphanSweep
-from api.steward.repair import reconciler
+from api.steward.repair import progress, reconciler, scanner
 from api.steward.repair import repair as repair_module
 from api.steward.repair.reconciler import Reconciler
 from api.steward.repair.repair import CopyTask
+from api.steward.repair.replica_plan import DiskSet
 from api.workers.worker import run_workers
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
-from metaraft.protocol.commands.disks import ReplaceDisk
+from metaraft.protocol.commands.disks import RemoveDisk, ReplaceDisk
 from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
+from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import STEWARD_LEASE_MS, Disk, Replicated, UnderReplicated
-from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
+from metaraft.protocol.queries.chunks import GetSliceScans, ListChunks, ListedChunk
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import (
     DATA_BYTES,
@@ -137,8 +139,8 @@ async def test_short_chunks_are_searched_for_again_only_if_they_are_too_many_to_
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, known_by_name: bool
 ) -> None:
     monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
-    monkeypatch.setattr(reconciler, "_QUERIED_MAX", 3)
-    monkeypatch.setattr(reconciler, "REMEMBERED_MAX", 2 if known_by_name else 1)
+    monkeypatch.setattr(scanner, "PAGE_MAX", 3)
+    monkeypatch.setattr(scanner, "REMEMBERED_MAX", 2 if known_by_name else 1)
     async with steward(tmp_path) as (o, s):
         for key in "abcdefg":
             await stored(o, key)
@@ -149,7 +151,7 @@ async def test_short_chunks_are_searched_for_again_only_if_they_are_too_many_to_
 
         async def count(query: Query[Any], **options: Any) -> Any:
             nonlocal pages
-            pages += isinstance(query, ListChunks)
+            pages += isinstance(query, ListChunks) and not query.lacking
             return await read(query, **options)
 
         monkeypatch.setattr(o.meta, "read", count)
@@ -255,7 +257,7 @@ async def test_a_full_disk_is_tried_once_in_each_step_and_the_rest_stays_to_do(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
-    monkeypatch.setattr(repair_module, "SMALL_AT_ONCE", 2)
+    monkeypatch.setattr(repair_module, "CALLS_PER_DISK", 2)
     async with steward(tmp_path) as (o, s):
         for key in "abcde":
             await stored(o, key)
@@ -297,19 +299,20 @@ async def test_what_a_successful_pass_has_left_is_done_without_a_pause(
     for name in ("SETTLE_S", "POLL_S"):
         monkeypatch.setattr(reconciler, name, 0.01)
     monkeypatch.setattr(reconciler, "PAUSE_S", 3600.0)
-    copy_from = ChunkClient.copy_from
+    copy_many = ChunkClient.copy_many
     held: list[bytes] = []
 
-    async def copy(client: ChunkClient, chunk_id: bytes, *arguments: Any, **options: Any) -> None:
-        if chunk_id in held:
-            raise Unavailable("NotConnected", "a link is down")
-        await copy_from(client, chunk_id, *arguments, **options)
+    async def copy(client, chunk_ids, *arguments, **options):
+        down = Unavailable("NotConnected", "a link is down")
+        return [
+            down if one in held else (await copy_many(client, [one], *arguments, **options))[0] for one in chunk_ids
+        ]
 
     async def notice(command: object) -> None:
         if isinstance(command, CountUnderReplicated) and command.chunks == 2:
             held.clear()  # the first pass is over, and has left two
 
-    monkeypatch.setattr(ChunkClient, "copy_from", copy)
+    monkeypatch.setattr(ChunkClient, "copy_many", copy)
     async with steward(tmp_path) as (o, s), trio.open_nursery() as nursery:
         for key in "abcd":
             await stored(o, key)
@@ -370,8 +373,8 @@ async def test_a_loss_that_a_read_finds_is_counted_at_once(tmp_path: Path, monke
 async def test_a_pass_of_an_earlier_lease_does_not_end_the_next_lease(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("SETTLE_S", "REPORT_S"):
-        monkeypatch.setattr(reconciler, name, 0.0)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
+    monkeypatch.setattr(progress, "REPORT_S", 0.0)
 
     async def fail(command: object) -> None:
         if isinstance(command, ReportRepair) and command.progress.step == "restoring":
@@ -413,3 +416,47 @@ async def test_the_repair_ends_at_once_when_a_check_finds_the_damage_mended(
         revision = (await o.disks.nodes.space.read(since=trio.current_time())).revision
         await o.meta.commit(CountUnderReplicated(revision, 0, 0), deadline=trio.current_time() + 5)
         assert await step() == "done"
+
+
+async def test_a_routine_count_places_only_its_sample_and_the_faulty_chunks(tmp_path, monkeypatch):
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
+    monkeypatch.setattr(scanner, "SAMPLED_MAX", 1)
+    placed, order = set(), DiskSet.order
+    monkeypatch.setattr(DiskSet, "order", lambda *given: placed.add(given[1].chunk_id) or order(*given))
+    async with steward(tmp_path) as (o, s):
+        for key in "abcd":
+            await stored(o, key)
+        first, *_, last = sorted(map(bytes.fromhex, rows(o)))
+        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
+        await repair.repair_all(s.epoch)
+        assert len(placed) == 4  # the disks are new
+        placed.clear()
+        o.disks.chunk_file(0, last).unlink()
+        await repair.repair_all(s.epoch)
+        assert placed == {first, last}
+        assert {*replicas(o).values()} == {3}
+
+
+async def test_the_holder_of_the_lease_repairs_alone_with_members_of_level_3(tmp_path, monkeypatch):
+    monkeypatch.setattr(scanner, "PAGE_MAX", 1)
+    async with steward(tmp_path, nodes=4) as (o, s):
+        for key in "abcd":
+            await stored(o, key)
+        read = o.meta.read
+
+        async def read_as_released(query, **options):
+            if isinstance(query, GetSliceScans):
+                raise Refused("BadQuery", "the query is unknown")
+            return await read(ListChunks(query.cursor, 1) if isinstance(query, ListChunks) else query, **options)
+
+        async def refuse(command):
+            if isinstance(command, ReportRepair) and version_needed(command) > 3:
+                raise Refused("LevelTooLow", "the cluster is at level 3")
+
+        monkeypatch.setattr(o.meta, "read", read_as_released)
+        o.meta.before = refuse
+        gone = next(iter(rows(o).values())).holders[0]
+        o.meta.state.do(RemoveDisk(gone))
+        await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings, is_shared=True).repair_all(s.epoch)
+        assert {len({*row.holders} - {gone}) for row in rows(o).values()} == {3}
+        assert await counted(o) is None

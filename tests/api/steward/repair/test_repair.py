@@ -8,9 +8,9 @@ import trio
 import trio.testing
 
 from api.steward.repair.located import Located
-from api.steward.repair.repair import SMALL_AT_ONCE, CopyTask, Repair
+from api.steward.repair.repair import CALLS_PER_DISK, CopyTask, Repair
 from cluster.errors import Unavailable
-from cluster.limits import Timings
+from cluster.limits import MIB, Timings
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace, ListedChunk, SpaceFound
 
@@ -25,14 +25,17 @@ class Daemon:
         self.stalls = stalls
         self.connected = True
         self.sources = Counter[str]()
+        self.batches = []
 
-    async def copy_from(self, chunk_id: bytes, source: "Daemon", seen: int, *, deadline: float) -> None:
+    async def copy_many(self, chunk_ids, source, seen, *, deadline):
         """Succeed, or fail after a long time."""
-        self.sources[source.name] += 1
+        self.sources[source.name] += len(chunk_ids)
+        self.batches.append(len(chunk_ids))
         if self.stalls or source.stalls:
             await trio.sleep(10)
-            raise Unavailable("TransferStalled", "no progress")
+            return [Unavailable("TransferStalled", "no progress")] * len(chunk_ids)
         await trio.lowlevel.checkpoint()
+        return [None] * len(chunk_ids)
 
 
 class Metadata:
@@ -68,12 +71,12 @@ async def test_a_replica_waits_if_its_only_source_has_stopped_responding_since_i
     assert await Repair(metadata, Timings()).restore([Located.of(chunk, {b"a1": {chunk.chunk_id}})], daemons) == 0
 
 
-async def make(*, stalling: str = "") -> tuple[Counter[bytes], dict[bytes, Any]]:
+async def make(*, stalling: str = "", size: int = MIB) -> tuple[Counter[bytes], dict[bytes, Any]]:
     """Copy 100 chunks from a1 or a2 to b1, or else to b2. The new replicas by disk, and the daemons."""
     daemons: Any = {name.encode(): Daemon(name, stalls=name == stalling) for name in ZONES}
     metadata: Any = Metadata()
     sources = (b"a1", b"a2")
-    chunks = [ListedChunk(Replicated(3), number.to_bytes(32), 1000, sources) for number in range(100)]
+    chunks = [ListedChunk(Replicated(3), number.to_bytes(32), size, sources) for number in range(100)]
     tasks = [CopyTask(chunk, frozenset(sources), (b"b1", b"b2"), 1) for chunk in chunks]
     made = await Repair(metadata, Timings()).make(tasks, daemons)
     return Counter(disk for new in made.values() for disk in new), daemons
@@ -90,10 +93,17 @@ async def test_a_source_that_stalls_is_passed_over_and_the_target_is_kept(
 ) -> None:
     made, daemons = await make(stalling=stalling)
     assert made == {b"b1": 100}
-    assert daemons[b"b1"].sources[stalling] <= SMALL_AT_ONCE
+    assert daemons[b"b1"].sources[stalling] <= CALLS_PER_DISK
 
 
 async def test_a_target_that_stalls_with_all_sources_is_given_up(autojump_clock: trio.testing.MockClock) -> None:
     made, daemons = await make(stalling="b1")
     assert made == {b"b2": 100}
-    assert daemons[b"b1"].sources.total() <= 2 * SMALL_AT_ONCE
+    assert daemons[b"b1"].sources.total() <= 2 * CALLS_PER_DISK
+
+
+@pytest.mark.parametrize(("size", "batches"), [(1000, [50]), (MIB // 4, [16, 16, 16, 2]), (MIB // 4 + 1, [1] * 50)])
+async def test_small_chunks_of_one_source_are_copied_in_batches(size, batches):
+    made, daemons = await make(size=size)
+    assert made == {b"b1": 100}
+    assert sorted(daemons[b"b1"].batches) == sorted(2 * batches)

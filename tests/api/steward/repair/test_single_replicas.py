@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from api.steward.repair import reconciler
+from api.steward.repair import progress, reconciler, scanner
 from api.steward.repair.reconciler import Reconciler
 from cluster.errors import Unavailable
 from metaraft.protocol.commands.chunks import AddHolders
@@ -17,8 +17,10 @@ from tests.api.steward.local_steward import replicas, rows, steward, stored
 async def test_single_replicas_come_first_if_they_are_too_many_to_remember(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, interrupted: bool
 ) -> None:
-    for name, value in {"SETTLE_S": 0.0, "REPORT_S": 0.0, "_QUERIED_MAX": 2, "REMEMBERED_MAX": 1}.items():
-        monkeypatch.setattr(reconciler, name, value)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
+    monkeypatch.setattr(progress, "REPORT_S", 0.0)
+    monkeypatch.setattr(scanner, "PAGE_MAX", 2)
+    monkeypatch.setattr(scanner, "REMEMBERED_MAX", 1)
     async with steward(tmp_path) as (o, s):
         for key in "abcdefg":
             await stored(o, key)

@@ -6,12 +6,13 @@ import pytest
 import trio
 
 from api.steward.orphans import OrphanSweep
-from api.steward.repair import reconciler, repair
+from api.steward.repair import progress, reconciler, repair, scanner
 from api.steward.repair.decoding import decode_fragments
 from api.steward.repair.located import Located
 from cluster.limits import BLOCK_BYTES
 from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.commands.disks import ChangeDisk, NoteDown
+from metaraft.protocol.queries.chunks import ListChunks
 from metaraft.rows.schema import Kind
 from tests.api.steward.local_steward import delete, replicas, stop_daemon
 from tests.api.steward.local_stripes import coded
@@ -50,7 +51,7 @@ async def test_any_two_fragments_are_decoded_from_the_others(tmp_path):
 @pytest.mark.parametrize("remembered", [pytest.param(1, marks=pytest.mark.exhaustive), 100])
 @pytest.mark.exhaustive
 async def test_the_stripes_closest_to_loss_are_restored_first(tmp_path, monkeypatch, remembered):
-    monkeypatch.setattr(reconciler, "REMEMBERED_MAX", remembered)
+    monkeypatch.setattr(scanner, "REMEMBERED_MAX", remembered)
     async with coded(tmp_path) as c:
         stripes = [await c.put(key) for key in "abcde"]
         lost = {0: [1], 1: [0, 5], 2: [4], 3: [2, 3], 4: [0, 1, 2]}
@@ -138,12 +139,12 @@ async def test_fragile_stripes_stay_known_during_the_next_count(tmp_path, monkey
         for disk_id in c.ids[:3]:
             await c.commit(ChangeDisk(disk_id, zone="crowded"))
         assert (await c.reconciler().count(c.steward.epoch)).fragile == 2
-        stored, report = [], reconciler.ReportRepair
-        monkeypatch.setattr(reconciler, "ReportRepair", lambda now, epoch: stored.append(now) or report(now, epoch))
-        monkeypatch.setattr(reconciler, "_QUERIED_MAX", 1)
+        stored, report = [], progress.ReportRepair
+        monkeypatch.setattr(progress, "ReportRepair", lambda now, epoch: stored.append(now) or report(now, epoch))
+        monkeypatch.setattr(scanner, "PAGE_MAX", 1)
         await c.reconciler().count(c.steward.epoch)
         assert len(stored) > 1
-        assert {progress.fragile for progress in stored} == {2}
+        assert {one.fragile for one in stored} == {2}
 
 
 @pytest.mark.exhaustive
@@ -193,3 +194,12 @@ async def test_the_sweep_keeps_fragments_and_garbage_collection_leaves_nothing(t
         await sweep(c)
         assert not replicas(c.o)
         assert not [key for key, _ in c.o.meta.state.rows.items() if key[0] in (Kind.CHUNK, Kind.STRIPE, Kind.ZERO)]
+
+
+async def test_a_search_lists_a_stripe_once_although_it_lacks_two_fragments(tmp_path):
+    async with coded(tmp_path) as c:
+        stripe = await c.put("k")
+        absent = (stripe.holders[2], stripe.holders[5])
+        for lacking, expected in ((1, [stripe]), (2, [stripe]), (3, [])):
+            queries = (ListChunks(slice_number=number, lacking=lacking, absent=absent) for number in range(64))
+            assert [chunk for query in queries for chunk in c.o.meta.state.ask(query).chunks] == expected

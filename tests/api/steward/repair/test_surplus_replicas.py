@@ -86,8 +86,8 @@ async def test_a_surplus_replica_stays_if_another_one_vanishes_during_the_work(
     make = Replicas._make
     async with crowded(tmp_path) as (o, s, chunk_id, order, _):
 
-        async def make_slowly(self: Replicas, wanted: object) -> object:
-            done = await make(self, wanted)
+        async def make_slowly(self: Replicas, *arguments: object) -> object:
+            done = await make(self, *arguments)
             o.disks.chunk_file(order[0], chunk_id).unlink(missing_ok=True)
             return done
 

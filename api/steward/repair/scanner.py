@@ -1,0 +1,219 @@
+"""Carries out one steward's part of a scan: reads pages of chunk rows, and counts, restores or moves their chunks.
+
+Rules:
+* The work on several pages overlaps, so that no disk waits for the slowest copy of a page. The number of chunks in
+  progress grows with the disks.
+* A cursor passes a page only when the work on that page and on all earlier pages is committed.
+* After a second failure, a further search runs ahead for the chunks that lack two files or more. It may have twice as
+  many chunks in progress, so the other chunks wait while it finds enough. It stores no cursor.
+* Unless the scan asks for all placements, they are computed only for the first chunks, which are a random sample, and
+  for the chunks whose rows or disks show a fault.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import batched
+
+import trio
+from msgspec.structs import replace
+
+from api.data.chunk_rows import Place
+from api.data.layout import Layout
+from api.steward.repair.count import add_plan
+from api.steward.repair.located import Located
+from api.steward.repair.replica_plan import ChunkPlan, DiskSet
+from api.steward.repair.replicas import Replicas
+from api.workers.throttle import SLEEP_PER_STEP, throttled
+from api.workers.worker import note_progress
+from cluster.tasks import open_calls
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.model import Scan
+from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListedChunk
+from metaraft.protocol.scans import SliceScan
+from metaraft.protocol.slices import SLICES, Share
+
+PAGE_MAX = 1000
+"""Replicated chunks or fragments in one page."""
+
+BATCH_CHUNKS = 100
+"""Chunks that move together, so that their surplus files are dropped soon. Pages with fewer chunks to work on are
+joined while the disks are busy, so that they share their commits (chosen)."""
+
+CHUNKS_PER_DISK = 16
+BATCHES_MIN = 4
+"""A further batch begins unless both limits of the work in progress are reached (chosen)."""
+
+REMEMBERED_MAX = 10_000
+"""The most chunks whose ids a count keeps, for each number of spare files."""
+
+SAMPLED_MAX = 10_000
+"""The chunks whose placement each scan computes (chosen)."""
+
+HEAD_START_S = 2.0
+"""The time that the search after a second failure has to itself (chosen)."""
+
+READ_S_MAX = 0.01
+"""A longer read of a page has mostly waited, and does not lengthen the pause before the next read (chosen)."""
+
+
+def query_of(scan: Scan, disks: DiskSet) -> ListChunks:
+    """The query for the first page of a scan."""
+    if scan.chunks == "short":
+        return ListChunks(limit=PAGE_MAX, lacking=1, absent=tuple(sorted(disks.absent)))
+    return ListChunks(limit=PAGE_MAX, disks=tuple(sorted(disks.draining)) if scan.chunks == "draining" else ())
+
+
+class Scanner:
+    """One run over some slices. `checkpoint` is called between the steps; it may store the progress, or raise."""
+
+    def __init__(
+        self,
+        meta: MetaCalls,
+        replicas: Replicas,
+        scan: Scan,
+        disks: DiskSet,
+        layout: Layout,
+        share: Share,
+        checkpoint: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._meta = meta
+        self._replicas = replicas
+        self._scan = scan
+        self._disks = disks
+        self._layout = layout
+        self._share = share
+        self._checkpoint = checkpoint
+        self._query = query_of(scan, disks)
+        self._reading = trio.Lock()
+        self._read_at = 0.0
+        self._in_progress: set[Place] = set()
+        self._batches = 0
+        self._batch_ended = trio.Event()
+
+    async def run(self, parts: Sequence[SliceScan]) -> None:
+        """Continue each part to its end, and keep it current. Raises what the metadata and `checkpoint` raise."""
+        if self._scan.step == "counting":
+            for part in parts:
+                await self._count(part)
+            return
+        async with open_calls() as nursery:
+            if self._scan.after_second_failure:
+                ended = trio.Event()
+                nursery.start_soon(self._restore_urgent, parts, ended)
+                with trio.move_on_after(HEAD_START_S):
+                    await ended.wait()
+            await self._work(parts, self._query, 1)
+
+    async def _restore_urgent(self, parts: Sequence[SliceScan], ended: trio.Event) -> None:
+        await self._work([replace(part, cursor=b"") for part in parts], replace(self._query, lacking=2), 2)
+        ended.set()
+
+    async def _count(self, part: SliceScan) -> None:
+        disks, tally = self._disks, part.tally
+        while part.cursor is not None:
+            page = await self._read(self._query, part, part.cursor)
+            located, plans = await self._examine(page, part)
+            for one, plan in plans:
+                add_plan(tally, one, plan, disks.absent, _part_of(REMEMBERED_MAX, part))
+                tally.fragile += one.is_fragile(disks.zones, disks.absent)
+                for disk_id in sorted(disks.draining.intersection(one.chunk.holders)):
+                    tally.draining[disk_id] = tally.draining.get(disk_id, 0) + 1
+            assumed = (file.there - file.confirmed for one in located for file in one.files)
+            tally.unanswered = sorted({*tally.unanswered}.union(*assumed))
+            tally.garbage_bytes += page.garbage_bytes
+            tally.crowded += self._layout.count_crowded(page.chunks)
+            tally.chunks += len(page.chunks)
+            part.cursor = page.cursor
+
+    async def _work(self, parts: Sequence[SliceScan], query: ListChunks, windows: int) -> None:
+        async with open_calls() as nursery:
+            for part in parts:
+                cursor, earlier = part.cursor, list[trio.Event]()
+                chunks: list[ListedChunk] = []
+                while cursor is not None:
+                    page = await self._read(query, part, cursor)
+                    chunks += await self._select(page, part)
+                    part.tally.chunks += max(1, len(page.chunks))  # an empty page is progress too
+                    cursor = page.cursor
+                    if cursor is not None and self._batches and len(chunks) < BATCH_CHUNKS:
+                        continue
+                    size = BATCH_CHUNKS if self._scan.step == "moving" else PAGE_MAX
+                    for batch in batched(chunks, size, strict=False):
+                        earlier.append(trio.Event())
+                        nursery.start_soon(self._work_on, await self._admit(batch, windows), part, earlier[-1])
+                    passed = trio.Event()
+                    nursery.start_soon(self._advance, part, cursor, earlier, passed)
+                    chunks, earlier = [], [passed]
+
+    async def _admit(self, batch: Sequence[ListedChunk], windows: int) -> list[ListedChunk]:
+        """Wait until a further batch may begin, and return its chunks that are not in progress already."""
+        chunks_max = windows * CHUNKS_PER_DISK * len(self._disks.places)
+        while self._batches >= windows * BATCHES_MIN and len(self._in_progress) >= chunks_max:
+            await self._batch_ended.wait()
+        new = {chunk.place: chunk for chunk in batch if chunk.place not in self._in_progress}
+        self._in_progress.update(new)
+        self._batches += 1
+        return [*new.values()]
+
+    async def _work_on(self, chunks: Sequence[ListedChunk], part: SliceScan, ended: trio.Event) -> None:
+        async def note_made(sizes: Sequence[int]) -> None:
+            part.tally.made += len(sizes)
+            part.tally.made_bytes += sum(sizes)
+            await self._checkpoint()
+
+        await self._checkpoint()
+        if self._scan.step == "moving":
+            await self._replicas.move(chunks, self._disks, self._share.epoch, note_made)
+        else:
+            await self._replicas.restore(chunks, self._disks, note_made, spread=self._scan.chunks == "short")
+        self._in_progress.difference_update(chunk.place for chunk in chunks)
+        self._batches -= 1
+        self._batch_ended.set()
+        self._batch_ended = trio.Event()
+        ended.set()
+
+    async def _advance(
+        self, part: SliceScan, cursor: bytes | None, earlier: Sequence[trio.Event], passed: trio.Event
+    ) -> None:
+        for event in earlier:
+            await event.wait()
+        part.cursor = cursor
+        passed.set()
+
+    async def _select(self, page: ChunksFound, part: SliceScan) -> Sequence[ListedChunk]:
+        """The chunks of a page that need work."""
+        if self._scan.chunks != "all":
+            return page.chunks
+        _, plans = await self._examine(page, part)
+        if self._scan.step == "moving":
+            return [one.chunk for one, plan in plans if plan.to_do]
+        spare_max, absent = self._scan.spare_max, self._disks.absent
+        short = [one for one, plan in plans if plan.lacking]
+        return [one.chunk for one in short if spare_max is None or one.expected(absent).spare <= spare_max]
+
+    async def _examine(
+        self, page: ChunksFound, part: SliceScan
+    ) -> tuple[list[Located], list[tuple[Located, ChunkPlan]]]:
+        """Locate the chunks of a page, and plan those that may need work."""
+        async with throttled():
+            located = await self._replicas.locate(page.chunks)
+        placed = len(located) if self._scan.places_all else _part_of(SAMPLED_MAX, part) - part.tally.chunks
+        planned = [one for number, one in enumerate(located) if number < placed or not one.is_sound(self._disks)]
+        return located, self._replicas.plan(planned, self._disks)
+
+    async def _read(self, query: ListChunks, part: SliceScan, cursor: bytes) -> ChunksFound:
+        """Read a page. The pauses are such that all stewards together take at most a third of the leader's time."""
+        await self._checkpoint()
+        async with self._reading:
+            await trio.sleep_until(self._read_at)
+            began = trio.current_time()
+            page = await self._meta.read(replace(query, cursor=cursor, slice_number=part.number))
+            if page.cursor is not None:
+                took_s = min(trio.current_time() - began, READ_S_MAX)
+                self._read_at = trio.current_time() + SLEEP_PER_STEP * took_s / self._share.fraction
+        note_progress()
+        return page
+
+
+def _part_of(limit: int, part: SliceScan) -> int:
+    """What one part gets of a limit for all chunks."""
+    return limit if part.number is None else limit // SLICES

@@ -1,0 +1,82 @@
+"""The worker by which each steward carries out the current scan in its own slices.
+
+The holder of the lease stores the scan in the progress of the repair, and waits until all slices have reached their
+ends (`api.steward.repair.progress`). Each slice has a row with its cursor and its tally, from which its next holder
+continues.
+"""
+
+from itertools import batched
+
+import msgspec
+import trio
+
+from api.data.layout import Layout
+from api.data.nodes import Nodes
+from api.steward.repair.replicas import Replicas
+from api.steward.repair.scanner import Scanner
+from cluster.errors import Refused, suppress_refused
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.commands.steward import ReportSlices
+from metaraft.protocol.model import Scan, SpaceInfo
+from metaraft.protocol.queries.chunks import GetSliceScans
+from metaraft.protocol.scans import SliceScan
+from metaraft.protocol.slices import Share
+
+SAVE_S = 5.0
+"""How often a steward stores the progress of its slices (chosen)."""
+
+_SAVED_MAX = 16
+"""Slices in one command, which keeps it below 1 MiB with the longest lists of short chunks."""
+
+
+class SharedScans:
+    """The scans in one share."""
+
+    def __init__(self, meta: MetaCalls, nodes: Nodes, replicas: Replicas, share: Share) -> None:
+        self._meta = meta
+        self._nodes = nodes
+        self._replicas = replicas
+        self._share = share
+        self._parts: list[SliceScan] = []
+        self._saved: dict[int | None, bytes] = {}
+        self._saved_at = 0.0
+        self._saving = trio.Lock()
+
+    async def work(self) -> None:
+        """Finish the current scan, unless another one replaces it. Raises what the metadata raises."""
+        space = await self._nodes.space.read()
+        if (scan := self._current(space)) is None or not self._nodes.is_settled():
+            return
+        self._parts = await self._load(scan)
+        if all(part.cursor is None for part in self._parts):
+            return
+        self._saved = {part.number: msgspec.msgpack.encode(part) for part in self._parts}
+        self._saved_at = trio.current_time()
+
+        async def checkpoint() -> None:
+            if self._current(await self._nodes.space.read()) != scan:
+                raise Refused("DisksChanged", "the scan has ended, or was planned for other disks")
+            if trio.current_time() >= self._saved_at + SAVE_S:
+                await self._save()
+
+        disks, layout = self._replicas.disks(space), Layout.of(space, self._nodes)
+        with suppress_refused("DisksChanged"):
+            await Scanner(self._meta, self._replicas, scan, disks, layout, self._share, checkpoint).run(self._parts)
+        await self._save()
+
+    def _current(self, space: SpaceInfo) -> Scan | None:
+        repair = space.repair
+        return repair.scan if repair and repair.scan and repair.disks == self._replicas.disks(space).identity else None
+
+    async def _load(self, scan: Scan) -> list[SliceScan]:
+        stored = {part.number: part for part in (await self._meta.read(GetSliceScans(scan.number))).slices}
+        return [stored.get(number) or SliceScan(number, scan.number) for number in self._share.numbers]
+
+    async def _save(self) -> None:
+        self._saved_at = trio.current_time()
+        async with self._saving:
+            encoded = {part.number: msgspec.msgpack.encode(part) for part in self._parts}
+            changed = [part for part in self._parts if encoded[part.number] != self._saved[part.number]]
+            for batch in batched(changed, _SAVED_MAX, strict=False):
+                await self._meta.commit(ReportSlices(batch, self._share.epoch))
+            self._saved = encoded

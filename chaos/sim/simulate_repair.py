@@ -1,0 +1,236 @@
+"""Simulates the repair of lost disks by three stewards, and checks its order, its division and its reports.
+
+Each seed tells the same story, with replicas for an even seed and with stripes for an odd one:
+
+1. A disk is replaced, and the stewards restore its files.
+2. A further disk is lost. During that repair a steward is killed, and then a third disk is lost.
+3. A file vanishes from a disk whose daemon does not say which files it has, until later.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import batched
+from typing import Any
+from unittest.mock import patch
+
+import trio
+from msgspec.structs import replace
+
+from api.data.writer import Stored
+from api.steward.process import maintain
+from api.steward.repair import scanner
+from chaos.sim.chunks.client import SimulatedClient
+from chaos.sim.chunks.clock import VirtualClock
+from chaos.sim.chunks.contents import CHUNK_BYTES, POOL, stripes_of
+from chaos.sim.chunks.daemon import Daemon, Disk
+from chaos.sim.chunks.damage import Damage
+from chaos.sim.chunks.invariants import InvariantChecker
+from chaos.sim.chunks.metadata import MetadataClient, State
+from chaos.sim.chunks.uploads import Uploader
+from chaos.sim.chunks.world import LIMITS, TIMINGS, Process, World
+from chaos.sim.cluster.transcript import Transcript
+from chaos.sim.many_disks import Site
+from chaos.sim.simulate import Outcome
+from chaos.sim.simulate_chunks import outcome_of, run_seed
+from cluster.errors import Unavailable
+from metaraft.protocol import model
+from metaraft.protocol.command_and_query import Command
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.chunks import AddHolders
+from metaraft.protocol.commands.disks import RemoveDisk, ReplaceDisk
+from metaraft.protocol.commands.objects import PutObject
+from metaraft.protocol.commands.steward import ReportRepair, ReportSlices
+from metaraft.protocol.model import Coded, RepairProgress, Replicated, SpaceInfo
+from metaraft.protocol.queries.chunks import ChunksFound, GetSpace, ListChunks, ListedChunk, SpaceFound
+from metaraft.protocol.redundancy import redundancy
+from metaraft.protocol.slices import slice_of_chunk
+
+DISKS = 18
+STEWARDS = 3
+FILES = 2400
+"""Replicas or fragments on all disks together."""
+
+CHUNKS_PER_S = 2
+"""The ceiling. A repair then takes several horizons."""
+
+PATIENCE_S = 600.0
+
+
+def simulate(seed: int, *, transcript: Transcript | None = None) -> Outcome:
+    """Run one seed. A violation is part of the outcome, not an exception."""
+    world = World(seed, transcript or Transcript(), VirtualClock(), stripes_of(Coded(4, 2)) if seed % 2 else None)
+    with patch.object(model, "CODED_BYTES_MIN", 0), patch.multiple(scanner, PAGE_MAX=60, SAMPLED_MAX=0):
+        run_seed(world, lambda nursery: _Story(world).play(nursery))
+    return outcome_of(world, DISKS, "disks")
+
+
+class _WatchedClient(MetadataClient):
+    """Passes each command to `watch` after its commit."""
+
+    def __init__(self, world: World, process: Process, state: State, watch: Callable[[Command[Any]], None]) -> None:
+        super().__init__(world, process, state)
+        self._watch = watch
+
+    async def commit[R](self, command: Command[R], **options: Any) -> R:
+        result = await super().commit(command, **options)
+        self._watch(command)
+        return result
+
+
+class _Story:
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._site = Site(world, DISKS)
+        limits = replace(LIMITS, repair_bytes_per_s=CHUNKS_PER_S * CHUNK_BYTES)
+        world.config = replace(world.config, timings=TIMINGS, limits=limits)
+        self._operator = MetadataClient(world, Process(world, "operator"), self._site.state)
+        self._stewards = [Process(world, f"steward{number}") for number in range(STEWARDS)]
+        self._made = Counter[str]()  # files by steward, since the last loss
+        self._wanted: set[bytes] = set()  # files that the present search has yet to make
+        self._ended: set[tuple[int, int | None]] = set()  # by scan and slice
+        self._progress = RepairProgress(b"", "counting", 0, 0)
+
+    async def play(self, nursery: trio.Nursery) -> None:
+        await self._fill()
+        for process in self._stewards:
+            nursery.start_soon(process.run, self._maintain)
+        await trio.sleep(20)  # until the slices are divided
+        first, second, third, fourth = [*self._site.daemons.values()][:4]  # the first three are in different zones
+        await self._replace_disk(first)
+        await self._lose_two_disks(second, third)
+        await self._lose_file(fourth)
+
+    async def _replace_disk(self, daemon: Daemon) -> None:
+        old = next(disk for disk in self._space().disks if disk.disk_id == daemon.disk.disk_id)
+        files, daemon.disk = {*daemon.disk.replicas}, Disk(self._world.random.randbytes(16))
+        daemon.start()
+        await self._commit(ReplaceDisk(old.disk_id, replace(old, disk_id=daemon.disk.disk_id), ()))
+        self._wanted, began = {*files}, trio.current_time()
+        await self._until(lambda: bool(self._made))
+        short = self._space().under_replicated
+        self._require("copy first", "the chunks were counted first", holds=short is not None and short.chunks is None)
+        await self._until(lambda: not self._wanted)
+        took_s, shares = trio.current_time() - began, [self._made[one.name] / len(files) for one in self._stewards]
+        self._require(
+            "ceiling", f"{len(files)} files took {took_s:.0f} s", holds=len(files) <= CHUNKS_PER_S * took_s + 3
+        )
+        self._require("division", f"the stewards made {shares}", holds=all(0.2 <= one <= 0.5 for one in shares))
+        self._require("all disks", "the replacement took the files", holds=len(daemon.disk.replicas) < len(files) / 4)
+        await self._until(lambda: self._progress.step == "done")
+        self._require("placement", "the replacement lacks files", holds=len(daemon.disk.replicas) == len(files))
+
+    async def _lose_two_disks(self, first: Daemon, second: Daemon) -> None:
+        await self._remove(first)
+        self._wanted = self._lacking(1)
+        files = len(self._wanted)
+        await self._until(lambda: len(self._wanted) < 0.9 * files)
+        scan = self._progress.scan
+        self._world.random.choice(self._stewards).kill()
+        await trio.sleep(20)
+        self._wanted.clear()
+        await self._remove(second)
+        urgent = len(self._lacking(2))
+        await self._until(lambda: self._made.total() >= urgent + 8 * STEWARDS)
+        self._require("order", "other chunks went before those that lack two files", holds=not self._lacking(2))
+        now = self._progress.scan
+        self._require("progress", "the search began anew", holds=bool(scan and now and scan.number == now.number))
+        await self._until(lambda: self._progress.step == "done")
+
+    async def _lose_file(self, daemon: Daemon) -> None:
+        """The check of each report "done" finds it if a count overlooks the loss."""
+        with patch.object(daemon, "have", side_effect=Unavailable("DeadlineExceeded", "the disk is busy")):
+            held = (file for chunk in self._chunks() for file in chunk.files if daemon.disk.disk_id in file.holders)
+            del daemon.disk.replicas[next(held).chunk_id]
+            await self._until(lambda: self._progress.unanswered == (daemon.name,))
+        await self._until(lambda: self._progress.step == "done")
+
+    def _watch(self, steward: str, command: Command[Any]) -> None:
+        match command:
+            case AddHolders(chunks=chunks):
+                seen = min(ack.seen for one in chunks for ack in one.acks)
+                self._require("horizon", "a copy was committed too late", holds=seen >= self._space().horizon)
+                self._made[steward] += sum(len(one.acks) for one in chunks)
+                self._wanted.difference_update(one.chunk_id for one in chunks)
+            case ReportSlices(slices=slices):
+                scan = self._progress.scan
+                for part in slices if scan is not None and scan.chunks == "short" else ():
+                    self._check_cursor(part.scan, part.number, has_ended=part.cursor is None)
+            case ReportRepair(progress=progress):
+                self._progress = progress
+                if progress.step == "done":
+                    self._require("status", "the repair is done, and a chunk lacks files", holds=not self._lacking(1))
+
+    def _check_cursor(self, scan: int, number: int | None, *, has_ended: bool) -> None:
+        if not has_ended:
+            self._require("progress", f"slice {number} began anew", holds=(scan, number) not in self._ended)
+        elif self._progress.scan is not None and scan == self._progress.scan.number:
+            self._ended.add((scan, number))
+            is_done = all(slice_of_chunk(name) != number for name in self._wanted)
+            self._require("cursor", f"slice {number} has ended before its work", holds=is_done)
+
+    def _lacking(self, files_min: int) -> set[bytes]:
+        """The ids of what is missing in the chunks that lack at least so many files."""
+        stored = {daemon.disk.disk_id: daemon.disk.replicas for daemon in self._site.daemons.values()}
+        found = set[bytes]()
+        for chunk in self._chunks():
+            there = {
+                file.chunk_id: [one for one in file.holders if file.chunk_id in stored[one]] for file in chunk.files
+            }
+            if redundancy(chunk.scheme, [*there.values()]).lacking >= files_min:
+                found.update(name for name, disks in there.items() if len(disks) < chunk.copies)
+        return found
+
+    def _chunks(self) -> Iterator[ListedChunk]:
+        cursor: bytes | None = b""
+        while cursor is not None:
+            page = self._site.state.answer(ListChunks(cursor))
+            assert isinstance(page, ChunksFound)
+            yield from page.chunks
+            cursor = page.cursor
+
+    def _space(self) -> SpaceInfo:
+        found = self._site.state.answer(GetSpace())
+        assert isinstance(found, SpaceFound)
+        return found.space
+
+    async def _fill(self) -> None:
+        world = self._world
+        scheme = Replicated(3) if world.stripes is None else world.stripes.scheme
+        async with self._site.process("api") as (meta, nodes, nursery):
+            uploader = Uploader(world, nodes, meta, Damage(InvariantChecker(world), {}))
+            await nursery.start(uploader.run)
+            bucket = (await self._commit(CreateBucket("b", "owner", scheme))).bucket
+
+            def build(ids: Sequence[bytes], stored: Stored) -> PutObject:
+                size = CHUNK_BYTES * len(ids)
+                return PutObject("b", bucket.bucket_id, ids[0].hex(), size, "", "", stored.body, chunks=stored.chunks())
+
+            for ids in batched(POOL[: FILES // scheme.disks], 50, strict=False):
+                await uploader.upload(ids, scheme, partial(build, ids))
+            await trio.sleep(1)  # for the late acknowledgements
+
+    async def _maintain(self, process: Process) -> None:
+        meta = _WatchedClient(self._world, process, self._site.state, partial(self._watch, process.name))
+        nodes = SimulatedClient.to_all(self._world, process, self._site.daemons, meta)
+        async with trio.open_nursery() as nursery:
+            await nursery.start(nodes.run)
+            await maintain(self._world.config, process.name, meta, nodes)
+
+    async def _remove(self, daemon: Daemon) -> None:
+        daemon.stop()
+        await self._commit(RemoveDisk(daemon.disk.disk_id))
+        self._made.clear()
+
+    async def _commit[R](self, command: Command[R]) -> R:
+        return await self._operator.commit(command, deadline=trio.current_time() + PATIENCE_S)
+
+    async def _until(self, holds: Callable[[], bool]) -> None:
+        deadline = trio.current_time() + PATIENCE_S
+        while not holds():
+            self._require("convergence", f"the step is {self._progress.step}", holds=trio.current_time() < deadline)
+            await trio.sleep(0.5)
+
+    def _require(self, invariant: str, otherwise: str, *, holds: bool) -> None:
+        if not holds:
+            self._world.fail(invariant, otherwise)
