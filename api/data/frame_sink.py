@@ -23,14 +23,18 @@ class FrameSink:
         self._error: Corrupt | None = None
 
     async def take(self, piece: memoryview, linger_s: float = inf) -> bool:
-        """See `Sink`. It waits for the other sink, whose last piece may be in the buffer that is filled next."""
-        if not (await self.ready(linger_s) and await self._sink.ready(linger_s)):
+        """See `Sink`."""
+        if not await self.ready(linger_s):
             return False
         if self._error is None:
             self._frames.feed(piece if self._decrypt is None else self._decrypt(piece))
         return True
 
     async def ready(self, linger_s: float = inf) -> bool:
+        """See `Sink`. It waits for the other sink too, whose last piece may be in the buffer that is filled next."""
+        return await self._pass_on(linger_s) and await self._sink.ready(linger_s)
+
+    async def _pass_on(self, linger_s: float) -> bool:
         """Pass on the content of all whole frames. Returns False if a piece was not taken within `linger_s`."""
         while self._error is None and (self._piece is not None or self._frames.has_content):
             try:
@@ -45,6 +49,6 @@ class FrameSink:
 
     async def finish(self) -> None:
         """Pass on the remaining content. Raises Corrupt (BadFrame): the content so far is then correct."""
-        await self.ready()
+        await self._pass_on(inf)
         if self._error is not None:
             raise self._error
