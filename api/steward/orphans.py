@@ -4,6 +4,10 @@ Orphans come from writes that ended before their commit, and from late replicas 
 them. A replica also becomes an orphan when its garbage chunk is referenced again without that disk. The sweep lists the
 chunks of each daemon, and looks each one up in the metadata.
 
+A sweep covers only one part of the ids of a large disk, and the next sweep covers the next part. All disks begin with
+the same part, so their lookups read the same rows. State time chooses that part, so a new steward does not start over.
+Replicas that repair has dropped need no sweep, because the steward remembers their ids.
+
 An orphan of a referenced chunk is kept while that chunk has too few replicas. The steward then adds the orphan to the
 chunk's row (`api.steward.repair.replicas`). This happens after restoring an older backup, whose rows name the disks of
 that time.
@@ -17,14 +21,16 @@ in the query.
 """
 
 import math
-from collections import Counter
-from collections.abc import Mapping
-from itertools import batched
+from collections import Counter, deque
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from itertools import batched, islice
 
 import trio
 
+from api.data.layout import grouped
 from api.data.nodes import Nodes
-from api.steward.horizon import full_s
+from api.steward.horizon import full_s, period_s
 from api.steward.repair.replicas import find_replicas
 from api.workers.throttle import throttled
 from api.workers.worker import Worker, note_error
@@ -33,7 +39,8 @@ from cluster.errors import TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.client import TimedMetadata
+from metaraft.protocol.commands.chunks import SurplusReplica
 from metaraft.protocol.queries.chunks import FindOrphans
 
 PAGE = 500
@@ -46,27 +53,61 @@ An orphan younger than the horizon is not deleted anyway. A nearly full disk is 
 `timings.horizon_full_s`, because failed uploads may have filled it.
 """
 
+PART_REPLICAS_MAX = 300_000
+"""Replicas of one disk in one sweep, on average (chosen: 21 lookups a second for each disk, and 11 days for all parts
+of 17 million replicas)."""
+
+DROPPED_MAX = 500_000
+"""Dropped replicas that a steward remembers (chosen: about 100 MB). The sweeps find any others."""
+
+_IDS = 2**256
+
 _log = get_logger("steward")
+
+
+def sweep_parts(nodes: Nodes) -> int:
+    """The number of sweeps that cover all ids. It is a power of two, and follows from the fullest disk."""
+    replicas = max((node.status.chunks for node in nodes.status() if node.status is not None), default=0)
+    return 1 << (replicas // PART_REPLICAS_MAX).bit_length()
 
 
 class OrphanSweep:
     """Sweeps all disks."""
 
-    def __init__(self, meta: Metadata, nodes: Nodes, timings: Timings) -> None:
+    def __init__(self, meta: TimedMetadata, nodes: Nodes, timings: Timings) -> None:
         self._meta = MetaCalls(meta, timings)
         self._nodes = nodes
         self._timings = timings
         self._due = math.inf
         self._failed: set[bytes] = set()
-
-    def sweep_soon(self) -> None:
-        """Schedule a sweep of all disks for the time when the present orphans are old enough to be deleted."""
-        self._due = min(self._due, trio.current_time() + self._timings.horizon_s)
+        self._positions: dict[bytes, int] = {}  # the id at which the next sweep of each disk begins
+        self._dropped = deque[tuple[float, SurplusReplica]]()  # each with the time of its deletion
 
     def worker(self) -> Worker:
         """The worker for a steward that has just acquired the lease."""
-        self.sweep_soon()
+        self._due = min(self._due, trio.current_time() + self._timings.horizon_s)
         return Worker("orphans", self._step, full_s(self._timings), delay_s=full_s(self._timings))
+
+    def dropped_worker(self) -> Worker:
+        """The worker that deletes the replicas of `note_dropped`. It needs no lease."""
+        return Worker("surplus", self._delete_dropped, full_s(self._timings))
+
+    def note_dropped(self, replicas: Iterable[SurplusReplica]) -> None:
+        """Delete these replicas once the horizon has passed the present revision, if they are orphans then."""
+        due = trio.current_time() + self._timings.horizon_s + 3 * period_s(self._timings, nearly_full=False)
+        self._dropped.extend((due, replica) for replica in islice(replicas, DROPPED_MAX - len(self._dropped)))
+
+    async def _delete_dropped(self) -> float:
+        """Each replica is tried once. The sweeps find what is left, and report a disk that keeps failing."""
+        due = []
+        while self._dropped and self._dropped[0][0] <= trio.current_time():
+            due.append(self._dropped.popleft()[1])
+        by_disk = grouped(due, lambda replica: replica.disk_id)
+        for node in self._nodes.responding():
+            with suppress(TrilithError):
+                if deleted := await self._delete_named(node, (one.chunk_id for one in by_disk.get(node.disk_id, ()))):
+                    _log.info("orphans_deleted", node=node.name, replicas=deleted)
+        return full_s(self._timings)
 
     async def _step(self) -> float:
         """Sweep the nearly full disks and those whose sweep has failed, or all disks if that is due."""
@@ -88,20 +129,28 @@ class OrphanSweep:
         return full_s(self._timings)
 
     async def sweep(self, node: ChunkClient) -> int:
-        """Sweep one disk; returns how many replicas were deleted. Raises what daemon and metadata raise."""
-        status = self._nodes.last_status(node)
+        """Sweep the next part of a disk; returns how many replicas were deleted. Raises what daemon and metadata
+        raise."""
+        status, width = self._nodes.last_status(node), _IDS // sweep_parts(self._nodes)
         quarantined = [] if status is None else [replica.chunk_id for replica in status.bad]
-        deleted = 0
-        for batch in batched(quarantined, PAGE, strict=False):  # `list` omits quarantined replicas
-            async with throttled():
-                deleted += await self._delete_orphans(node, batch)
-        after, more = b"", True
-        while more:
+        deleted = await self._delete_named(node, quarantined)  # `list` omits quarantined replicas
+        turn = int(self._meta.client.state_time_ms / 1000 / (HORIZONS * self._timings.horizon_s))
+        start = self._positions.get(node.disk_id, turn * width) % _IDS // width * width
+        after, last, more = (start - 1).to_bytes(32) if start else b"", (start + width - 1).to_bytes(32), True
+        while more and after < last:
             async with throttled():
                 ids, more = await node.list(after, PAGE, deadline=self._meta.deadline())
                 if ids:
                     after = ids[-1]
                     deleted += await self._delete_orphans(node, ids)
+        self._positions[node.disk_id] = start + width
+        return deleted
+
+    async def _delete_named(self, node: ChunkClient, ids: Iterable[bytes]) -> int:
+        deleted = 0
+        for batch in batched(ids, PAGE, strict=False):
+            async with throttled():
+                deleted += await self._delete_orphans(node, batch)
         return deleted
 
     async def _delete_orphans(self, node: ChunkClient, ids: tuple[bytes, ...]) -> int:
@@ -110,7 +159,8 @@ class OrphanSweep:
         chunk_ids = [chunk_id for chunk_id in found.chunk_ids if chunk_id not in kept]
         if not chunk_ids:
             return 0
-        return sum(await node.delete(chunk_ids, found.horizon, deadline=self._meta.deadline()))
+        deadline = trio.current_time() + self._timings.request_deadline_s  # a page takes seconds on a spinning disk
+        return sum(await node.delete(chunk_ids, found.horizon, deadline=deadline))
 
     async def _short(self, needed: Mapping[bytes, tuple[int, tuple[bytes, ...]]]) -> set[bytes]:
         """The chunks in `needed` that have too few replicas on the disks that their rows name."""

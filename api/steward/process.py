@@ -135,7 +135,9 @@ async def maintain(
     horizon = Horizon(int(timings.horizon_s * 1000), int(full_s(timings) * 1000))
     garbage = GarbageCollector(meta, nodes, horizon, timings)
     orphans = OrphanSweep(meta, nodes, timings)
-    reconciler = Reconciler(meta, nodes, timings, config.limits.repair_bytes_per_s, orphans.sweep_soon, is_shared=True)
+    reconciler = Reconciler(
+        meta, nodes, timings, config.limits.repair_bytes_per_s, orphans.note_dropped, is_shared=True
+    )
     conversion = BucketConversion(meta, nodes, timings, reconciler.check_soon)
     expiration = Expiration(meta, timings)
     deliveries = Deliveries(config, meta, FileSealer(config.path(config.identity.cluster_key)))
@@ -171,7 +173,7 @@ async def maintain(
     sampling = Worker("horizon", partial(_sample, horizon, meta, nodes, timings), period_s(timings, nearly_full=True))
     async with trio.open_nursery() as nursery:
         await nursery.start(deliveries.run)
-        nursery.start_soon(run_workers, [sampling], timings, nodes.workers)
+        nursery.start_soon(run_workers, [sampling, _pausable(orphans.dropped_worker(), nodes)], timings, nodes.workers)
         await StewardLease(name, meta, timings, nodes.workers).hold(work, share_workers)
 
 

@@ -129,7 +129,9 @@ class _Cluster:
                 return 1.0
 
             orphans = OrphanSweep(meta, nodes, TIMINGS)
-            repair = Reconciler(meta, nodes, TIMINGS, self._world.config.limits.repair_bytes_per_s, orphans.sweep_soon)
+            repair = Reconciler(
+                meta, nodes, TIMINGS, self._world.config.limits.repair_bytes_per_s, orphans.note_dropped
+            )
 
             def workers(epoch: int) -> list[Worker]:
                 return [
@@ -138,6 +140,7 @@ class _Cluster:
                     GarbageCollector(meta, nodes, horizon, TIMINGS).worker(epoch),
                     SnapshotTending(meta, TIMINGS).worker(epoch),
                     orphans.worker(),
+                    orphans.dropped_worker(),
                     *repair.workers(epoch),
                 ]
 

@@ -17,6 +17,7 @@ from api.admin.check.replicas import Fault, ReplicaCheck
 from api.admin.check.trace import trace, version_of
 from api.data.chunk_rows import Place
 from api.data.layout import WrongZone
+from api.steward.orphans import sweep_parts
 from cluster.errors import TrilithError, suppress_refused
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.queries.chunks import Reference
@@ -168,9 +169,10 @@ class Comparison:
         self._faults = others | await check.examine(excess)
 
     async def _find_orphans(self) -> None:
+        parts = sweep_parts(self._admin.nodes)
         for node in self._admin.nodes.up():
             try:
-                found = await find_old_orphans(self._admin.meta, node, self._admin.config.timings)
+                found = await find_old_orphans(self._admin.meta, node, self._admin.config.timings, parts)
             except TrilithError as error:
                 self.report.unchecked.append(f"orphans of {node.name}: {error.code}: {error.message}")
             else:

@@ -1,7 +1,7 @@
 """Counts the orphans of a disk that garbage collection should have deleted: replicas of chunks without a row.
 
 Young orphans are normal. They belong to writes that are in progress or have failed, and the steward deletes them within
-a few hours (`api.steward.orphans`).
+a few hours, or days on a large disk (`api.steward.orphans`).
 
 A replica is not counted if its chunk has a row that does not list the disk: the replica may be surplus, and recently
 dropped from the row. While the steward moves replicas, the chunk's row may be deleted before such a replica is. Orphans
@@ -39,9 +39,10 @@ def replicas_move(space: SpaceInfo) -> bool:
     return space.repair is not None and (space.repair.step in ("restoring", "moving") or space.repair.made > 0)
 
 
-async def find_old_orphans(meta: MetaCalls, node: ChunkClient, timings: Timings) -> Orphans:
-    """Search one disk for old orphans. Raises the errors of the daemon and of the metadata client."""
-    old_s = INTERVALS * HORIZONS * timings.horizon_s
+async def find_old_orphans(meta: MetaCalls, node: ChunkClient, timings: Timings, parts: int = 1) -> Orphans:
+    """Search one disk for old orphans. The steward needs `parts` sweeps to cover it. Raises the errors of the
+    daemon and of the metadata client."""
+    old_s = INTERVALS * parts * HORIZONS * timings.horizon_s
     found = Orphans(node.name)
     after, more = b"", True
     while more:

@@ -24,7 +24,7 @@ Rules (`api.steward.repair.replica_plan` and `api.steward.repair.stripe_plan` de
 
 import math
 from collections import defaultdict
-from collections.abc import Callable, Sequence, Set
+from collections.abc import Sequence, Set
 from dataclasses import dataclass
 from functools import partial
 from itertools import batched
@@ -42,7 +42,7 @@ from api.steward.repair.located import Located
 from api.steward.repair.progress import Progress
 from api.steward.repair.repair import Repair
 from api.steward.repair.replica_plan import DiskSet
-from api.steward.repair.replicas import Replicas, Work
+from api.steward.repair.replicas import OnSurplus, Replicas, Work
 from api.steward.repair.shared_scans import SharedScans
 from api.steward.repair.short_reports import restore_short
 from api.workers.throttle import SharedPace
@@ -97,7 +97,7 @@ class _Attempt:
 
 
 class Reconciler:
-    """The repair workers. `on_surplus` is called when replicas have become orphans. If the work `is_shared`, every
+    """The repair workers. `on_surplus` gets the replicas that have become orphans. If the work `is_shared`, every
     steward must run a `share_worker`."""
 
     def __init__(
@@ -106,7 +106,7 @@ class Reconciler:
         nodes: Nodes,
         timings: Timings,
         bytes_per_s: float | None = None,
-        on_surplus: Callable[[], object] = lambda: None,
+        on_surplus: OnSurplus = lambda _: None,
         *,
         is_shared: bool = False,
     ) -> None:

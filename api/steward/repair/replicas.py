@@ -55,11 +55,14 @@ class Work:
     failed: list[bytes] = field(default_factory=list)
 
 
+type OnSurplus = Callable[[Sequence[SurplusReplica]], object]
+
+
 class Replicas:
-    """The replicas of one space. `on_surplus` is called when replicas have become orphans."""
+    """The replicas of one space. `on_surplus` is called with the replicas that have become orphans."""
 
     def __init__(
-        self, meta: TimedMetadata, nodes: Nodes, timings: Timings, repair: Repair, on_surplus: Callable[[], object]
+        self, meta: TimedMetadata, nodes: Nodes, timings: Timings, repair: Repair, on_surplus: OnSurplus
     ) -> None:
         self._meta = MetaCalls(meta, timings)
         self._nodes = nodes
@@ -175,8 +178,7 @@ class Replicas:
         for scheme, replicas in surplus.items():
             for batch in batched(replicas, _DROPPED_MAX, strict=False):
                 await self._meta.commit(DropSurplus(scheme, batch, epoch))
-        if surplus:
-            self._on_surplus()
+                self._on_surplus(batch)
 
     async def _make(self, wanted: Sequence[tuple[Located, ChunkPlan]], on_made: OnMade) -> None:
         """Make files, and record them in each chunk's `Located`."""

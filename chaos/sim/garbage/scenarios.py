@@ -13,8 +13,10 @@ from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.garbage.site import BUCKET, Site
 from chaos.sim.simulate import Outcome
 from metaraft.protocol.commands.backups import BackupProgress, ReportBackup, StartBackup
+from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.chunks import AddHolders, DropGarbage
 from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.chunks import GetHolders, HoldersFound
 from metaraft.protocol.results import GarbageChunk
 from metaraft.rows.pause import PAUSE_KEY
@@ -141,6 +143,18 @@ async def late_deletion(site: Site) -> None:
         _expect_whole(site, ids)
 
 
+async def surplus(site: Site) -> None:
+    """Replicas that repair has dropped are deleted after one horizon, without a sweep."""
+    site.scheme = Replicated(2)
+    site.commit(SetScheme(BUCKET, site.scheme))
+    site.put("kept", [chunk_id := site.world.random.randbytes(32)])
+    await trio.sleep_until(15)
+    site.store(chunk_id, site.daemons)  # so the first sweep, after 30 seconds, cannot delete it
+    await trio.sleep_until(140)
+    replicas = sum(len(daemon.disk.replicas) for daemon in site.daemons)
+    site.require(replicas == 2, "pace", f"a chunk with two copies has {replicas} replicas")
+
+
 SCENARIOS: tuple[Scenario, ...] = (
     down_disk,
     slow_disk,
@@ -153,6 +167,7 @@ SCENARIOS: tuple[Scenario, ...] = (
     pause,
     reuse_in_queue,
     late_deletion,
+    surplus,
 )
 
 

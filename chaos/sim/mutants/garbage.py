@@ -11,6 +11,7 @@ from api.steward import garbage_collector, garbage_queues
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.garbage_queues import DeletionQueues, Skipped
 from api.steward.garbage_round import Rest, Round
+from api.steward.orphans import OrphanSweep
 from chaos.sim.garbage import overwrites, scenarios
 from chaos.sim.mutants.mutant import Faulty, mutant
 from chunkd.store.seen_revisions import SHARDS, Shard
@@ -128,3 +129,8 @@ def _(*_: Any) -> None:
 @_found_by(scenarios.late_acknowledgement, "never marks all garbage", GarbageCollector, "_maybe_mark_all")
 async def _(*_: Any) -> None:
     """the cursor does not return to its start once an hour"""
+
+
+@_found_by(scenarios.surplus, "forgets dropped replicas", OrphanSweep, "note_dropped")
+def _(*_: Any) -> None:
+    """the replicas that repair has dropped wait for a sweep"""

@@ -31,7 +31,7 @@ async def test_the_workers_of_the_lease_move_to_the_next_steward_and_are_readabl
         await cluster.start("steward-1")
         await until(read, lambda found: {"lifecycle", "replication", "subscriptions"} <= succeeded(found, "steward-1"))
         await cluster.start("steward-2")
-        own = {"host_sync", "horizon", "backups"}
+        own = {"host_sync", "horizon", "surplus", "backups"}
         found = await until(read, lambda found: succeeded(found, "steward-2") == own)
         assert (found.steward, len(found.by_process["steward-2"])) == ("steward-1", len(own))
 

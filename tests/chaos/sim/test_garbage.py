@@ -1,12 +1,15 @@
 """Garbage collection keeps pace in the simulator, and the simulator finds the absence of each rule."""
 
+from types import SimpleNamespace
+
 import click
 import pytest
 import trio
 
-from api.steward import garbage_backlog
+from api.steward import garbage_backlog, orphans
 from chaos.sim.garbage import overwrites, scenarios
 from chaos.sim.garbage.scenarios import make_garbage
+from cluster.limits import Timings
 from tests.chaos.sim.mutant_lists import mutants_of
 
 DAY_S = 86_400
@@ -56,5 +59,38 @@ def test_the_steward_reports_backlog_rate_and_age(monkeypatch):
         assert 60 < state.per_s <= 100
         await trio.sleep_until(68)
         assert (state.chunks, state.due_at, state.skipped_disks) == (0, None, [])
+
+    assert scenarios.simulate(0, scenario=scenario).broken == ""
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_each_sweep_covers_the_next_part_of_a_large_disk(is_replaced, monkeypatch):
+    monkeypatch.setattr(orphans, "PART_REPLICAS_MAX", 16)
+    monkeypatch.setattr(orphans, "PAGE", 1)
+
+    async def scenario(site):
+        ids = [
+            bytes([first]) + bytes([rest]) * 31
+            for first in range(256)
+            for rest in (0, 255)
+            if first % 64 in (0, 1, 62, 63)
+        ]
+        site.put("kept", ids)
+        await trio.sleep(3)
+        looked_up = []
+
+        async def read(query, deadline):
+            looked_up.append(query.chunk_ids[0])
+            return site.state.answer(query)
+
+        meta = SimpleNamespace(read=read, state_time_ms=0)
+        sweep = None
+        for part in (1, 2, 3, 0):
+            if sweep is None or is_replaced:
+                meta.state_time_ms += 4 * 3_600_000
+                sweep = orphans.OrphanSweep(meta, site.nodes, Timings())
+            looked_up.clear()
+            await sweep.sweep(site.nodes.up()[0])
+            assert looked_up == ids[8 * part : 8 * part + 8]
 
     assert scenarios.simulate(0, scenario=scenario).broken == ""

@@ -50,14 +50,14 @@ async def test_the_replicas_of_an_absent_disk_are_made_elsewhere_until_it_return
         for chunk_id, disks in holders(o).items():
             assert disks >= before[chunk_id]
             assert len(disks) == 3 + (chunk_id in affected)
-        surplus: list[bool] = []
-        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings, on_surplus=lambda: surplus.append(True))
+        surplus = []
+        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings, on_surplus=surplus.extend)
         await o.disks.start(0)
         await until(lambda: o.disks.nodes.status()[0].status is not None)
         await o.meta.commit(NoteDown(gone, None), deadline=deadline)
         assert await repair.repair_all(s.epoch)
         assert holders(o) == before
-        assert surplus == [True]
+        assert len({one.chunk_id for one in surplus}) == len(affected)
         found = (await o.disks.nodes.space.read(since=trio.current_time())).repair
         assert found is not None
         assert (found.step, found.made, found.left) == ("done", 0, 0)
