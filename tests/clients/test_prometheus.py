@@ -324,6 +324,10 @@ CAUSES = {
     "TrilithDiskDown": {'trilith_disk_state{disk="chunk-1",state="down"}': "1"},
     "TrilithDiskFull": {'trilith_disk_free_bytes{disk="chunk-1"}': "50000000000"},
     "TrilithSpaceRunsOut": {'trilith_disk_free_bytes{disk="chunk-1"}': "500000000000-200000000x{minutes}"},
+    "TrilithDatabaseNearlyFull": {
+        'trilith_member_database_bytes{member="meta-1"}': "80",
+        'trilith_member_map_bytes{member="meta-1"}': "100",
+    },
     "TrilithMemberSpaceRunsOut": {'trilith_member_free_bytes{member="meta-1"}': "500000000000-200000000x{minutes}"},
     "TrilithRepairStalls": {"trilith_under_replicated_chunks": "7"},
     "TrilithReplicasCrowded": {"trilith_crowded_chunks": "28"},

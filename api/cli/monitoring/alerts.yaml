@@ -205,6 +205,13 @@ groups:
         annotations:
           summary: "{{ $labels.disk }} will be full within four days. Add a disk with `trilith disk add`."
           runbook_url: docs/disks.md#add-a-disk
+      - alert: TrilithDatabaseNearlyFull
+        expr: max without (instance) (trilith_member_database_bytes / trilith_member_map_bytes) > 0.75
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The database of member {{ $labels.member }} nears its limit, at which writes are refused. Raise `limits.map_bytes`.
+          runbook_url: docs/members.md#a-full-database
       - alert: TrilithMemberSpaceRunsOut
         expr: min without (instance) (predict_linear(trilith_member_free_bytes[6h], 4 * 86400)) < 2147483648
         for: 1h

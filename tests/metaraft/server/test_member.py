@@ -2,6 +2,7 @@
 
 import contextlib
 import shutil
+from contextlib import closing
 from dataclasses import dataclass
 
 import msgspec
@@ -24,6 +25,7 @@ from metaraft.protocol.queries.buckets import BucketFound, GetBucket, ListBucket
 from metaraft.protocol.results import BucketDone
 from metaraft.rows.schema import LEVEL, Kind
 from metaraft.server.member import Member
+from metaraft.storage import member_folder
 from metaraft.storage.applier import DiskFailed
 from metaraft.storage.member_folder import journal_directory, prepare, store_directory
 from tests.metaraft.cluster import SMALL, client_of, cluster_folder, equal_rows, identity, members_of, one_leader, soon
@@ -551,3 +553,23 @@ async def test_a_member_whose_map_is_full_says_so_and_catches_up_with_a_larger_o
             members.config = config
             await members.start(3)
             await until(client.status, equal_rows)
+
+
+def test_a_start_verifies_the_entries_that_are_not_applied_and_no_others():
+    with cluster_folder(members=1, limits=msgspec.structs.replace(SMALL, journal_segment_bytes=1024)) as config:
+        (node,) = config.member
+
+        def spoil(number):
+            file = sorted(member_folder.journal_directory(config, node).glob("*.segment"))[number]
+            file.write_bytes(file.read_bytes()[:700] + b"rot" + file.read_bytes()[703:])
+
+        with closing(Member(config, node, identity(config, node.name))) as member:
+            for index in range(2, 60):
+                member.journal.add(index, 0, b"")
+                member.journal.sync()
+            member.store.apply(member.journal.entries(1, 20, 1 << 20))
+        spoil(0)
+        Member(config, node, identity(config, node.name)).close()
+        spoil(2)
+        with pytest.raises(Corrupt, match="invalid record"):
+            Member(config, node, identity(config, node.name))
