@@ -131,7 +131,7 @@ class LeaderNote(msgspec.Struct, frozen=True, array_like=True):
     whose rows differ. `need_snapshot` lists the slots whose next entry has been cut from the leader's log; their
     members fetch a snapshot, from one of the current followers in `sources` or else from the leader. `retained` has,
     for each slot that catches up by a snapshot, the index from which all members keep their logs for it. See
-    `metaraft.snapshot.log_retention` for `needed_from`, and `metaraft.snapshot.slowdown` for `slowdown`.
+    `metaraft.snapshot.log_retention` for `needed_from`, and `metaraft.server.slowdown` for `slowdown`.
     """
 
     term: int

@@ -60,11 +60,11 @@ from metaraft.server.membership_sync import MembershipSync
 from metaraft.server.proposals import not_leader
 from metaraft.server.ready_loop import ReadyLoop
 from metaraft.server.registry_copy import copy_registry, send_host_keys
+from metaraft.server.slowdown import Slowdown
 from metaraft.snapshot.fetch import SnapshotFetcher
 from metaraft.snapshot.install import finish
 from metaraft.snapshot.log_retention import Allowance, LogRetention
 from metaraft.snapshot.serve import SnapshotServer
-from metaraft.snapshot.slowdown import Slowdown
 from metaraft.storage.applier import DiskFailed, failing_disk
 from metaraft.storage.database import Store
 from metaraft.storage.divergence import DivergenceDetector, StateDiverged
@@ -161,7 +161,11 @@ class Member:
             config, node, self.journal.incarnation, self.store, self._connections, callers=self._callers
         )
         self._snapshots = SnapshotServer(
-            self.store, self._directory, config.limits, slot_of=self._callers.slot, slowdown=self._slowdown
+            self.store,
+            self._directory,
+            config.limits,
+            slot_of=self._callers.slot,
+            slowdown=lambda: self._slowdown.factor,
         )
         self._direct = DirectReads(
             self.store, store_directory(config, node), node.slot, self.journal.incarnation, config.limits, self._callers

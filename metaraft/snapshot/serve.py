@@ -5,7 +5,7 @@
   memory, so that a transfer resumes after a lost connection.
 * The BLAKE3 follows the last byte. A member of an earlier release needs it in the offer, so its snapshot is made twice
   from one transaction: first to hash it, then to send it.
-* Snapshots run at full speed unless commits are slow (`metaraft.snapshot.slowdown`). All together keep
+* Snapshots run at full speed unless commits are slow (`metaraft.server.slowdown`). All together keep
   `limits.snapshot_bytes_per_s`, if that is set.
 * A snapshot ends when its requester has it, refuses it, or is silent for `KEEP_S`.
 """
@@ -24,7 +24,6 @@ from cluster.rpc.server import Request
 from metaraft.protocol.messages import UNHASHED, decode_snapshot_piece, decode_snapshot_request, encode
 from metaraft.snapshot.live_copy import copy_in_pieces
 from metaraft.snapshot.log_retention import KEEP_S
-from metaraft.snapshot.slowdown import Slowdown
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.storage.applier import failing_disk
 from metaraft.storage.database import Store
@@ -103,10 +102,16 @@ class _Transfer:
 
 
 class SnapshotServer:
-    """The snapshots that one member sends."""
+    """The snapshots that one member sends. They take `slowdown()` times as long as they could."""
 
     def __init__(
-        self, store: Store, member: Path, limits: Limits, *, slot_of: Callable[[Request], int], slowdown: Slowdown
+        self,
+        store: Store,
+        member: Path,
+        limits: Limits,
+        *,
+        slot_of: Callable[[Request], int],
+        slowdown: Callable[[], int],
     ) -> None:
         self._store = store
         self._member = member
@@ -208,7 +213,7 @@ class SnapshotServer:
         _log.info("snapshot_created", took_s=round(trio.current_time() - began, 2), **info)
 
     async def _pace(self, transfer: _Transfer, size: int) -> None:
-        now, factor = trio.current_time(), self._slowdown.factor
+        now, factor = trio.current_time(), self._slowdown()
         if self._bytes_per_s is not None:
             self._allowed_at = max(now, max(self._allowed_at, transfer.piece_at) + size / max(1, self._bytes_per_s))
             await trio.sleep_until(self._allowed_at)

@@ -20,7 +20,6 @@ from cluster.rpc.server import Peer, Request
 from metaraft.protocol.messages import Method, SnapshotPiece, SnapshotRequest, encode
 from metaraft.snapshot import serve
 from metaraft.snapshot.serve import COPY_FILE, PIECE_BYTES_MAX, SnapshotServer
-from metaraft.snapshot.slowdown import Slowdown
 from metaraft.snapshot.snapshot_file import SnapshotInfo, verify_snapshot
 from metaraft.storage.database import Store
 from metaraft.storage.frozen_database import FrozenDatabase
@@ -58,8 +57,8 @@ class World:
 
     def __init__(self, folder: Path, store: Store, limits: Limits) -> None:
         self.store = store
-        self.slowdown = Slowdown()
-        self.snapshots = SnapshotServer(store, folder, limits, slot_of=slot_of, slowdown=self.slowdown)
+        self.slowdown = 1
+        self.snapshots = SnapshotServer(store, folder, limits, slot_of=slot_of, slowdown=lambda: self.slowdown)
 
     async def offer(self, last_index=1, slot=2, refused="", *, hash_first=False) -> SnapshotInfo:
         """Request until there is one; the first request reports a refused one."""
@@ -188,7 +187,7 @@ async def test_pieces_are_sent_at_the_limited_rate_to_all_members_together(tmp_p
 
 async def test_pieces_take_longer_by_the_factor_of_the_slowdown(tmp_path):
     async with serving(tmp_path) as world:
-        world.slowdown.factor = 8
+        world.slowdown = 8
         snapshot = await world.offer()
         world.snapshots._transfers[2].piece_s, began = 0.005, trio.current_time()
         await world.read(snapshot, 11 * PIECE, 1)

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import trio
 
-from metaraft.snapshot.slowdown import Slowdown
+from metaraft.server.slowdown import Slowdown
 
 
 async def test_the_factor_follows_the_commits_during_a_snapshot(autojump_clock):
