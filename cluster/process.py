@@ -68,6 +68,12 @@ def allow_open_files() -> int:
     return most
 
 
+def reuse_buffers() -> None:
+    """Make glibc reuse freed buffers of some MiB from now on, instead of faulting their pages in each time. It raises
+    its thresholds by itself when a larger block is freed (mallopt(3), M_MMAP_THRESHOLD)."""
+    bytes(8 << 20)
+
+
 def release_memory() -> None:
     """Return freed memory to the system. Starting a process leaves some MiB of freed memory behind."""
     with contextlib.suppress(AttributeError):  # another C library than glibc

@@ -28,6 +28,7 @@ from cluster.disk import FULL, Disk, free_bytes
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.limits import MIB
 from cluster.log import get_logger
+from cluster.process import reuse_buffers
 from cluster.tasks import open_tasks
 from metaraft.journal.journal import Journal
 from metaraft.protocol.messages import UNHASHED, CatchUp, Method, SnapshotPiece, SnapshotRequest, encode
@@ -214,6 +215,7 @@ class SnapshotFetcher:
 
     async def _receive(self, source: int, partial_file: _Partial) -> None:
         """Fetch the remaining bytes. Each batch of pieces is written while the next one arrives."""
+        reuse_buffers()
         snapshot, sink = partial_file.snapshot, partial_file.sink
         batch = await self._next_batch(source, snapshot, sink.size)
         failure: TrilithError | None = None

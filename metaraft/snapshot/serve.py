@@ -20,6 +20,7 @@ import trio
 from cluster.errors import Refused, Unavailable
 from cluster.limits import MIB, Limits
 from cluster.log import get_logger
+from cluster.process import release_memory, reuse_buffers
 from cluster.rpc.server import Request
 from metaraft.protocol.messages import UNHASHED, decode_snapshot_piece, decode_snapshot_request, encode
 from metaraft.snapshot.live_copy import copy_in_pieces
@@ -183,6 +184,7 @@ class SnapshotServer:
     # ---- creating
 
     async def _run_transfer(self, transfer: _Transfer) -> None:
+        reuse_buffers()
         with transfer.scope, failing_disk():
             try:
                 await self._create(transfer)
@@ -194,6 +196,7 @@ class SnapshotServer:
                 transfer.fail(Unavailable("CopyFailed", f"a snapshot could not be created: {error}"))
                 await trio.sleep(RETRY_S)
         transfer.end()
+        release_memory()
 
     async def _create(self, transfer: _Transfer) -> None:
         async def take(_offset: int, piece: bytes) -> None:
