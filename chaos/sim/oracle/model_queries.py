@@ -14,6 +14,7 @@ from metaraft.protocol.queries.buckets import BucketFound, BucketsFound, GetBuck
 from metaraft.protocol.queries.chunks import GetHolders, GetSpace, HoldersFound, SpaceFound
 from metaraft.protocol.queries.objects import GetObject, ListedObject, ListObjects, ObjectFound, ObjectsFound
 from metaraft.protocol.queries.uploads import ListParts, PartsListed
+from metaraft.rows.schema import LEVEL
 
 
 def agrees(model: SnapshotModel, query: AnyQuery, answer: QueryResult) -> bool:
@@ -79,7 +80,7 @@ def _get_holders(model: SnapshotModel, query: GetHolders) -> QueryResult:
 
 def _get_space(model: SnapshotModel, _query: GetSpace) -> QueryResult:
     disks = tuple(model.disks[disk_id] for disk_id in sorted(model.disks))
-    return SpaceFound(SpaceInfo(1, model.revision, model.horizon, disks, clock=model.clock))
+    return SpaceFound(SpaceInfo(1, model.revision, model.horizon, disks, clock=model.clock, level=LEVEL))
 
 
 def _list_parts(model: SnapshotModel, query: ListParts) -> QueryResult:
