@@ -88,6 +88,7 @@ def test_the_cluster_of_each_release_is_recovered_from_one_member(number: int, f
 def test_each_release_can_return_to_its_disks_until_the_level_is_raised_and_packs_begin(number, folder):
     extract_source(RELEASES[number - 1].commit, source := folder.with_name("release"))
     cluster, stored = stored_cluster(f"cluster-{number}", folder), dict(make.OBJECTS)
+    be_patient(folder)  # the first two releases refuse the timings of feeds
     disks = [folder / node.directory for node in cluster.config.chunkd]
 
     def put_and_count_disks_with_packs():
