@@ -139,6 +139,7 @@ class Store:
                             break
             except OSError as error:
                 _log.error("chunks_not_listed", reason=str(error))
+                self.health.classify_error(error, "listing the chunks")
                 self._closing.wait(LOAD_RETRY_S)
             else:
                 return

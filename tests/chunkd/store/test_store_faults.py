@@ -2,6 +2,7 @@
 
 import errno
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from cluster.limits import CHUNK_BYTES, MIB, Limits
 from tests.chunkd.chunk_files import corrupt, file_of, put, read, set_revision
 from tests.chunkd.daemon import open_disk
 from tests.disk import FaultyDisk
+from tests.polling import block_until
 from tests.seeded import random_bytes
 
 
@@ -290,3 +292,11 @@ def test_a_lack_of_files_is_not_taken_for_corruption(tmp_path: Path) -> None:
     assert raised.value.code == "Overloaded"
     assert store.quarantined() == []
     store.close()
+
+
+def test_a_disk_whose_chunks_cannot_be_listed_has_failed(tmp_path):
+    open_disk(tmp_path).close()
+    (tmp_path / "disk" / "space-2").touch()
+    with closing(open_disk(tmp_path, loaded=False)) as store:
+        block_until(lambda: store.state()[0] == "failed")
+        assert store.health.reason == "listing the chunks: Not a directory"
