@@ -1,8 +1,8 @@
 """Verifies all replicas of a disk in the background, each once in `timings.chunk_scrub_s`.
 
 `chunkd.verifier` runs the steps within the disk's budget, and `chunkd.store.scrub_pace` says when one is due.
-The packs come first, each from its start to its end. They go from the newest to the oldest, so that new puts cannot
-keep a scrub from ending. The chunk files follow in the order of their ids.
+Each pack is read from its start to its end. The packs go from the newest to the oldest, so that new puts cannot keep a
+scrub from ending. The chunk files go in the order of their ids. Both advance evenly, because files have more bytes.
 A scrub continues where the last process stopped: the position is in the file `scrub`, which may be lost.
 """
 
@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from chunkd.protocol.messages import Verdict
 from chunkd.store.layout import SCRUB
@@ -41,8 +42,8 @@ _log = get_logger("chunkd")
 
 
 class Position(msgspec.Struct, frozen=True):
-    """The last chunk file that was verified, or before the first one the last record of a pack. `done_ms` is the end of
-    the last complete scrub, in milliseconds since 1970."""
+    """The last chunk file and the last record that were verified. `done_ms` is the end of the last complete scrub, in
+    milliseconds since 1970."""
 
     space: int = 0
     chunk_id: bytes = b""
@@ -82,12 +83,17 @@ class Scrub:
 
     @property
     def share(self) -> float:
-        """How much of the present scrub is done, from 0 to 1: chunk ids are spread evenly."""
-        position, packs = self._position, self._store.packs
-        packed = min(1.0, packs.table.count / max(1, self._store.count))
-        if position.chunk_id:
-            return packed + (1 - packed) * int.from_bytes(position.chunk_id[:4].ljust(4, b"\0")) / 2**32
-        return 0.0 if position.pack is None else packed * packs.share_before(position.pack, position.offset)
+        """How much of the present scrub is done, from 0 to 1."""
+        packed = min(1.0, self._store.packs.table.count / max(1, self._store.count))
+        return packed * self._share_of_packs() + (1 - packed) * self._share_of_files()
+
+    def _share_of_packs(self) -> float:
+        position = self._position
+        return 0.0 if position.pack is None else self._store.packs.share_before(position.pack, position.offset)
+
+    def _share_of_files(self) -> float:
+        """Chunk ids are spread evenly."""
+        return int.from_bytes(self._position.chunk_id[:4].ljust(4, b"\0")) / 2**32
 
     def step(self, is_repairing: bool = False) -> float:
         """Verify the replicas that are due, for one turn; returns how long to wait for the next step. Raises
@@ -107,11 +113,11 @@ class Scrub:
         return min(max(-pace.late_s, gather_s), IDLE_S)
 
     def _verify_next(self) -> None:
-        following, done_ms = self._names[0], self._position.done_ms
+        following = self._names[0]
         if isinstance(following, Record):
-            name, position = following.name, Position(done_ms=done_ms, pack=following.pack, offset=following.offset)
+            name, position = following.name, replace(self._position, pack=following.pack, offset=following.offset)
         else:
-            name, position = following, Position(*following, done_ms)
+            name, position = following, replace(self._position, space=following[0], chunk_id=following[1])
         self._bad += self._verify(name) == "bad"
         self._names.popleft()
         self._position = position
@@ -128,20 +134,24 @@ class Scrub:
 
     def _read_page(self) -> bool:
         """Read the next names, from the start again after the last one. False: there are none."""
-        if not self._position.chunk_id:
-            self._names.extend(self._store.packs.records_after(self._position.pack, self._position.offset))
-            if self._names:
-                return True
-        for space in self._store.spaces():
-            if space < self._position.space:
-                continue
-            after = self._position.chunk_id if space == self._position.space else b""
-            ids = self._store.file_page(space, after, PAGE)
-            if ids:
-                self._names.extend((space, chunk_id) for chunk_id in ids)
-                return True
+        if self._share_of_packs() <= self._share_of_files():
+            self._names.extend(self._next_records() or self._next_files())
+        else:
+            self._names.extend(self._next_files() or self._next_records())
+        if self._names:
+            return True
         if self._position.chunk_id or self._position.pack is not None:
             _log.info("scrub_done", corrupt=self._bad)
             self._position, self._bad = Position(done_ms=int(time.time() * 1000)), 0
             return self._read_page()
         return False
+
+    def _next_records(self) -> list[Record]:
+        return self._store.packs.records_after(self._position.pack, self._position.offset)
+
+    def _next_files(self) -> list[Name]:
+        for space in self._store.spaces():
+            after = self._position.chunk_id if space == self._position.space else b""
+            if space >= self._position.space and (ids := self._store.file_page(space, after, PAGE)):
+                return [(space, chunk_id) for chunk_id in ids]
+        return []

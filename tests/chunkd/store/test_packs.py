@@ -268,7 +268,9 @@ def test_a_scrub_reads_each_pack_in_order_and_continues_after_a_restart(packed, 
         shares.append(scrub.share)
         scrub.step()
         scrub.save()
-    assert verified == newer + older + sorted(files) + newer[:1]
+    assert [name for name in verified if name not in files] == newer + older + newer[:1]
+    assert [name for name in verified if name in files] == sorted(files)
+    assert verified[2] in files
     assert shares == sorted(shares)
     assert scrub.done_ms
 
