@@ -16,6 +16,7 @@ from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import PIECE_BYTES
 from chunkd.protocol.pieces import piece_buffer
 from chunkd.requests import check_disk, chunk_name, covered_range, decode
+from chunkd.small_puts import SmallPuts
 from chunkd.store.reader import FileChunk, OpenChunk
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
@@ -46,6 +47,7 @@ class Transfers:
         self._config = config
         self._limits = config.limits
         self._threads = ClientThreads(threads)
+        self._small = SmallPuts(store, self._threads)
         self._background = background
         self._transfer_ended = trio.Event()
         self._draining = False
@@ -68,7 +70,7 @@ class Transfers:
         name = chunk_name(request, body.chunk_id)
         with self._counted():
             if body.length <= messages.EAGER_BYTES_MAX:
-                await self._put_eager(stream, name, body)
+                await self._put_eager(stream, name, body, request.peer.name)
                 return
             writer = await self._threads.write(self._store.begin, name, body.length, body.hashes, body.seen)
             if writer is None:
@@ -94,14 +96,14 @@ class Transfers:
         _check_small(len(body.data))
         name = chunk_name(request, body.chunk_id)
         with self._counted():
-            await self._threads.write(self._store.put, name, body.data, body.hashes, body.seen)
+            await self._small.put((name, body.data, body.hashes), body.seen, request.peer.name, body.uploads)
         return b""
 
-    async def _put_eager(self, stream: TransferStream, name: Name, body: messages.PutRequest) -> None:
+    async def _put_eager(self, stream: TransferStream, name: Name, body: messages.PutRequest, peer: str) -> None:
         with self._buffer() as buffer:
             piece = buffer[: body.length]
             await stream.receive_raw_into(piece)
-            await self._threads.write(self._store.put, name, piece, body.hashes, body.seen)
+            await self._small.put((name, piece, body.hashes), body.seen, peer, body.uploads)
         await stream.send_response(b"")
 
     async def _receive(self, stream: TransferStream, writer: ChunkWriter, seen: int) -> None:

@@ -8,7 +8,7 @@ waits for memory. A committed chunk whose files are not where they belong is rep
 
 import abc
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import trio
@@ -39,7 +39,8 @@ class Resources:
 
     `threads` limits the threads that compute chunk ids and parity. `digesting` limits those that compute digests; it
     leaves a core for chunk ids and for receiving, because the disks wait for both. `stragglers` has the stored chunks
-    with files still in flight, oldest first.
+    with files still in flight, oldest first. `small_uploads` has the uploads of one small chunk from the arrival of
+    their bytes to their commit, so a client that stalls does not count.
     """
 
     nodes: Nodes
@@ -51,6 +52,7 @@ class Resources:
     late_acks: LateAcks
     short: ShortReports
     stragglers: "dict[ChunkUpload, None]"
+    small_uploads: set[object] = field(default_factory=set)
 
 
 @record
@@ -92,6 +94,7 @@ class ChunkUpload(abc.ABC):
         best = shared.nodes.for_put(chunk.chunk_id, info, scheme.pool, 2 * scheme.disks + SPARE_DISKS)
         self._usable = {node.disk_id: node for node in best}
         self._failing = {disk_id for disk_id, node in self._usable.items() if shared.nodes.is_failing(node)}
+        self._uploads_per_disk = len(shared.small_uploads) * scheme.disks // max(1, len(self._zones.by_disk))
         self._seen = info.revision
         self._space = space
         self._deadline = trio.current_time() + shared.config.timings.request_deadline_s

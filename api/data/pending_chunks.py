@@ -15,6 +15,7 @@ from api.data.replica_upload import ReplicaUpload
 from api.data.space import METADATA_SHARE
 from api.data.stripe_upload import StripeUpload, encoded
 from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.messages import EAGER_BYTES_MAX
 from cluster.errors import TrilithError, Unavailable
 from cluster.limits import CHUNK_BYTES
 from cluster.log import get_logger
@@ -91,6 +92,10 @@ class PendingChunks:
         if upload is None:
             shared, scheme, info = self._shared, self.scheme, self._info
             assert info is not None, "the space is read before the first chunk"
+            if not self._chunks and chunk.size <= EAGER_BYTES_MAX:
+                shared.small_uploads.add(self)
+            else:
+                shared.small_uploads.discard(self)
             if isinstance(scheme, Coded):
                 upload = StripeUpload(shared, chunk, scheme, info, space=self._space, trace_id=self._trace_id)
             else:
@@ -111,11 +116,13 @@ class PendingChunks:
 
     def committed(self) -> None:
         """Note that the last `for_commit()` is committed. Later acknowledgements are reported separately."""
+        self._shared.small_uploads.discard(self)
         for chunk in self._chunks.values():
             chunk.committed()
 
     def drop(self, *, is_refused: bool) -> None:
         """Cancel all transfers, because the upload has failed. If it was refused, nothing was committed."""
+        self._shared.small_uploads.discard(self)
         for chunk in self._chunks.values():
             chunk.abandon(is_refused=is_refused)
 

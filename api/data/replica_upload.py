@@ -64,6 +64,7 @@ class ReplicaUpload(ChunkUpload):
             space=self._space,
             file=chunk.buffer.file if node.on_this_host else None,
             cached=self._cached_at in (None, node.disk_id),
+            uploads=self._uploads_per_disk,
         )
 
     @override

@@ -90,6 +90,7 @@ class StripeUpload(ChunkUpload):
             file_offset=put.number * shape.slice_bytes,
             tail=fragment.tail,
             cached=put.number < self._scheme.k,
+            uploads=self._uploads_per_disk,
         )
 
     @override

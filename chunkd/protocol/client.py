@@ -131,12 +131,14 @@ class ChunkClient:
         tail: bytes = b"",
         cached: bool = True,
         background: bool = False,
+        uploads: int = 0,
     ) -> None:
         """Store a chunk; returns when file and folder are synced, or an existing replica is verified and synced.
 
         The chunk is `data`, or whole blocks of `data` and then `tail`. The data must not change during the call. `file`
         is the descriptor of the shared memory that has it at `file_offset`, if any: after an error or a cancel the
         daemon may still read it, so it must never change then. Unless `cached`, it may be written past the page cache.
+        `uploads` is the number of small uploads that the caller has running for each disk.
         Raises Refused (ChunkMismatch) if id, hashes and data do not match, and Unavailable.
         """
         view = memoryview(data).cast("B")
@@ -146,14 +148,14 @@ class ChunkClient:
         if background:
             await self._pass_ceiling("out", length, deadline)
         elif self._fits_call(length):
-            small = messages.SmallPutRequest(chunk_id, hashes, seen, self.disk_id, view)
+            small = messages.SmallPutRequest(chunk_id, hashes, seen, self.disk_id, view, uploads)
             if await self._call_small(Method.PUT_SMALL, small, deadline, trace_id, space) is not None:
                 self._hash_lists.add(chunk_id, length, hashes)
                 return
         as_file = file is not None
         file_tail = tail if as_file else b""
         body = messages.PutRequest(
-            chunk_id, length, hashes, seen, self.disk_id, as_file, cached, file_offset, file_tail, background
+            chunk_id, length, hashes, seen, self.disk_id, as_file, cached, file_offset, file_tail, background, uploads
         )
         with trio.move_on_at(deadline), idempotent():
             async with self._pool.open() as stream:

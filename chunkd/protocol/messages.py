@@ -104,6 +104,7 @@ class PutRequest(msgspec.Struct, frozen=True, array_like=True):
     file_offset: Count = 0
     tail: bytes = b""
     background: bool = False
+    uploads: Count = 0  # as in `SmallPutRequest`
 
 
 class PutResponse(msgspec.Struct, frozen=True, array_like=True):
@@ -144,6 +145,7 @@ class SmallPutRequest(msgspec.Struct, frozen=True, array_like=True):
     seen: Revision
     disk_id: bytes
     data: memoryview
+    uploads: Count = 0  # the caller's running small uploads for each disk (`chunkd.small_puts`)
 
 
 class SmallGetResponse(msgspec.Struct, frozen=True, array_like=True):

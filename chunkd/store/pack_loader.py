@@ -123,7 +123,7 @@ class PackLoader:
         for pack in shrunk.values():
             self._writer.close(pack)
         sizes = {number: file_size(self._layout.pack(pack.id)) for number, pack in shrunk.items()}
-        for record in self._table.records_in(sizes.keys()):
+        for record in self._table.records_in({number for number, pack in shrunk.items() if pack.size}):
             if record.offset >= sizes[record.pack]:
                 self._table.remove(record)
                 yield record

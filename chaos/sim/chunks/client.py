@@ -86,6 +86,7 @@ class SimulatedClient(ChunkClient):
         tail: bytes = b"",
         cached: bool = True,
         background: bool = False,
+        uploads: int = 0,
     ) -> None:
         stripes = self._world.stripes
         assert stripes is None or bytes(data) + tail == stripes.data[chunk_id], "a fragment has the bytes of its id"

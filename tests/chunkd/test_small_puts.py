@@ -1,0 +1,45 @@
+"""The small puts of many clients share a sync, and the put of a single client does not wait."""
+
+import pytest
+import trio
+
+from chunkd import small_puts
+from chunkd.protocol.chunk_format import name_chunk
+from cluster.errors import Refused
+from tests.chunkd.daemon import daemon, make_config, soon
+from tests.disk import FaultyDisk
+from tests.seeded import random_bytes
+
+
+async def put(client, uploads, *, size=5000, seen=1):
+    chunk_id, hashes = name_chunk(data := random_bytes(size))
+    await client.put(chunk_id, hashes, data, seen=seen, deadline=soon(), uploads=uploads)
+
+
+async def put_wrong_bytes(client):
+    with pytest.raises(Refused, match="does not match"):
+        await client.put(*name_chunk(b"right"), b"wrong", seen=1, deadline=soon(), uploads=16)
+
+
+async def test_puts_wait_for_each_other_only_among_many_uploads(tmp_path, monkeypatch):
+    monkeypatch.setattr(small_puts, "WAIT_S", 40.0)  # longer than the deadline of a put
+    async with daemon(make_config(tmp_path), disk := FaultyDisk()) as (client, store):
+        await client.present(store.seen.boot, 1, 4, deadline=soon())
+        for uploads in (0, 1, 5):
+            await put(client, uploads)
+        disk.calls.clear()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(put_wrong_bytes, client)
+            nursery.start_soon(lambda: put(client, 16, size=200_000))
+            nursery.start_soon(lambda: put(client, 16, seen=50))
+            nursery.start_soon(put, client, 16)
+        assert [call for call, _ in disk.calls].count("fdatasync") == 1
+        ids, _ = await client.list(deadline=soon())
+        assert sorted(await client.delete(ids, 50, deadline=soon())) == [False] * 3 + [True] * 3
+
+
+async def test_a_put_ends_if_the_announced_uploads_do_not_come(tmp_path):
+    async with daemon(make_config(tmp_path)) as (client, store):
+        store.packs.note_level(4)
+        await put(client, 16)
+        assert (await client.status(deadline=soon())).packs.chunks == 1
