@@ -105,9 +105,10 @@ nav:
       - internals/bucket-snapshots.md
       - internals/garbage-collection.md
       - internals/repair.md
+      - internals/packs.md
       - internals/disk-budget.md
-      - internals/rewrites.md
       - internals/slices.md
+      - internals/rewrites.md
       - internals/fragments.md
       - internals/compression-format.md
       - internals/encryption-format.md

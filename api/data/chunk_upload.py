@@ -10,6 +10,7 @@ import abc
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
+from weakref import WeakSet
 
 import trio
 
@@ -52,7 +53,7 @@ class Resources:
     late_acks: LateAcks
     short: ShortReports
     stragglers: "dict[ChunkUpload, None]"
-    small_uploads: set[object] = field(default_factory=set)
+    small_uploads: WeakSet[object] = field(default_factory=WeakSet)
 
 
 @record

@@ -11,6 +11,7 @@ from blake3 import blake3
 
 from api.data.receiver import check_size
 from api.http.digests import ExpectedDigests
+from chunkd.small_puts import SmallPuts
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from metaraft.protocol.model import Checksum, Inline, Parts
@@ -390,3 +391,21 @@ async def test_without_the_metadata_a_large_write_is_refused_at_once(tmp_path: P
         w.meta.gone = True
         with pytest.raises(Unavailable, match="no quorum"):
             await w.store(random_bytes(MIB))
+
+
+async def test_daemons_learn_how_many_small_uploads_are_running(tmp_path, monkeypatch):
+    announced = []
+    monkeypatch.setattr(SmallPuts, "_wanted", lambda self, peer, uploads: announced.append(uploads) or 1)
+
+    def store(size):
+        return w.writer.store(
+            packets(random_bytes(size), size), bucket=BUCKET, size=size, expected=NOTHING, trace_id=""
+        )
+
+    async with running_daemons(tmp_path) as w:
+        async with store(MIB), store(5000) as committed, store(200_000):
+            await until(lambda: len(announced) == 6)
+            committed.committed()
+        async with store(5000):
+            await until(lambda: len(announced) == 9)
+    assert sorted(announced) == [1] * 6 + [2] * 3
