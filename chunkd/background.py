@@ -28,6 +28,9 @@ from cluster.rpc.server import Request, TransferStream
 READS_PER_TURN = 32
 """Chunks of a batch that are read in one turn (chosen: 0.2 s on a spinning disk)."""
 
+FILES_PER_TURN = 8
+"""The same for writing, on a disk without packs."""
+
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -70,9 +73,21 @@ class BackgroundTransfers:
         async with self._budget.transfer("in", request.deadline) as until:
             found = await source.fetch_many(body.ids, deadline=until, space=request.space)
             chunks = [(name, *one) for name, one in zip(names, found, strict=True) if not isinstance(one, TrilithError)]
-            stored = iter(await self._threads.in_turn(self._store.put_many, chunks, body.seen, until=until))
+            stored = iter(await self._put_many(chunks, body.seen, until))
         errors = [one if isinstance(one, TrilithError) else next(stored) for one in found]
         return _encode([None if error is None else error.to_wire() for error in errors])
+
+    async def _put_many(
+        self, chunks: Sequence[tuple[Name, memoryview, bytes]], seen: int, until: float
+    ) -> list[TrilithError | None]:
+        errors: list[TrilithError | None] = []
+        per_turn = messages.BATCH_CHUNKS_MAX if self._store.packs.is_enabled else FILES_PER_TURN
+        try:
+            for some in batched(chunks, per_turn, strict=False):
+                errors += await self._threads.in_turn(self._store.put_many, some, seen, until=until)
+        except Unavailable as error:
+            errors += [error] * (len(chunks) - len(errors))
+        return errors
 
     async def put(self, request: Request, stream: TransferStream, body: messages.PutRequest) -> None:
         """PUT with `background`."""

@@ -3,8 +3,9 @@
 Rules:
 * Background work runs in turns, one at a time, in the order of arrival. Clients never wait for the budget, so a client
   finds at most one turn ahead of it at the disk.
-* A rest follows each turn. It is three times as long as clients have waited for the disk during the turn.
-* While clients wait, the rest goes on, up to three times the length of the turn.
+* While clients wait for the disk, the next turn waits, at most three times as long as the last turn took.
+* Clients wait behind turns for at most a quarter of the time. Otherwise even a free disk rests, so that a single client
+  does not find a turn in each of its pauses.
 
 So background work gets a quarter of the time while clients wait, and all of it otherwise.
 """
@@ -19,7 +20,10 @@ from chunkd.protocol.host_ceiling import Direction
 from chunkd.protocol.patience import BEGIN_SHARE, WAIT_SHARE, give_up_at, part_of
 from cluster.errors import Unavailable
 
-REST_PER_TURN = 3.0
+SHARE = 0.25
+
+AVERAGED_S = 1.0
+"""The time over which the waits of clients are averaged (chosen)."""
 
 TRANSFERS_MAX = 8
 """Background transfers in each direction (chosen). Each holds up to 8 MiB. The directions have separate limits, because
@@ -105,9 +109,9 @@ class Budget:
                 await self._no_clients.park()
 
     def _end_turn(self, waited_s: float) -> None:
-        now = trio.current_time()
-        self._rest_until = now + min(REST_PER_TURN * waited_s, STALLED_S)
-        self._yield_until = now + min(REST_PER_TURN * (now - self._turn_began), STALLED_S)
+        now, began = trio.current_time(), self._turn_began
+        self._rest_until = min(max(self._rest_until, began - AVERAGED_S) + waited_s / SHARE, now + STALLED_S)
+        self._yield_until = min(began + (now - began) / SHARE, now + STALLED_S)
         self._turn_began = math.inf
 
     def _clients_waited_s(self) -> float:

@@ -66,10 +66,10 @@ class Scrub:
         self._store = store
         self._verify = verify
         self._file = directory / SCRUB
-        self._interval_s = interval_s
+        self._interval_s = max(1.0, interval_s)
         self._clock = clock
         self._saved_at = clock()
-        self.pace = ScrubPace(interval_s, clock())
+        self.pace = ScrubPace(self._interval_s, clock())
         self._names: deque[Name | Record] = deque()
         self._bad = 0
         self._position = Position()

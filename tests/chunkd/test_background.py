@@ -123,3 +123,14 @@ async def test_bytes_between_hosts_count_at_both_ends(tmp_path, monkeypatch):
         await read_in_background(source, ids[2], 0, 4)
         await source.put(*name_chunk(bytes(5)), bytes(5), seen=1, deadline=soon(), background=True)
         assert sorted(passed) == [(size, direction) for size in (1, 3, 4, 5) for direction in ("in", "out")]
+
+
+@pytest.mark.parametrize(("has_packs", "turns"), [(True, [9]), (False, [8, 1])])
+async def test_a_batch_is_written_in_one_turn_unless_each_chunk_needs_a_file(tmp_path, monkeypatch, has_packs, turns):
+    config = make_config(tmp_path, nodes=2)
+    async with daemon(config) as (source, _), daemon(config, number=2) as (target, store):
+        store.packs.is_enabled, put_many, found = has_packs, store.put_many, []
+        monkeypatch.setattr(store, "put_many", lambda some, seen: found.append(len(some)) or put_many(some, seen))
+        ids = [await put(source, bytes([number])) for number in range(9)]
+        assert await target.copy_many(ids, source, 1, deadline=soon()) == [None] * 9
+        assert (found, store.count) == (turns, 9)

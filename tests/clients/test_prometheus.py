@@ -305,6 +305,7 @@ CAUSES = {
     "TrilithClocksDiffer": {'trilith_member_clock_skew_seconds{member="meta-1"}': "5"},
     "TrilithLifecycleBacklog": {"trilith_lifecycle_stalled_seconds": "3600"},
     "TrilithGarbageBehind": {"trilith_garbage_oldest_due_seconds": str(2 * _DAY)},
+    "TrilithScrubBehind": {"trilith_disk_scrub_late_seconds": str(3 * _DAY)},
     "TrilithSnapshotsLate": {"trilith_snapshots_late_seconds": "3600"},
     "TrilithNotificationsLate": {'trilith_notification_lag_seconds{target="hook"}': "3600"},
     "TrilithRewriteStuck": {"trilith_rewrite_failed_versions": "1"},

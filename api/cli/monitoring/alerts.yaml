@@ -97,6 +97,13 @@ groups:
         annotations:
           summary: Deleted content has been due for more than a day, and its space is not free. Run trilith status, which names the disks that garbage collection waits for.
           runbook_url: docs/capacity.md#when-space-is-freed
+      - alert: TrilithScrubBehind
+        expr: max without (instance) (trilith_disk_scrub_late_seconds) > 172800
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The scrub of a disk is more than two days behind, so corrupt replicas are found late. Add disks, or raise timings.chunk_scrub_s.
+          runbook_url: docs/disks.md#lost-and-corrupt-replicas
       - alert: TrilithSnapshotsLate
         expr: >-
           max without (instance) (trilith_snapshots_late_seconds) > 300

@@ -41,4 +41,4 @@ def report_scrub(survey: Survey, report: Report) -> None:
 def scrub_backlog(status: NodeStatus, period_s: float) -> BacklogFacts:
     """What the present scrub of one disk has left."""
     left, measured = math.ceil((1 - status.scrub_share) * status.chunks), status.verifier.scrub_per_s
-    return BacklogFacts.of("scrub", "replica", left, status.chunks / period_s if measured is None else measured)
+    return BacklogFacts.of("scrub", "replica", left, status.chunks / max(1, period_s) if measured is None else measured)

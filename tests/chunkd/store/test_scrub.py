@@ -60,6 +60,17 @@ def test_a_disk_that_fills_is_verified_in_the_same_interval(tmp_path: Path) -> N
     store.close()
 
 
+def test_a_scrub_pauses_for_a_repair_but_not_for_long(tmp_path: Path) -> None:
+    store, clock = open_disk(tmp_path), Clock()
+    corrupt(file_of(tmp_path, put(store, random_bytes(5000))), "flip")
+    scrub = Scrub(store, store.report, tmp_path / "disk", DAY_S, clock)
+    for corrupt_count in (0, 1):
+        clock.now += 0.04 * DAY_S
+        scrub.step(is_repairing=True)
+        assert len(store.quarantined()) == corrupt_count
+    store.close()
+
+
 def test_a_scrub_continues_in_the_next_process(tmp_path: Path) -> None:
     store = open_disk(tmp_path)
     names = sorted(put(store, random_bytes(5000)) for _ in range(4))
