@@ -124,7 +124,7 @@ class Reading:
             content = await read_stripe(Located.of(stripe, {}), disks, self._timings, set())
             if content is not None:
                 self.read.stripes += 1
-                if len(fragments_of(stripe, content)) < len(stripe.fragments):
+                if len(fragments_of(stripe, content, range(len(stripe.fragments)))) < len(stripe.fragments):
                     self.read.disagreeing += 1
                     if len(self.disagreeing) < REMEMBERED_MAX:
                         self.disagreeing.add(stripe.place)

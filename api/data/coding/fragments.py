@@ -54,6 +54,10 @@ class Shape:
         """The length of a fragment with its trailer."""
         return self.payload_bytes(index) + self.hashes_bytes + _END.size
 
+    def slices(self, data: memoryview) -> dict[int, memoryview]:
+        """The payloads of the data fragments in the bytes of the chunk, by index."""
+        return {index: data[index * self.slice_bytes :][: self.slice_bytes] for index in range(self.scheme.k)}
+
     def hashes_of(self, hashes: bytes, index: int) -> bytes:
         """The hashes of a data fragment's whole blocks, from the hash list of the chunk."""
         first, count = index * self.slice_bytes // BLOCK_BYTES, self.payload_bytes(index) // BLOCK_BYTES
@@ -77,11 +81,22 @@ def encode(scheme: Coded, data: memoryview, hashes: bytes, parity: memoryview) -
     """
     shape = Shape(scheme, len(data))
     step = shape.slice_bytes
-    known = {index: data[index * step :][:step] for index in range(scheme.k)}
+    known = shape.slices(data)
     wanted = {scheme.k + row: parity[row * step :][: shape.payload_bytes(scheme.k)] for row in range(scheme.m)}
     solve(scheme.k, scheme.m, known, wanted)
     fragments = [_fragment(shape, hashes, index, one, shape.hashes_of(hashes, index)) for index, one in known.items()]
     return fragments + [_fragment(shape, hashes, index, one) for index, one in wanted.items()]
+
+
+def encode_one(scheme: Coded, data: memoryview, hashes: bytes, index: int) -> Fragment:
+    """One fragment of `encode`, without the work for the others. Raises Unavailable (CoderBroken)."""
+    shape = Shape(scheme, len(data))
+    known = shape.slices(data)
+    if index in known:
+        return _fragment(shape, hashes, index, known[index], shape.hashes_of(hashes, index))
+    parity = memoryview(bytearray(shape.payload_bytes(index)))
+    solve(scheme.k, scheme.m, known, {index: parity})
+    return _fragment(shape, hashes, index, parity)
 
 
 def is_data_fragment(shape: Shape, hashes: bytes, index: int, rest: bytes, fragment_id: bytes) -> bool:

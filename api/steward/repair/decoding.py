@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import trio
 
-from api.data.coding.fragments import Fragment, Shape, encode
+from api.data.coding.fragments import Fragment, Shape, encode_one
 from api.data.coding.reed_solomon import solve
 from api.steward.repair.located import Located
 from chunkd.protocol.chunk_format import block_count, name_chunk
@@ -39,23 +39,18 @@ async def decode_fragments(
             await disk.report(fragment_id, deadline=trio.current_time() + timings.request_deadline_s)
     if content is None:
         return {}
-    fragments = {index: one for index, one in fragments_of(stripe.chunk, content).items() if index in indexes}
+    fragments = fragments_of(stripe.chunk, content, indexes)
     if len(fragments) < len(indexes):
         _log.error("fragments_disagree", chunk=stripe.chunk.chunk_id.hex())
     return fragments
 
 
-def fragments_of(stripe: ListedChunk, content: bytearray) -> dict[int, Fragment]:
-    """Encode a chunk, and return those of its fragments that have the ids in the stripe's row, by index. The trailers
-    name the chunk's id, so wrong content yields none."""
-    shape = _shape(stripe)
-    encoded = encode(
-        shape.scheme,
-        memoryview(content),
-        name_chunk(content)[1],
-        memoryview(bytearray(shape.scheme.m * shape.slice_bytes)),
-    )
-    return {index: one for index, one in enumerate(encoded) if one.fragment_id == stripe.fragments[index].chunk_id}
+def fragments_of(stripe: ListedChunk, content: bytearray, indexes: Collection[int]) -> dict[int, Fragment]:
+    """Encode these fragments of a chunk, and return the ones that have the ids in the stripe's row, by index. The
+    trailers name the chunk's id, so wrong content yields none."""
+    scheme, hashes = _shape(stripe).scheme, name_chunk(content)[1]
+    encoded = {index: encode_one(scheme, memoryview(content), hashes, index) for index in sorted(indexes)}
+    return {index: one for index, one in encoded.items() if one.fragment_id == stripe.fragments[index].chunk_id}
 
 
 async def read_stripe(
@@ -75,7 +70,7 @@ async def read_stripe(
     """
     shape = _shape(stripe.chunk)
     k, content = shape.scheme.k, bytearray(shape.length)
-    payloads = {index: memoryview(content)[index * shape.slice_bytes :][: shape.slice_bytes] for index in range(k)}
+    payloads = shape.slices(memoryview(content))
     # For each block, the fragments in which it is known. A short data fragment is known to continue with zeros.
     known = [
         {index for index in range(k) if len(payloads[index]) <= block * BLOCK_BYTES}
