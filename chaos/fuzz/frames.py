@@ -59,6 +59,7 @@ _METHODS: dict[str, dict[int, Any]] = {
         _MEMBER.INDEX: None,
         _MEMBER.NOTICE: int,
         _MEMBER.FIND: tuple[bytes, ...],
+        _MEMBER.READ_AT: tuple[int, bytes],
         _MEMBER.MEMBERS: None,
         _MEMBER.RAFT: tuple[str, Message],
         _MEMBER.NOTE: messages.LeaderNote,

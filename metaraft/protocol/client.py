@@ -23,8 +23,10 @@ from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.envelope import Objects
 from metaraft.protocol.feed import Origin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
-from metaraft.protocol.messages import MemberStatus, Method, decode_members, decode_status
+from metaraft.protocol.messages import MemberStatus, Method, decode_members, decode_status, encode
 from metaraft.protocol.model import DEFAULT_SPACE
+from metaraft.protocol.queries import QueryRequest
+from metaraft.protocol.queries.chunks import ListChunks
 from metaraft.protocol.queries.feeds import WatchFeeds
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.retry import (
@@ -38,6 +40,7 @@ from metaraft.protocol.retry import (
     majority_leader,
     too_busy,
 )
+from metaraft.protocol.shared_reads import SharedReads
 from metaraft.raft.membership import Membership
 
 MEMBERSHIP_POLL_S = 1.0
@@ -131,6 +134,7 @@ class MetaClient:
         self._expected: tuple[str, int] | None = None  # trace id and access revision of the last `expect_read`
         self._connections = MemberChannels(config, me, self._known.changed, None if direct is None else direct.follow)
         self._channels = self._connections.by_slot
+        self._shared = SharedReads(self._channels, lambda deadline: self.index(deadline=deadline))
         self._use(remembered(config))
 
     def _use(self, membership: Membership) -> None:
@@ -309,7 +313,8 @@ class MetaClient:
             self._expected = trace_id, self.access_revision
 
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "", space: int = DEFAULT_SPACE) -> A:
-        """Linearizable: the result reflects all that was acknowledged before the call. Raises Refused, Unavailable."""
+        """Linearizable: the result reflects all that was acknowledged before the call. The one exception is
+        `ListChunks.may_lag`. Raises Refused, Unavailable."""
         if self._direct is not None and type(query) is GetObject:
             leader = self._channels.get(self._known.leader or 0)
             known = self.access_revision
@@ -321,6 +326,10 @@ class MetaClient:
             except Refused as error:
                 if error.code != "NoSuchBucket":  # it may be the alias of a time that the database has not reached
                     raise
+        elif type(query) is ListChunks and query.may_lag:
+            answer = await self._shared.answer(encode(QueryRequest(space, query)), deadline)
+            if answer:
+                return cast(A, self._known.result(answer, 0, ()))
         call = Read(self._known, query, deadline=deadline, space=space)
         return await self._run(call, trace_id, space, urgent=type(query) is not WatchFeeds)
 

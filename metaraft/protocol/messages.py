@@ -54,12 +54,14 @@ class Method(enum.IntEnum):
 
     Only members call RAFT, NOTE, REPORT and INTRODUCE, which have no response, and SNAPSHOT_OFFER, SNAPSHOT_READ and
     SNAPSHOT_DONE. Only operators call CHANGE, MOVE_LEADER, BACKUP and SCRUB_MIRROR. Chunk daemons may not call COMMIT,
-    READ, INDEX, DIRECT, NOTICE, FIND and HOST_KEYS.
+    READ, READ_AT, INDEX, DIRECT, NOTICE, FIND and HOST_KEYS.
 
     The body of CHANGE is a `metaraft.raft.membership.Change`. Its response is empty, and is sent when the change is
     done. The body of NOTICE is an applied index, and its response is a `metaraft.direct.notices.Notice`. The body of
     FIND is a list of encoded `QueryRequest`s for objects, and its response is `metaraft.direct.notices.Answers`.
     SCRUB_MIRROR has no body, and its empty response is sent when the member has verified its mirror.
+    The body of READ_AT is an index and an encoded `QueryRequest`. Its response is the `QueryResult`, or empty if the
+    member has not applied that index.
     """
 
     RAFT = 1
@@ -82,6 +84,7 @@ class Method(enum.IntEnum):
     HOST_KEYS = 20
     INTRODUCE = 21
     SCRUB_MIRROR = 22
+    READ_AT = 30
 
 
 type Role = Literal["leader", "follower", "candidate", "unreachable"]

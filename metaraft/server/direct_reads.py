@@ -36,6 +36,7 @@ SUSPENDED_S = 600.0
 
 _log = get_logger("direct")
 _decode_index = msgspec.msgpack.Decoder(Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]).decode
+_decode_read_at = msgspec.msgpack.Decoder(tuple[int, Annotated[bytes, msgspec.Meta(max_length=QUERY_BYTES_MAX)]]).decode
 _decode_queries = msgspec.msgpack.Decoder(
     Annotated[list[Annotated[bytes, msgspec.Meta(max_length=QUERY_BYTES_MAX)]], msgspec.Meta(max_length=QUERIES_MAX)]
 ).decode
@@ -90,6 +91,16 @@ class DirectReads:
                 if time.perf_counter() > stop:
                     break
         reply.ok(encode(Answers(notice, answers)))
+
+    def read_at(self, request: Request, reply: Reply) -> None:
+        """Answer a query if this database is recent enough (`metaraft.protocol.shared_reads`). Raises as `find`."""
+        self._callers.refuse_chunk_daemons(request)
+        index, query = request.decoded(_decode_read_at)
+        answer = b""
+        with suppress(TrilithError, OSError):
+            if self._store.applied >= index:
+                answer = self._store.run_query(query).encoded
+        reply.ok(answer)
 
     def _notice_about(self, ready_loop: ReadyLoop, applied: int) -> bytes:
         return self._writer.encode(ready_loop.status, applied, ready_loop.unapplied.after(applied), inf, offered=True)

@@ -228,6 +228,7 @@ class Member:
                 inline={
                     Method.COMMIT: self._commit,
                     Method.READ: self._read,
+                    Method.READ_AT: self._direct.read_at,
                     Method.INDEX: self._index,
                     Method.NOTICE: partial(self._direct.send_notice, self.ready_loop),
                     Method.FIND: partial(self._direct.find, self.ready_loop),

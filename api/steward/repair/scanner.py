@@ -201,15 +201,17 @@ class Scanner:
         return located, self._replicas.plan(planned, self._disks)
 
     async def _read(self, query: ListChunks, part: SliceScan, cursor: bytes) -> ChunksFound:
-        """Read a page. The pauses are such that all stewards together take at most a third of the leader's time."""
+        """Read a page. The pauses are such that all stewards together take at most a third of a member's time."""
         await self._checkpoint()
         async with self._reading:
             await trio.sleep_until(self._read_at)
             began = trio.current_time()
-            page = await self._meta.read(replace(query, cursor=cursor, slice_number=part.number))
+            query = replace(query, cursor=cursor, slice_number=part.number)
+            page = await self._meta.read(query)
             if page.cursor is not None:
                 took_s = min(trio.current_time() - began, READ_S_MAX)
-                self._read_at = trio.current_time() + SLEEP_PER_STEP * took_s / self._share.fraction
+                rests = 1 if query.lacking else SLEEP_PER_STEP  # three members share the pages of such a search
+                self._read_at = trio.current_time() + rests * took_s / self._share.fraction
         note_progress()
         return page
 

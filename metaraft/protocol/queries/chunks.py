@@ -159,6 +159,12 @@ class ListChunks(Query[ChunksFound], frozen=True, tag="list_chunks"):
     lacking: int = 0
     absent: tuple[bytes, ...] = ()
 
+    @property
+    def may_lag(self) -> bool:
+        """Whether any member may answer, without the changes of the last second. That holds for the later pages of a
+        search for `lacking` files, which only makes files and is followed by a count."""
+        return self.lacking > 0 and self.cursor != b""
+
 
 class GetSliceScans(Query[SliceScansFound], frozen=True, tag="get_slice_scans"):
     """The progress of the scan with this number, in the slices that have reported any."""

@@ -1,0 +1,44 @@
+"""Spreads the pages of a long search over all members, because the leader alone would limit the rate of a repair.
+
+A member answers only if it has applied what was committed `AGE_S_MAX` ago. The leader answers in its place otherwise.
+"""
+
+import math
+from collections.abc import Awaitable, Callable, Mapping
+
+import trio
+
+from cluster.errors import TrilithError
+from cluster.rpc.server import Channel
+from metaraft.protocol.messages import Method, encode
+
+AGE_S_MAX = 1.0
+TIMEOUT_S = 1.0
+
+SKIPPED_S = 60.0
+"""A member that has failed, or is of an earlier release, is left out for this long (all chosen)."""
+
+
+class SharedReads:
+    """The turns of the members. `read_index` takes a deadline, and returns the index of what is committed."""
+
+    def __init__(self, channels: Mapping[int, Channel], read_index: Callable[[float], Awaitable[int]]) -> None:
+        self._channels = channels
+        self._read_index = read_index
+        self._index, self._index_at = 0, -math.inf
+        self._next_at: dict[int, float] = {}
+
+    async def answer(self, request: bytes, deadline: float) -> bytes:
+        """The encoded answer to a `QueryRequest`; empty if the leader must answer. Raises as `read_index`."""
+        if (now := trio.current_time()) > self._index_at + AGE_S_MAX:
+            self._index, self._index_at = await self._read_index(deadline), now
+        slot = min(self._channels, key=lambda slot: self._next_at.setdefault(slot, -math.inf))
+        if self._next_at[slot] > now:
+            return b""
+        self._next_at[slot] = now
+        try:
+            body = encode((self._index, request))
+            return await self._channels[slot].call(Method.READ_AT, body, deadline=min(deadline, now + TIMEOUT_S))
+        except TrilithError:
+            self._next_at[slot] = now + SKIPPED_S
+            return b""
