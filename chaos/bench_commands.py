@@ -36,7 +36,7 @@ from chaos.bench import (
 )
 from chaos.bench.machine_limits import python_text
 from chaos.bench.scaling import Row, Scaling
-from chaos.sim import many_disks
+from chaos.sim import many_disks, repair_time
 from cluster.limits import MIB, Limits
 from cluster.log import quiet
 from cluster.text import human_bytes
@@ -204,6 +204,28 @@ def measure_disks(disks: tuple[int, ...], objects: int, json_file: Path | None) 
         for cost in costs:
             figures = f"{cost.cpu_ms:.3f}", f"{cost.calls:,.2f}", f"{cost.metadata_bytes:,.0f}"
             _print_row(cost.work, cost.unit, cost.disks, *figures)
+    _save(report, json_file)
+
+
+@click.command("repair-time")
+@click.option("--disks", type=_Steps(click.IntRange(min=9)), default="12,72,300", show_default=True, help="Steps.")
+@click.option(
+    "--files", type=_Steps(click.IntRange(min=100)), default="20000", show_default=True, help="Steps of files per disk."
+)
+@click.option("--coded", is_flag=True, help="Store large objects as 4+2, and not as three replicas.")
+@_results_option
+@reporting_errors()
+def measure_repair_time(disks: tuple[int, ...], files: tuple[int, ...], coded: bool, json_file: Path | None) -> None:
+    """Measure the repair of a lost spinning disk under the load of clients, in simulated time."""
+    report = []
+    _print_head("disks", "files", "first copy s", "files per s", "hours for 14 TB", "GET p99 ms", "PUT p99 ms", "busy")
+    for count in disks:
+        for size in files:
+            report.append(found := repair_time.run(count, size, coded=coded))
+            times = f"{found.first_copy_s:.1f}", f"{found.files_per_s:,.0f}", f"{found.hours:.1f}"
+            p99 = (f"{before:.0f} → {found.p99_during_ms[kind]:.0f}" for kind, before in found.p99_before_ms.items())
+            busy = ", ".join(f"{kind} {100 * share:.0f} %" for kind, share in found.busy.items())
+            _print_row(count, f"{size:,}", *times, *p99, busy)
     _save(report, json_file)
 
 
@@ -476,6 +498,7 @@ COMMANDS: tuple[click.Command, ...] = (
     bench,
     scaling,
     measure_disks,
+    measure_repair_time,
     measure_stalls,
     measure_upkeep,
     measure_overwrites,

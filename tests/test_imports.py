@@ -85,7 +85,7 @@ api.cli.users < api.cli.events, api.cli.importing
 chaos.harness < chaos.load < chaos.faults
 chaos.harness < chaos.bench, chaos.fuzz
 chaos.sim.oracle < chaos.sim.cluster < chaos.sim.faults < chaos.sim.unguarded < chaos.sim
-chaos.sim.cluster < chaos.sim.chunks < chaos.sim.lifecycle < chaos.sim
+chaos.sim.cluster < chaos.sim.chunks < chaos.sim.lifecycle, chaos.sim.speeds < chaos.sim
 chaos.sim.lifecycle < chaos.sim.rewrites < chaos.sim.bucket_snapshots < chaos.sim
 chaos.faults < chaos.combined
 chaos.bench, chaos.combined, chaos.crash, chaos.faults, chaos.fuzz, chaos.sim < chaos

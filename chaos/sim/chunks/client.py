@@ -102,10 +102,7 @@ class SimulatedClient(ChunkClient):
             raise Corrupt("ChunkCorrupt", "only corrupt replicas are read, and these have a single block")
         await self._deliver(partial(self._daemon.read, chunk_id), deadline)
         self._world.counts["fragments read by the steward"] += 1
-        send, receive = trio.open_memory_channel[bytes](1)
-        with send:
-            send.send_nowait(stripes.data[chunk_id][offset : offset + length])
-        yield receive
+        yield one_piece(stripes.data[chunk_id][offset : offset + length])
 
     async def have(self, ids: Sequence[bytes], *, deadline: float, trace_id: str = "", space: int = 1) -> list[bool]:
         return await self._deliver(partial(self._daemon.have, ids, self.disk_id), deadline)
@@ -168,7 +165,7 @@ class SimulatedClient(ChunkClient):
         if not self.connected:
             await trio.lowlevel.checkpoint()
             raise Unavailable("NotConnected", f"{self.name} is not connected")
-        arrives = max(trio.current_time() + world.delay(), self._daemon.paused_until, self._process.paused_until)
+        arrives = self._arrival()
         if world.disturbed(repeated):
             self._arrive_late(arrives + world.random.random() * world.config.timings.horizon_s, message)
         try:
@@ -190,6 +187,10 @@ class SimulatedClient(ChunkClient):
         await self._process.resumed()
         return response
 
+    def _arrival(self) -> float:
+        """When a message that is sent now reaches the daemon."""
+        return max(trio.current_time() + self._world.delay(), self._daemon.paused_until, self._process.paused_until)
+
     def _arrive_late(self, at: float, message: Callable[[], object]) -> None:
         daemon, process = self._daemon, self._daemon.starts
 
@@ -198,6 +199,14 @@ class SimulatedClient(ChunkClient):
                 message()
 
         self._world.arrive_late(at, arrive)
+
+
+def one_piece(data: bytes) -> AsyncIterator[bytes]:
+    """The pieces of a read that has only one."""
+    send, receive = trio.open_memory_channel[bytes](1)
+    with send:
+        send.send_nowait(data)
+    return receive
 
 
 def errors_of(call: Callable[[bytes], None], ids: Sequence[bytes]) -> dict[bytes, TrilithError]:

@@ -50,8 +50,14 @@ class WatchedRows(MemoryRows):
 class State:
     """The metadata. `on_change` gets the keys of the changed rows of chunks and disks, and the command."""
 
-    def __init__(self, world: World, on_change: Callable[[list[bytes], AnyCommand], None], level: int = LEVEL) -> None:
-        self.rows = WatchedRows()
+    def __init__(
+        self,
+        world: World,
+        on_change: Callable[[list[bytes], AnyCommand], None],
+        level: int = LEVEL,
+        rows: WatchedRows | None = None,
+    ) -> None:
+        self.rows = WatchedRows() if rows is None else rows
         initialize(self.rows, level)
         self.available_from = -math.inf
         self._machine = Machine(self.rows)

@@ -11,6 +11,7 @@ import msgspec
 
 from chaos.sim.mutants import (  # noqa: F401 - they register their mutants
     bucket_snapshots,
+    budget,
     chunks,
     consensus,
     direct_reads,

@@ -1,0 +1,170 @@
+"""How long the stewards take to restore a lost disk, and how much that delays clients.
+
+The stewards, the state machine, the budgets and the ceilings are the product's. They run in virtual time, on the
+hardware of `chaos.sim.speeds`.
+"""
+
+from collections.abc import Sequence
+from random import Random
+
+import msgspec
+import trio
+
+from api.data.nodes import Nodes
+from api.steward.process import maintain
+from api.steward.repair.repair import COMMIT_S
+from chaos.sim.chunks.clock import VirtualClock
+from chaos.sim.chunks.daemon import Daemon, Disk
+from chaos.sim.chunks.metadata import MetadataClient, State
+from chaos.sim.chunks.world import Process, World, node_config
+from chaos.sim.cluster.transcript import Transcript
+from chaos.sim.simulate_chunks import run_world
+from chaos.sim.speeds.clients import Installation, TimedChunkClient, TimedMetadataClient, decoding_without_bytes
+from chaos.sim.speeds.contents import CODED, DISK_FILES, REPLICATED, PaddedRows, fill
+from chaos.sim.speeds.hardware import Device, Drive, Host
+from chaos.sim.speeds.load import Load
+from cluster.identity import NodeIdentity
+from cluster.limits import Limits, Timings
+from metaraft.protocol import model
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.commands.disks import RegisterDisk, RemoveDisk
+
+HOST_DISKS = 12
+"""Disks of one host, which is a zone and has a steward. There are at least three hosts."""
+
+SETTLE_S = 20.0
+"""The stewards have divided the slices after this time."""
+
+BASELINE_DISK_S = 3000.0
+"""The time in which clients are measured before the loss, summed over all disks."""
+
+STUCK_S = 120.0
+
+
+class RepairTime(msgspec.Struct, kw_only=True):
+    """The repair of a disk with so many `files`. `hours` is the time for `DISK_FILES` at the same rate, from the moment
+    at which the disk fails. `busy` has the share of the time in which each kind of hardware worked, on average."""
+
+    disks: int
+    coded: bool
+    files: int
+    first_copy_s: float
+    files_per_s: float
+    hours: float
+    p99_before_ms: dict[str, float]
+    p99_during_ms: dict[str, float]
+    busy: dict[str, float]
+    link_wait_ms_max: float
+
+
+def run(disks: int, files: int, *, coded: bool) -> RepairTime:
+    """Lose one of the disks. Raises RuntimeError if the repair gets stuck."""
+    world = World(0, Transcript(), VirtualClock())
+    loss = _Loss(world, disks, files, coded=coded)
+    with decoding_without_bytes():
+        run_world(world, loss.play)
+    if loss.result is None:
+        raise RuntimeError(f"the repair on {disks} disks made no file for {STUCK_S:.0f} s")
+    return loss.result
+
+
+class _Loss:
+    def __init__(self, world: World, disks: int, files: int, *, coded: bool) -> None:
+        self.result: RepairTime | None = None
+        self._world = world
+        self._files = files
+        self._mix = CODED if coded else REPLICATED
+        self._hosts = [Host() for _ in range(max(3, disks // HOST_DISKS))]
+        self._daemons: list[Daemon] = []
+        drives = {}
+        for number in range(disks):
+            disk, host = Disk(world.random.randbytes(16)), number % len(self._hosts)
+            node = node_config(number, disk.disk_id, f"host{host}")
+            self._daemons.append(Daemon(node, disk, lambda _disk, _chunk_id: None))
+            drives[node.name] = Drive(self._hosts[host])
+        configured = tuple(daemon.node for daemon in self._daemons)
+        world.config = msgspec.structs.replace(world.config, chunkd=configured, timings=Timings(), limits=Limits())
+        self._site = Installation(drives, PaddedRows(), self._note_added)
+        self._state = State(world, lambda _keys, _command: None, rows=self._site.rows)
+        self._lacking: set[bytes] = set()
+        self._added_at: list[float] = []
+
+    async def play(self, nursery: trio.Nursery) -> None:
+        world, site, lost = self._world, self._site, self._daemons[0]
+        operator = MetaCalls(MetadataClient(world, Process(world, "operator"), self._state), world.config.timings)
+        for node in world.config.chunkd:
+            disk = model.Disk(disk_id=bytes.fromhex(node.disk_id), node=node.name, zone=node.zone, weight=node.weight)
+            await operator.commit(RegisterDisk(disk))
+        for number, host in enumerate(self._hosts):
+            nursery.start_soon(self._run_steward, Process(world, f"steward{number}"), host)
+        await trio.sleep(SETTLE_S)
+        survivors = self._by_host([*site.drives.values()])
+        del survivors[0][0]
+        load = Load(survivors, self._mix, site.members, Random(world.seed))
+        nursery.start_soon(load.run)
+        await trio.sleep(BASELINE_DISK_S / len(site.drives))
+
+        lost.stop()
+        await operator.commit(RemoveDisk(lost.disk.disk_id))
+        site.sizes |= fill(site.rows, self._by_host(self._daemons), self._mix, self._files, world.random)
+        self._lacking.update(lost.disk.replicas)
+        await self._measure(load)
+
+    async def _measure(self, load: Load) -> None:
+        """The rate counts from the first commit of a copy to the last, so it includes the slow end of the repair."""
+        lost_at, before = trio.current_time(), load.take_p99_ms()
+        if not await self._until_added(1):
+            return
+        load.take_p99_ms()
+        first_at, busy_s = self._added_at[0], self._busy_s()
+        if not await self._until_added(files := len(self._added_at) + len(self._lacking)):
+            return
+        took_s = trio.current_time() - first_at + COMMIT_S  # the first copies began before their commit
+        links = [link for host in self._hosts for link in (host.inbound, host.outbound)]
+        self.result = RepairTime(
+            disks=len(self._daemons),
+            coded=self._mix is CODED,
+            files=files,
+            first_copy_s=first_at - lost_at,
+            files_per_s=files / took_s,
+            hours=(self._world.config.timings.absent_after_s + took_s * DISK_FILES / files) / 3600,
+            p99_before_ms=before,
+            p99_during_ms=load.take_p99_ms(),
+            busy={kind: (seconds - busy_s[kind]) / took_s for kind, seconds in self._busy_s().items()},
+            link_wait_ms_max=1000 * max(link.wait_s_max for link in links),
+        )
+
+    async def _until_added(self, count: int) -> bool:
+        began = trio.current_time()
+        while len(self._added_at) < count:
+            if trio.current_time() > max([began, *self._added_at[-1:]]) + STUCK_S:
+                return False
+            await trio.sleep(0.05)
+        return True
+
+    def _note_added(self, chunk_id: bytes) -> None:
+        if chunk_id in self._lacking:
+            self._lacking.remove(chunk_id)
+            self._added_at.append(trio.current_time())
+
+    def _busy_s(self) -> dict[str, float]:
+        kinds: dict[str, list[Device]] = {
+            "disks": [drive.disk for drive in self._site.drives.values()][1:],
+            "links": [host.inbound for host in self._hosts],
+            "stewards": [host.steward for host in self._hosts],
+            "leader": [self._site.members.leader],
+        }
+        return {kind: sum(one.busy_s for one in some) / len(some) for kind, some in kinds.items()}
+
+    def _by_host[T](self, of_disks: Sequence[T]) -> list[list[T]]:
+        return [[*of_disks[host :: len(self._hosts)]] for host in range(len(self._hosts))]
+
+    async def _run_steward(self, process: Process, host: Host) -> None:
+        world = self._world
+        await trio.sleep(world.random.uniform(0, SETTLE_S / 10))  # hosts do not start at the same moment
+        meta = TimedMetadataClient(world, process, self._state, self._site, host)
+        clients = [TimedChunkClient(world, process, daemon, self._site, host) for daemon in self._daemons]
+        nodes = Nodes(clients, meta, world.config, NodeIdentity(world.config.cluster_id, process.name))
+        async with trio.open_nursery() as nursery:
+            await nursery.start(nodes.run)
+            await maintain(world.config, process.name, meta, nodes)

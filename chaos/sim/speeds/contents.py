@@ -1,0 +1,113 @@
+"""What the simulated cluster stores. Only the chunks of the lost disk exist; all others are rows that a scan meets."""
+
+import heapq
+from collections.abc import Iterator, Sequence
+from random import Random
+from typing import NamedTuple
+
+from api.data.coding.fragments import Shape
+from chaos.sim.chunks.daemon import Daemon
+from chaos.sim.chunks.metadata import WatchedRows
+from cluster.limits import KIB, MIB
+from metaraft.protocol.model import DEFAULT_SPACE, Chunk, Coded, Replicated, Scheme, Stripe
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.schema import CHUNK_ID_BYTES, chunk_key, scheme_bytes, stripe_key
+
+
+class Sort(NamedTuple):
+    """Chunks of one size, and their share of the replicas and fragments on a disk."""
+
+    scheme: Scheme
+    size: int
+    share: float
+
+    @property
+    def file_bytes(self) -> int:
+        return Shape(self.scheme, self.size).fragment_bytes(0) if isinstance(self.scheme, Coded) else self.size
+
+
+_COPIES, _CODING = Replicated(3), Coded(4, 2)
+
+REPLICATED = (Sort(_COPIES, 64 * KIB, 0.75), Sort(_COPIES, MIB, 0.18), Sort(_COPIES, 8 * MIB, 0.07))
+CODED = (Sort(_COPIES, 64 * KIB, 0.48), Sort(_CODING, 2 * MIB, 0.19), Sort(_CODING, 8 * MIB, 0.33))
+"""In both mixes, `DISK_FILES` take 14 TB. A coded bucket keeps replicas of its small objects."""
+
+DISK_FILES = 17_000_000
+
+
+def spread[T](random: Random, hosts: Sequence[Sequence[T]], count: int, first: T | None = None) -> list[T]:
+    """Draw disks on as many hosts as possible. `first` is one of them, and must be on the first host."""
+    order = random.sample(hosts, min(count, len(hosts)))
+    if first is not None:
+        order = [hosts[0], *(host for host in order if host is not hosts[0])]
+    chosen = [] if first is None else [first]
+    while len(chosen) < count:
+        if (disk := random.choice(order[len(chosen) % len(order)])) not in chosen:
+            chosen.append(disk)
+    return random.sample(chosen, count)
+
+
+class PaddedRows(WatchedRows):
+    """Rows among which a scan finds further chunk rows that take no memory. `scanned` counts the rows of all scans."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.scanned = 0
+        self._padding: dict[bytes, tuple[int, bytes]] = {}
+
+    def pad(self, scheme: Scheme, count: int, chunk: Chunk) -> None:
+        """Add copies of a row under evenly spaced ids."""
+        prefix = chunk_key(DEFAULT_SPACE, scheme_bytes(scheme), b"")
+        self._padding[prefix] = 256**CHUNK_ID_BYTES // count, encode_row(chunk)
+
+    def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        for row in heapq.merge(super().scan(start, stop), self._scan_padding(start, stop)):
+            self.scanned += 1
+            yield row
+
+    def _scan_padding(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        for prefix, (step, row) in sorted(self._padding.items()):
+            if start[: len(prefix)] > prefix:
+                continue
+            first = start[len(prefix) :][:CHUNK_ID_BYTES] if start.startswith(prefix) else b""
+            lowest = int.from_bytes(first.ljust(CHUNK_ID_BYTES, b"\0"))
+            for number in range(lowest // step * step, 256**CHUNK_ID_BYTES, step):
+                if (key := prefix + number.to_bytes(CHUNK_ID_BYTES)) >= stop:
+                    return
+                if key >= start:
+                    yield key, row
+
+
+def fill(
+    rows: PaddedRows, hosts: Sequence[Sequence[Daemon]], mix: Sequence[Sort], files: int, random: Random
+) -> dict[bytes, int]:
+    """Store the chunks that have one of their files on the first disk, and pad the rows as if each disk had as many
+    `files`. Returns the size of each replica and fragment by its id."""
+    sizes: dict[bytes, int] = {}
+
+    def store(sort: Sort, holders: Sequence[Daemon], stripe: bytes = b"") -> bytes:
+        name = random.randbytes(CHUNK_ID_BYTES)
+        sizes[name] = sort.file_bytes
+        for daemon in holders:
+            daemon.disk.replicas[name] = True
+        rows.put(chunk_key(DEFAULT_SPACE, scheme_bytes(sort.scheme), name), encode_row(_row(sort, holders, stripe)))
+        return name
+
+    for sort in mix:
+        for _ in range(round(sort.share * files)):
+            holders = spread(random, hosts, sort.scheme.disks, hosts[0][0])
+            if isinstance(sort.scheme, Coded):
+                name = random.randbytes(CHUNK_ID_BYTES)
+                stripe = Stripe(sort.size, 1, tuple(store(sort, [daemon], name) for daemon in holders))
+                rows.put(stripe_key(DEFAULT_SPACE, scheme_bytes(sort.scheme), name), encode_row(stripe))
+            else:
+                store(sort, holders)
+    for scheme, sort in {sort.scheme: sort for sort in mix}.items():
+        copies, stripe_id = (1, bytes(CHUNK_ID_BYTES)) if isinstance(scheme, Coded) else (scheme.disks, b"")
+        others = sum(one.share for one in mix if one.scheme == scheme) * files * (sum(map(len, hosts)) - scheme.disks)
+        rows.pad(scheme, round(others / copies), _row(sort, [host[-1] for host in hosts[:copies]], stripe_id))
+    return sizes
+
+
+def _row(sort: Sort, holders: Sequence[Daemon], stripe: bytes) -> Chunk:
+    return Chunk(sort.file_bytes, 1, None, tuple(sorted(one.disk.disk_id for one in holders)), stripe=stripe)

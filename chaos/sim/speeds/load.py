@@ -1,0 +1,73 @@
+"""Clients that arrive at random times, whether or not the cluster keeps up. No read is served from a cache."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from random import Random
+
+import trio
+
+from chaos.sim.speeds.contents import DISK_FILES, Sort, spread
+from chaos.sim.speeds.hardware import Drive, Host, Members, delete_s, read_s, write_s
+from metaraft.protocol.model import Coded
+
+WRITES_PER_S = 0.04 * DISK_FILES / 86_400
+"""Files that each disk writes and deletes in a second: 20 of 500 million objects are replaced in a day."""
+
+GETS_PER_PUT = 2
+
+OVERWRITE_S = 0.00065
+"""A member's time for a put and for its garbage (measured)."""
+
+
+class Load:
+    """The clients of some drives, which are grouped by host."""
+
+    def __init__(self, hosts: Sequence[Sequence[Drive]], mix: Sequence[Sort], members: Members, random: Random) -> None:
+        self._hosts = hosts
+        self._mix = mix
+        self._members = members
+        self._random = random
+        self._latencies = defaultdict[str, list[float]](list)
+
+    async def run(self) -> None:
+        """Send requests until cancelled."""
+        random, disks = self._random, sum(map(len, self._hosts))
+        puts_per_s = [disks * WRITES_PER_S * sort.share / sort.scheme.disks for sort in self._mix]
+        async with trio.open_nursery() as nursery:
+            while True:
+                await trio.sleep(random.expovariate((1 + GETS_PER_PUT) * sum(puts_per_s)))
+                (sort,) = random.choices(self._mix, puts_per_s)
+                drives, api = spread(random, self._hosts, sort.scheme.disks), random.choice(self._hosts)[0].host
+                nursery.start_soon(self._get if random.randint(0, GETS_PER_PUT) else self._put, sort, drives, api)
+
+    def take_p99_ms(self) -> dict[str, float]:
+        """The 99th percentile of each kind of request since the last call."""
+        latencies, self._latencies = self._latencies, defaultdict(list)
+        return {kind: 1000 * sorted(some)[len(some) * 99 // 100] for kind, some in sorted(latencies.items())}
+
+    async def _get(self, sort: Sort, drives: Sequence[Drive], api: Host) -> None:
+        async def read(drive: Drive) -> None:
+            await drive.serve_client(read_s(sort.file_bytes))
+            await drive.host.send(sort.file_bytes, api)
+
+        began = trio.current_time()
+        async with trio.open_nursery() as nursery:
+            for drive in drives[: sort.scheme.k if isinstance(sort.scheme, Coded) else 1]:
+                nursery.start_soon(read, drive)
+        self._latencies["GET"].append(trio.current_time() - began)
+
+    async def _put(self, sort: Sort, drives: Sequence[Drive], api: Host) -> None:
+        """A put waits for all disks but one, and then for its commit. Other disks delete the chunk that it replaces."""
+        began, took_s = trio.current_time(), list[float]()
+
+        async def write(drive: Drive) -> None:
+            await api.send(sort.file_bytes, drive.host)
+            await drive.serve_client(write_s([sort.file_bytes]))
+            took_s.append(trio.current_time() - began)
+
+        async with trio.open_nursery() as nursery:
+            for drive in drives:
+                nursery.start_soon(write, drive)
+        self._latencies["PUT"].append(took_s[-2] + self._members.apply(OVERWRITE_S) - trio.current_time())
+        for drive in spread(self._random, self._hosts, len(drives)):
+            drive.disk.book(delete_s(sort.file_bytes))
