@@ -479,6 +479,7 @@ class Scan(msgspec.Struct, frozen=True, array_like=True):
     * `spare_max` leaves out the chunks that may still lose more files than this.
     * `after_second_failure` puts the chunks first that lack two files or more.
     * `number` is the revision at which the scan was divided among the stewards.
+    * `failures` counts the disks that were absent or removed when the scan began.
     """
 
     step: Literal["counting", "restoring", "moving"]
@@ -487,6 +488,7 @@ class Scan(msgspec.Struct, frozen=True, array_like=True):
     spare_max: int | None = None
     after_second_failure: bool = False
     number: int = 0
+    failures: int = 0
 
 
 class RepairProgress(msgspec.Struct, frozen=True, array_like=True):

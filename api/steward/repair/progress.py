@@ -95,13 +95,13 @@ class Progress:
     async def scan(self, scan: Scan, disks: DiskSet, cursor: bytes = b"") -> Tally:
         """Carry out a scan, and return its tally. A scan with a number continues at the cursors of its slices. With a
         `cursor`, this process continues alone. Raises as `check_disks`, and what the metadata raises."""
-        self.change(disks=disks.identity, step=scan.step, cursor=cursor, checked=0, scan=None)
+        self.change(disks=disks.identity, step=scan.step, cursor=cursor, checked=0, scan=scan if scan.number else None)
         self._noted = Tally()
         if self._on_shared and not cursor and (scan.number or await self._is_large(scan, disks)):
             number = scan.number or (await self._nodes.space.read(since=trio.current_time())).revision
             self._noted = (await self._read_slices(number))[0]
             await self.save(scan=replace(scan, number=number))
-            if self.now.scan is not None:
+            if self.now.scan is not None:  # the level allows it
                 await self._nodes.space.read(since=trio.current_time())
                 self._on_shared()
                 return await self._await_slices(number, disks)
@@ -119,7 +119,7 @@ class Progress:
         async def checkpoint() -> None:
             self._note(part.tally)
             await self.check_disks(disks)
-            if scan.chunks == "all" and scan.spare_max is None:  # the next steward takes the cursor for such a scan's
+            if scan.chunks == "all" and scan.spare_max is None:  # the stored step identifies only these scans
                 self.change(cursor=part.cursor or b"")
             if part.tally.chunks:
                 await self._save_sometimes()
@@ -127,7 +127,7 @@ class Progress:
         layout = Layout.of(await self._nodes.space.read(), self._nodes)
         await Scanner(self._meta, self._replicas, scan, disks, layout, Share(self.epoch), checkpoint).run([part])
         self._note(part.tally)
-        self.change(cursor=b"")
+        self.change(cursor=b"", scan=None)
         return part.tally
 
     async def _await_slices(self, number: int, disks: DiskSet) -> Tally:

@@ -245,6 +245,7 @@ class Reconciler:
     async def _repair_for(self, space: SpaceInfo) -> bool:
         """Repeat scans of all chunks as long as each round leaves less to do than the one before."""
         disks, progress = self._replicas.disks(space), self._progress
+        await self._replicas.await_daemons(disks)
         last = space.repair or progress.now
         scan, is_same = last.scan, last.disks == disks.identity
         if scan is None and last.cursor and last.step in ("restoring", "moving"):
@@ -258,7 +259,8 @@ class Reconciler:
             found = await self._count(scan, disks)
         else:
             if scan is not None and scan.chunks == "short":
-                await self._search(replace(scan, after_second_failure=_may_lack_two(disks)), disks)
+                is_urgent = scan.after_second_failure or disks.failures > scan.failures
+                await self._search(replace(scan, after_second_failure=is_urgent), disks)
             elif scan is not None:
                 await progress.scan(scan, disks, last.cursor)
             await self._search_where_needed(space, disks)
@@ -286,25 +288,36 @@ class Reconciler:
             self._progress.change(draining={})
 
     async def _search_where_needed(self, space: SpaceInfo, disks: DiskSet) -> None:
-        """Run the searches for which a sample shows work."""
+        """Run the searches for which a sample shows work. A count takes long, so the search for short chunks is first
+        repeated as long as each run makes at most half as many files as the run before."""
         # Without a known cause, a few rows with too few holders belong to new chunks whose last replicas are late.
         ignored = 0 if disks.absent or space.under_replicated is not None else scanner.REMEMBERED_MAX
-        short = Scan("restoring", "short", after_second_failure=_may_lack_two(disks))
-        if await self._has_work(short, disks, ignored):
-            await self._search(short, disks)
-        if disks.draining and await self._has_work(Scan("moving", "draining"), disks, 0):
+        short, made_max = Scan("restoring", "short", failures=disks.failures), math.inf
+        # A search without slices begins anew after a second failure, where its sample shows only the second disk.
+        is_repeated = space.repair is not None and (space.repair.step, space.repair.scan) == ("restoring", None)
+        while sample := await self._sample_work(short, disks, ignored):
+            failed, before = disks.absent.union(*(chunk.removed for chunk in sample)), self._progress.now.made
+            await self._search(replace(short, after_second_failure=is_repeated or len(failed) > 1), disks)
+            if not 0 < (made := self._progress.now.made - before) <= made_max:
+                break
+            made_max = made / 2
+        if disks.draining and await self._sample_work(Scan("moving", "draining"), disks, 0):
             await self._search(Scan("moving", "draining"), disks)
 
-    async def _has_work(self, scan: Scan, disks: DiskSet, ignored: int) -> bool:
-        """Whether a search would make more files than `ignored`. After a loss, the first page already shows that."""
+    async def _sample_work(self, scan: Scan, disks: DiskSet, ignored: int) -> list[ListedChunk]:
+        """Some chunks of a search, if it would make more files than `ignored`. The progress then gets that estimate.
+        After a loss, the first page is enough."""
         query = replace(scanner.query_of(scan, disks), limit=SAMPLE_PAGE_MAX)
         page = await self._meta.read(query)
-        estimate = self._estimate(scan, disks, [(chunk, 1.0) for chunk in page.chunks])
+        sample = [(chunk, 1.0) for chunk in page.chunks]
+        estimate = self._estimate(scan, disks, sample)
         if estimate.left <= ignored and page.cursor is not None:
-            estimate = self._estimate(scan, disks, await read_sample(self._meta, query))
-        if estimate.left > ignored:
-            self._progress.now = estimate
-        return estimate.left > ignored
+            sample = await read_sample(self._meta, query)
+            estimate = self._estimate(scan, disks, sample)
+        if estimate.left <= ignored:
+            return []
+        self._progress.now = estimate
+        return [chunk for chunk, _ in sample]
 
     async def _search(self, scan: Scan, disks: DiskSet) -> None:
         """Carry out a search, and estimate its backlog meanwhile."""
@@ -426,8 +439,3 @@ class Reconciler:
 
     async def _read_space(self) -> SpaceInfo:
         return await self._nodes.space.read(since=trio.current_time())
-
-
-def _may_lack_two(disks: DiskSet) -> bool:
-    """Whether rows may name two disks that do not count."""
-    return len(disks.absent) + len(disks.removed) > 1

@@ -56,6 +56,11 @@ class DiskSet:
             removed=tuple(disk for disk in disks if disk.state == "removed"),
         )
 
+    @property
+    def failures(self) -> int:
+        """The number of disks that do not count."""
+        return len(self.absent) + len(self.removed)
+
     def order(self, chunk: ListedChunk, usable: Set[bytes]) -> list[bytes]:
         """The disks among `usable` that take chunks of this scheme, in the order of placement."""
         return [disk.disk_id for disk in self.placement(chunk.scheme.pool).order(chunk.chunk_id, usable)]

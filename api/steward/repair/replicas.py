@@ -74,6 +74,14 @@ class Replicas:
         """The disks of the space at the present state time."""
         return DiskSet.of(space.disks, self._meta.client.state_time_ms, self._timings.absent_after_s)
 
+    async def await_daemons(self, disks: DiskSet) -> None:
+        """Wait a little for the daemons that are not known to be down. This process may have just started, or may have
+        yet to connect to a new disk, and a whole scan would then leave that disk out."""
+        expected = {disk.disk_id for disk in disks.places if disk.down_since_ms is None}
+        with trio.move_on_after(3 * self._timings.reconnect_s):
+            while expected.difference(node.disk_id for node in self._nodes.responding()):  # noqa: ASYNC110 - no event
+                await trio.sleep(self._timings.reconnect_s / 10)
+
     async def locate(self, chunks: Sequence[ListedChunk]) -> list[Located]:
         """Find the files of some chunks.
 

@@ -24,6 +24,7 @@ from api.steward.repair.replica_plan import ChunkPlan, DiskSet
 from api.steward.repair.replicas import Replicas
 from api.workers.throttle import SLEEP_PER_STEP, throttled
 from api.workers.worker import note_progress
+from cluster.limits import MIB
 from cluster.tasks import open_calls
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.model import Scan
@@ -37,6 +38,9 @@ PAGE_MAX = 1000
 BATCH_CHUNKS = 100
 """Chunks that move together, so that their surplus files are dropped soon. Pages with fewer chunks to work on are
 joined while the disks are busy, so that they share their commits (chosen)."""
+
+BATCH_BYTES = 64 * MIB
+"""The size of a batch on few disks (chosen). A chunk that a daemon reports waits for the batches in progress."""
 
 CHUNKS_PER_DISK = 16
 BATCHES_MIN = 4
@@ -136,13 +140,17 @@ class Scanner:
                     cursor = page.cursor
                     if cursor is not None and self._batches and len(chunks) < BATCH_CHUNKS:
                         continue
-                    size = BATCH_CHUNKS if self._scan.step == "moving" else PAGE_MAX
-                    for batch in batched(chunks, size, strict=False):
+                    for batch in batched(chunks, self._batch_size(chunks), strict=False):
                         earlier.append(trio.Event())
                         nursery.start_soon(self._work_on, await self._admit(batch, windows), part, earlier[-1])
                     passed = trio.Event()
                     nursery.start_soon(self._advance, part, cursor, earlier, passed)
                     chunks, earlier = [], [passed]
+
+    def _batch_size(self, chunks: Sequence[ListedChunk]) -> int:
+        by_bytes = BATCH_BYTES * len(chunks) // max(1, sum(chunk.size for chunk in chunks))
+        size = max(1, by_bytes, CHUNKS_PER_DISK * len(self._disks.places) // BATCHES_MIN)
+        return min(size, BATCH_CHUNKS) if self._scan.step == "moving" else size
 
     async def _admit(self, batch: Sequence[ListedChunk], windows: int) -> list[ListedChunk]:
         """Wait until a further batch may begin, and return its chunks that are not in progress already."""

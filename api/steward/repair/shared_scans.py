@@ -45,7 +45,7 @@ class SharedScans:
     async def work(self) -> None:
         """Finish the current scan, unless another one replaces it. Raises what the metadata raises."""
         space = await self._nodes.space.read()
-        if (scan := self._current(space)) is None or not self._nodes.is_settled():
+        if (scan := self._current(space)) is None:
             return
         self._parts = await self._load(scan)
         if all(part.cursor is None for part in self._parts):
@@ -59,7 +59,9 @@ class SharedScans:
             if trio.current_time() >= self._saved_at + SAVE_S:
                 await self._save()
 
-        disks, layout = self._replicas.disks(space), Layout.of(space, self._nodes)
+        disks = self._replicas.disks(space)
+        await self._replicas.await_daemons(disks)
+        layout = Layout.of(space, self._nodes)
         with suppress_refused("DisksChanged"):
             await Scanner(self._meta, self._replicas, scan, disks, layout, self._share, checkpoint).run(self._parts)
         await self._save()

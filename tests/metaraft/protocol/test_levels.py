@@ -275,7 +275,7 @@ FIELDS_OF_4 = {
     "ReserveTime": ["rate", "span_ms", "epoch"],
     "ReportSlices": ["slices", "epoch"],
     "RepairProgress": ["scan", "unanswered"],
-    "Scan": ["step", "chunks", "places_all", "spare_max", "after_second_failure", "number"],
+    "Scan": ["step", "chunks", "places_all", "spare_max", "after_second_failure", "number", "failures"],
     "SliceScan": ["number", "scan", "cursor", "tally"],
     "Tally": [*Tally.__struct_fields__[:16]],
     "AskLinks": ["bucket"],

@@ -5,11 +5,13 @@ from pathlib import Path
 import msgspec
 import pytest
 import trio
+from msgspec.structs import replace
 
 from api.admin.action import Admin
 from api.admin.disks.movement import copies_needed, leaving, rebalancing, why_needed
 from api.admin.disks.remove import apply_removal, plan_removal
 from cluster.errors import Refused
+from cluster.limits import MIB, Limits
 from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.disks import ChangeDisk, RemoveDisk
 from metaraft.protocol.model import Disk
@@ -113,7 +115,8 @@ async def test_a_plan_counts_the_replicas_that_move(tmp_path: Path) -> None:
         config = o.disks.config
         found = await leaving(admin, first.disk_id)
         assert (found.replicas, found.bytes, admin.progress.counts) == (1, size, [1])
-        assert "in about 60 seconds at" in found.describe(config)
+        assert found.describe(config).endswith(" are copied")
+        assert "in about 60 seconds at" in found.describe(replace(config, limits=Limits(repair_bytes_per_s=MIB)))
         unchanged = await rebalancing(admin, first, *others)
         assert unchanged.describe(config) == "no replicas are copied"
         added = [Disk(bytes([number]) * 16, f"m{number}", f"z{number}", 10**6) for number in range(100, 103)]
