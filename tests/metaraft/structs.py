@@ -33,6 +33,8 @@ def drawn(kind: Any, draw: Random, level: float = inf) -> Any:
         return draw.choice(inner)
     if origin is dict:
         return {drawn(inner[0], draw, level): drawn(inner[1], draw, level) for _ in range(draw.randrange(3))}
+    if origin is list:
+        return [drawn(inner[0], draw, level) for _ in range(draw.randrange(3))]
     if origin is tuple:
         return tuple(
             drawn(item, draw, level) for item in (inner[:1] * draw.randrange(3) if inner[-1] is ... else inner)

@@ -58,7 +58,9 @@ async def rebalancing(admin: Admin, *changed: Disk) -> Movement:
 
 
 async def _sum(admin: Admin, query: ListChunks, moves: Callable[[ListedChunk], int]) -> Movement:
+    admin.progress.start("chunks", None)
     sample = await read_sample(admin.meta, query)
+    admin.progress.add(len(sample))
     moved = [(weight * moves(chunk), chunk.files[0].size) for chunk, weight in sample]
     return Movement(
         round(sum(replicas for replicas, _ in moved)),
