@@ -7,14 +7,14 @@ page is read of each. If that page covers its stretch, as in a small cluster, th
 from msgspec.structs import replace
 
 from api.data.chunk_rows import Place
+from chunkd.protocol.chunk_format import HASH_BYTES
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
-from metaraft.rows.schema import CHUNK_ID_BYTES, SCHEME_BYTES
 
 STRETCHES = 17
 """A prime number, so that the stretches do not begin where the stewards begin their slices (chosen)."""
 
-_ID_MAX = (1 << 8 * CHUNK_ID_BYTES) - 1
+_ID_MAX = (1 << 8 * HASH_BYTES) - 1
 
 
 async def read_sample(meta: MetaCalls, query: ListChunks) -> list[tuple[ListedChunk, float]]:
@@ -24,9 +24,9 @@ async def read_sample(meta: MetaCalls, query: ListChunks) -> list[tuple[ListedCh
     while cursor is not None:
         page = await meta.read(replace(query, cursor=cursor))
         before, cursor, weight = cursor, page.cursor, 1.0
-        if cursor is not None and cursor[:SCHEME_BYTES] == before[:SCHEME_BYTES]:
-            start, reached = int.from_bytes(before[SCHEME_BYTES:]), int.from_bytes(cursor[SCHEME_BYTES:])
+        if cursor is not None and cursor[:-HASH_BYTES] == before[:-HASH_BYTES]:
+            start, reached = int.from_bytes(before[-HASH_BYTES:]), int.from_bytes(cursor[-HASH_BYTES:])
             stop = max(reached, min(start + _ID_MAX // STRETCHES, _ID_MAX))
-            cursor, weight = cursor[:SCHEME_BYTES] + stop.to_bytes(CHUNK_ID_BYTES), (stop - start) / (reached - start)
+            cursor, weight = cursor[:-HASH_BYTES] + stop.to_bytes(HASH_BYTES), (stop - start) / (reached - start)
         sample |= {chunk.place: (chunk, weight) for chunk in page.chunks}
     return [*sample.values()]

@@ -143,6 +143,8 @@ class FindOrphans(Query[OrphansFound], frozen=True, tag="find_strays"):
 class ListChunks(Query[ChunksFound], frozen=True, tag="list_chunks"):
     """Referenced chunks in order of their rows after `cursor`. Refused: BadQuery, for an invalid cursor.
 
+    A cursor is the key of a row: a scheme, and then a chunk id. A caller may change that id to skip rows.
+
     `slice_number` limits the query to one slice. Each of two fields makes it a **search**, whose pages may be empty:
 
     * `disks` selects the chunks whose rows name one of these disks, even a removed one. A stripe is listed on each page

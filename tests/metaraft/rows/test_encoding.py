@@ -49,7 +49,7 @@ from metaraft.protocol.results import (
     UploadDone,
 )
 from metaraft.protocol.rewrites import Goal, Queued, RewriteProgress
-from metaraft.protocol.scans import SliceScan
+from metaraft.protocol.scans import SliceScan, Tally
 from metaraft.protocol.targets import Target
 from metaraft.raft.membership import Membership, SlotAssignment
 from metaraft.rows.access import AccountCounts
@@ -112,8 +112,11 @@ def without_pools(value: Any) -> Any:
             return ["coded", k, m]
         case Goal():
             return released_fields(value)
-        case Queued() | StorageClass() | DefinedClass() | GarbageChunk():
+        case Queued() | StorageClass() | DefinedClass() | GarbageChunk() | SliceScan():
             return [*map(without_pools, astuple(value))]
+        case Tally():
+            names = {spare: [[*map(without_pools, one)] for one in some] for spare, some in value.names.items()}
+            return msgspec.structs.replace(value, names=names)
         case GarbageMarked():
             return msgspec.structs.replace(value, chunks=[*map(without_pools, value.chunks)])
     return value
@@ -122,7 +125,7 @@ def without_pools(value: Any) -> Any:
 def encoded_by_bb3c8c7(value: Any) -> bytes:
     """The encoders that this release had for each struct."""
     match value:
-        case Queued() | DefinedClass() | GarbageMarked():
+        case Queued() | DefinedClass() | GarbageMarked() | SliceScan():
             return encode(without_pools(value))
         case Bucket():
             return encode(released_fields(value)[: None if value.region else -1])
