@@ -143,8 +143,9 @@ async def test_the_reference_has_every_metric_and_no_other(monkeypatch) -> None:
         make_ca(Path(cluster.config.base, "tls"), "test")
         await cluster.start("steward-1")
         found: dict[str, set[str]] = {}
+        of_steward = ("repair_active", "worker_success_timestamp_seconds", "garbage_oldest_due_seconds")
         with trio.fail_after(60):
-            while not {"trilith_repair_active", "trilith_worker_success_timestamp_seconds"} <= found.keys():
+            while not all(f"trilith_{name}" in found for name in of_steward):
                 text = (await operator(cluster, "GET", "/metrics")).body.decode()
                 found = {}
                 for family in parse_text(text):
