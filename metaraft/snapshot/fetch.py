@@ -85,7 +85,7 @@ class _Partial:
     def __init__(self, file: Path, snapshot: SnapshotInfo) -> None:
         self.snapshot = snapshot
         self.descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        self.sink = FileSink(self.descriptor)
+        self.sink = FileSink(self.descriptor, stays_cached=True)  # it is verified next, and then is the database
 
     def write(self, pieces: Sequence[bytes]) -> None:
         for piece in pieces:

@@ -154,10 +154,11 @@ def damaged(file: Path, what: str) -> Corrupt:
 
 
 class FileSink:
-    """Writes a file from its start, hashes it, and syncs it every few MiB. Written pages are dropped from the page
-    cache: a snapshot is read again much later or never, and the cache is for the members' data."""
+    """Writes a file from its start, hashes it, and syncs it every few MiB. Unless it `stays_cached`, its pages are
+    dropped from the page cache: a backup is read again much later or never, and the cache is for the members' data."""
 
-    def __init__(self, descriptor: int) -> None:
+    def __init__(self, descriptor: int, *, stays_cached: bool = False) -> None:
+        self._stays_cached = stays_cached
         self.size = 0
         self._descriptor = descriptor
         self._hasher = blake3()
@@ -181,7 +182,8 @@ class FileSink:
 
     def sync(self, sync: Callable[[int], None] = os.fsync) -> None:
         sync(self._descriptor)
-        os.posix_fadvise(self._descriptor, self._synced, self.size - self._synced, os.POSIX_FADV_DONTNEED)
+        if not self._stays_cached:
+            os.posix_fadvise(self._descriptor, self._synced, self.size - self._synced, os.POSIX_FADV_DONTNEED)
         self._synced = self.size
 
 
