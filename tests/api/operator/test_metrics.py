@@ -112,7 +112,11 @@ async def test_the_cluster_its_objects_and_this_host_are_described() -> None:
 
 
 async def test_the_reference_has_every_metric_and_no_other(monkeypatch) -> None:
-    monkeypatch.setattr(memory_member, "MemberStatus", partial(MemberStatus, mirror=MirrorStatus("current")))
+    monkeypatch.setattr(
+        memory_member,
+        "MemberStatus",
+        partial(MemberStatus, mirror=MirrorStatus("current"), database_bytes=1, map_bytes=2),
+    )
     page = (Path(__file__).parents[3] / "docs" / "status.md").read_text("utf-8")
     table = page.partition("## Metrics\n")[2].partition("\n## ")[0]
     rows = re.findall(r"^\| (`.+?`) \| (.*?) \|", table, re.MULTILINE)

@@ -23,7 +23,7 @@ from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import ListBuckets
 from metaraft.raft.membership import AddLearner, ChangeAddress, Membership, RemoveSlot, SlotAssignment
-from tests.metaraft import cluster as test_cluster
+from metaraft.rows.schema import LEVEL
 from tests.metaraft.cluster import Members, client_of, cluster_folder, equal_rows, identity, members_of, soon
 from tests.polling import until
 
@@ -61,8 +61,8 @@ class Site:
 
 
 @asynccontextmanager
-async def site(members: int) -> AsyncIterator[Site]:
-    with cluster_folder(members=members) as config:
+async def site(members: int, level: int = LEVEL) -> AsyncIterator[Site]:
+    with cluster_folder(level=level, members=members) as config:
         async with (
             members_of(config) as (running, client),
             connected(config, identity(config, "meta-1")) as operator,
@@ -146,9 +146,8 @@ async def test_a_member_keeps_its_incarnation_at_a_new_address() -> None:
         await cluster.serves()
 
 
-async def test_the_members_are_fixed_below_level_3(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(test_cluster, "LEVEL", 2)
-    async with site(3) as cluster:
+async def test_the_members_are_fixed_below_level_3() -> None:
+    async with site(3, level=2) as cluster:
         incarnation = cluster.first.member[1].incarnation
         for change in (AddLearner(4, "4" * 32, "unix:s/4"), RemoveSlot(2), ChangeAddress(2, incarnation, "unix:s/x")):
             with pytest.raises(Refused, match="feature level 3"):
