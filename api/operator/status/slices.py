@@ -22,7 +22,7 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     free = SLICES - sum(share.slices.bit_count() for share in shares.values())
     if running and free and report.is_failing(*shares.values(), age_s=0.0):  # a hand-over takes seconds
         steward = min(running, key=lambda one: one.slices or 0)
-        text = f"no steward works on {free} of {SLICES} slices, so their repair, rewrites and replication wait"
+        text = f"no steward works on {free} of {SLICES} slices, so background work such as replication waits"
         if absent := [one.name for one in running if one.name not in shares]:
             text += f"; {listed(absent)} may need an upgrade"
         report.add("degraded", text, "process", "restart", steward.name, host=steward.host)
