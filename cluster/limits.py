@@ -134,10 +134,10 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         """Whether a disk has less free space than commands that need space must leave."""
         return free_bytes < self.free_bytes_min or free_bytes * 100 < total_bytes * self.free_percent_min
 
-    @property
-    def rewrite_bytes_per_s(self) -> int:
-        """The ceiling for rewrites. They always have one, because the disks treat them like the writes of clients."""
-        return 64 * MIB if self.repair_bytes_per_s is None else self.repair_bytes_per_s
+    def rewrite_bytes_per_s(self, disks: int) -> int:
+        """The ceiling for rewrites to this many disks. They always have one, because the disks treat them like the
+        writes of clients."""
+        return 8 * MIB * max(8, disks) if self.repair_bytes_per_s is None else self.repair_bytes_per_s
 
     def is_nearly_full(self, total_bytes: int, free_bytes: int) -> bool:
         """Whether garbage on the disk of a chunk daemon must be freed soon.

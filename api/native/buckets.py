@@ -150,7 +150,8 @@ class BucketHandlers:
             raise Refused("InvalidArgument", f"copies is {copies[:40]!r}; it must be a number")
         scheme = await self._checked(NewScheme(None if copies is None else int(copies), query.get("coded")), request)
         plan = await self._rewrites.plan(request.bucket, scheme, request.call, encrypt=flag(query, "encrypt"))
-        return json_response(200, descriptions.rewrite_plan(plan, self._limits.rewrite_bytes_per_s, self._horizon_s))
+        bytes_per_s = self._limits.rewrite_bytes_per_s(plan.pool_disks)
+        return json_response(200, descriptions.rewrite_plan(plan, bytes_per_s, self._horizon_s))
 
     @described(status=202)
     async def encrypt_existing(self, request: NativeRequest) -> Response:

@@ -37,6 +37,7 @@ class Plan:
     """What a change of a bucket would do. Unless it `is_exact`, the sums are extrapolated from the first versions.
 
     Afterwards the objects survive the loss of any `disks` disks, and if `survives_zone` that of any one zone.
+    `pool_disks` counts the disks that take the new files.
     """
 
     scheme: Scheme
@@ -44,6 +45,7 @@ class Plan:
     is_exact: bool
     disks: int
     survives_zone: bool
+    pool_disks: int
 
 
 class Rewrites:
@@ -137,4 +139,5 @@ class Rewrites:
                 setattr(sums, field, getattr(sums, field) * found.usage.bytes // sums.content_bytes)
         zones = Zones.of((await read(self._meta, GetSpace(), call)).space.disks)
         disks = scheme.m if isinstance(scheme, Coded) else min(scheme.n, len(zones.pool(0))) - 1
-        return Plan(scheme, sums, sums.cursor is None, disks, disks > 0 and zones.count >= ZONES_MIN)
+        survives_zone = disks > 0 and zones.count >= ZONES_MIN
+        return Plan(scheme, sums, sums.cursor is None, disks, survives_zone, len(zones.pool(scheme.pool)))

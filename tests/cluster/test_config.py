@@ -24,7 +24,7 @@ from cluster.config import (
     load,
 )
 from cluster.errors import Refused
-from cluster.limits import UNIX_PATH_BYTES_MAX, Limits, Timings
+from cluster.limits import MIB, UNIX_PATH_BYTES_MAX, Limits, Timings
 
 
 def member(slot: int) -> MemberConfig:
@@ -295,3 +295,8 @@ slow_replica_s = "250ms"
 def test_a_unit_of_the_wrong_kind_is_refused(tmp_path: Path, line: str, says: str) -> None:
     message = refusal(tmp_path, f"{dump(config())}\n[limits]\n{line}\n")
     assert (f"limits.{line.split(maxsplit=1)[0]} is" in message, says in message) == (True, True)
+
+
+def test_the_rate_of_rewrites_grows_with_the_disks_unless_it_is_set():
+    assert [Limits().rewrite_bytes_per_s(disks) // MIB for disks in (3, 8, 72)] == [64, 64, 576]
+    assert Limits(repair_bytes_per_s=MIB).rewrite_bytes_per_s(72) == MIB

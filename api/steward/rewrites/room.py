@@ -45,8 +45,8 @@ class Room:
 
     async def wait(self, scheme: Scheme, content_bytes: int) -> None:
         """Wait until so much content may be stored. Near the end of the free space, the rate falls with that space."""
-        bytes_per_s = float(self._config.limits.rewrite_bytes_per_s)
         pool = Zones.of((await self._nodes.space.read()).disks).pool(scheme.pool)
+        bytes_per_s = float(self._config.limits.rewrite_bytes_per_s(len(pool)))
         if any(node.nearly_full for node in self._nodes.status() if node.disk_id in pool):
             share = GARBAGE_SHARE * capacity_of(self._nodes, pool).bytes_free
             bytes_per_s = min(bytes_per_s, max(share, content_bytes) / self._config.timings.horizon_full_s)
