@@ -25,6 +25,7 @@ from metaraft.protocol.queries.objects import GetObject, GetParts, ListObjects
 from metaraft.protocol.queries.uploads import ListStaleUploads
 from metaraft.protocol.results import Failed
 from metaraft.query import dispatch
+from metaraft.rows.schema import LEVEL
 from tests.examples import examples
 from tests.metaraft.metadata import (
     COPIES,
@@ -197,7 +198,7 @@ def test_the_space_has_what_a_writer_needs() -> None:
     assert isinstance(found, SpaceFound)
     assert found.space.revision == metadata.machine.revision() == 3
     assert [disk.node for disk in found.space.disks] == ["node1", "node2"]
-    assert ask(Metadata().rows, GetSpace()) == SpaceFound(SpaceInfo(1, 0, 0, ()))
+    assert ask(Metadata().rows, GetSpace()) == SpaceFound(SpaceInfo(1, 0, 0, (), level=LEVEL))
 
 
 @pytest.mark.parametrize("space", [0, 2, -1, 1 << 40])
