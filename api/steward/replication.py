@@ -19,7 +19,7 @@ from api.workers.throttle import SharedPace, throttled
 from api.workers.worker import Worker, note_error, note_round
 from cluster import import_lazily
 from cluster.config import Config
-from cluster.errors import TrilithError
+from cluster.errors import TrilithError, Unavailable
 from cluster.log import get_logger
 from cluster.sealing import Sealer
 from cluster.tasks import open_tasks
@@ -44,7 +44,7 @@ IDLE_POLL_S = 0.5
 """The same while the cluster has no links. It bounds the delay of the first link."""
 
 QUIET_S = 10.0
-"""After this time without a change of any link, all stewards together poll only as often as one does (chosen)."""
+"""After this time without a backlog or a change of any link, all stewards together poll as often as one (chosen)."""
 
 RETRY_S = 2.0
 """The pause after an error (chosen)."""
@@ -101,12 +101,16 @@ class _Links:
     async def _poll(self, nursery: trio.Nursery) -> None:
         """Start the senders of new links, and stop those whose link or target has changed."""
         cluster = self._cluster
-        links = {link.link_id: link for link, _ in (await read_links(cluster.meta)).links}
-        targets = {one.name: one for one in await read_targets(cluster.meta)} if links else {}
+        # Slow syncs extend the deadline of a read, but they do not extend the share.
+        with trio.move_on_at(cluster.meta.deadline() + POLL_S) as reading:
+            links = {link.link_id: link for link, _ in (await read_links(cluster.meta)).links}
+            targets = {one.name: one for one in await read_targets(cluster.meta)} if links else {}
+        if reading.cancelled_caught:
+            raise Unavailable("DeadlineExceeded", "the metadata responds too slowly for replication")
         wanted = {
             one.link_id: targets[one.target] for one in links.values() if not one.removed and one.target in targets
         }
-        if links != self._links:
+        if links != self._links or any(link.waiting for link in links.values()):
             self._links, self._changed_at = links, trio.current_time()
         for link_id, (target, scope) in list(self._tasks.items()):
             if wanted.get(link_id) != target:
