@@ -58,6 +58,11 @@ def files(w: WholeCluster) -> list[Replica]:
     return replicas_below(w.config.path("."))
 
 
+def names_on_disks(w: WholeCluster) -> set[str]:
+    """The names of all files of the chunk daemons, which include packs and the trash."""
+    return {name for node in w.config.chunkd for _, _, names in w.config.path(node.directory).walk() for name in names}
+
+
 async def stored(w: WholeCluster, key: str) -> bytes:
     """An object of one chunk, on all three disks."""
     before = len(files(w))
@@ -87,6 +92,7 @@ async def test_deleted_objects_leave_the_disks_and_others_stay() -> None:
         assert (await w.get("/objects/same")).body == data
         await w.call("DELETE", "/objects/same")
         await until(lambda: files(w) == [])
+        await until(lambda: names_on_disks(w), lambda names: names <= {"format", "scrub"})
 
 
 @pytest.mark.exhaustive

@@ -41,7 +41,6 @@ from metaraft.protocol.iam.model import (
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import Checksum, Coded, Disk, Inline, Part, Parts, RepairProgress, Replicated
 from metaraft.protocol.replication import Route
-from metaraft.protocol.scans import Tally
 from metaraft.protocol.targets import Target
 from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import put
@@ -277,7 +276,10 @@ FIELDS_OF_4 = {
     "RepairProgress": ["scan", "unanswered"],
     "Scan": ["step", "chunks", "places_all", "spare_max", "after_second_failure", "number", "failures"],
     "SliceScan": ["number", "scan", "cursor", "tally"],
-    "Tally": [*Tally.__struct_fields__[:16]],
+    "Tally": [
+        *("chunks", "made", "made_bytes", "by_spare", "names", "lost", "missing", "missing_bytes", "moving"),
+        *("moving_bytes", "surplus", "unanswered", "crowded", "fragile", "garbage_bytes", "draining"),
+    ],
     "AskLinks": ["bucket"],
     "NoteLinkChecked": ["link", "asked", "has_lost", "epoch", "still_fails"],
     "VerifyLinks": ["bucket", "target", "reads", "repairs", "overwrites", "cancels"],
