@@ -20,6 +20,7 @@ from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError, suppress_refused
 from cluster.limits import Timings
 from cluster.log import get_logger
+from cluster.tasks import open_calls
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.chunks import DropGarbage, DropHolder
 from metaraft.protocol.model import Scheme
@@ -184,13 +185,10 @@ class DeletionQueues:
             self._backlog.note_removed((await self._meta.commit(drop)).removed)
             return
         replicas = ((chunk.scheme, chunk.chunk_id, disk_id) for chunk in drop.chunks for disk_id in chunk.holders)
-        try:
-            for batch in batched(replicas, DROPPED_SINGLY, strict=False):
-                async with trio.open_nursery() as nursery:
-                    for replica in batch:
-                        nursery.start_soon(self._meta.commit, DropHolder(*replica, drop.horizon, drop.epoch))
-        except* TrilithError as errors:
-            raise errors.exceptions[0] from None
+        for batch in batched(replicas, DROPPED_SINGLY, strict=False):
+            async with open_calls() as nursery:
+                for replica in batch:
+                    nursery.start_soon(self._meta.commit, DropHolder(*replica, drop.horizon, drop.epoch))
 
 
 def next_batch(queue: dict[_Row, Mark]) -> tuple[int, list[_Row]]:
