@@ -8,9 +8,9 @@ A sweep covers only one part of the ids of a large disk, and the next sweep cove
 the same part, so their lookups read the same rows. State time chooses that part, so a new steward does not start over.
 Replicas that repair has dropped need no sweep, because the steward remembers their ids.
 
-An orphan of a referenced chunk is kept while that chunk has too few replicas. The steward then adds the orphan to the
-chunk's row (`api.steward.repair.replicas`). This happens after restoring an older backup, whose rows name the disks of
-that time.
+An orphan of a referenced chunk is kept while that chunk has too few replicas. If no holder can supply the chunk, the
+steward adds the orphan to the chunk's row (`api.steward.repair.replicas`). This happens after restoring an older
+backup, whose rows name the disks of that time.
 
 The sweep deletes no replica that a row names or will name. One query reads both the space's current horizon H and the
 fact that no row names the disk for the chunk. A row can name the disk later only through an acknowledgement with `seen

@@ -89,7 +89,7 @@ class Member(Elector):
     # ---- one step, in its order
 
     def postpone_timers(self, seconds: float) -> None:
-        """This member has waited so long for its disk. It has asked nobody meanwhile, so nobody is late."""
+        """This member has waited `seconds` for its disk. It has asked nobody meanwhile, so nobody is late."""
         self._SyncObj__raftElectionDeadline += seconds
         self._transfer_until += seconds
         for node in self._SyncObj__lastResponseTime:
