@@ -104,6 +104,8 @@ class Operator:
         disk, disks = await self._dispensable(ACTIVE_MIN), (await self._admin.space()).disks
         if disk is None or await loses_coding(self._admin, disks, replace(disk, state="removed")):
             return
+        if await loses_coding(self._admin, disks, replace(disk, weight=0)):  # its zone still counts during the drain
+            return
         plan = await plan_drain(self._admin, disk.node)
         await self._insist(lambda: apply_change(self._admin, plan, force=True))  # simulated disks report no free bytes
         await self._insist(lambda: self._remove(disk.node))
