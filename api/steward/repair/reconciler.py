@@ -252,6 +252,8 @@ class Reconciler:
             scan = Scan("moving", places_all=True) if last.step == "moving" else Scan("restoring")
         if scan is not None and not is_same and scan.chunks != "short":
             scan = None
+        if scan and scan.step == "counting" and space.under_replicated and scan.number < space.under_replicated.since:
+            scan = None  # the metadata refuses the result of this count
         self._begin(last, disks, is_continued=scan is not None)
         places_all = not is_same or last.step in ("restoring", "moving") or last.left > 0
         made = progress.now.made

@@ -22,16 +22,18 @@ from cluster.limits import Timings
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
 from metaraft.protocol.commands.disks import RemoveDisk, ReplaceDisk
-from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
+from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair, ReportSlices
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import STEWARD_LEASE_MS, Disk, Replicated, UnderReplicated
 from metaraft.protocol.queries.chunks import GetSliceScans, ListChunks, ListedChunk
+from metaraft.protocol.slices import Share
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import (
     DATA_BYTES,
     acquire_lease,
     assert_whole,
     delete,
+    once,
     replicas,
     rows,
     steward,
@@ -460,3 +462,24 @@ async def test_the_holder_of_the_lease_repairs_alone_with_members_of_level_3(tmp
         await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings, is_shared=True).repair_all(s.epoch)
         assert {len({*row.holders} - {gone}) for row in rows(o).values()} == {3}
         assert await counted(o) is None
+
+
+async def test_a_shared_count_that_a_later_count_has_overtaken_begins_anew(tmp_path, monkeypatch):
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
+    monkeypatch.setattr(scanner, "PAGE_MAX", 1)
+    async with steward(tmp_path) as (o, s), trio.open_nursery() as nursery:
+        for key in "ab":
+            await stored(o, key)
+
+        async def lose_and_check():
+            o.disks.chunk_file(0, bytes.fromhex(min(rows(o)))).unlink()
+            o.meta.state.do(CountUnderReplicated(o.meta.state.machine.revision(), 1, 0))
+
+        o.meta.before = once(ReportSlices, lose_and_check)
+        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings, is_shared=True)
+        nursery.start_soon(run_workers, [repair.share_worker(Share(0))], o.disks.config.timings)
+        await repair.repair_all(s.epoch)
+        assert await counted(o) is not None
+        await repair.repair_all(s.epoch)
+        assert (await counted(o), {*replicas(o).values()}) == (None, {3})
+        nursery.cancel_scope.cancel()
