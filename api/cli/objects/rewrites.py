@@ -15,7 +15,7 @@ from cluster.text import human_bytes, plural
 
 PLAIN_REMAINS = """\
 note: the objects are encrypted in the background; `trilith bucket show` has the progress. Even then:
-  their old chunks stay on the disks until garbage collection, and in freed blocks until those are overwritten
+  their old chunks stay on the disks for a day, small ones for up to 30 more, and in freed blocks until overwritten
   objects of up to 4 KiB stay readable in the members' logs, snapshots and freed pages, and in earlier backups
   their ETags and checksums, such as the MD5, stay readable in the metadata, and can confirm a guess of the content
   uploads in progress are plain until they are completed; copies in other buckets and clusters stay plain"""
