@@ -418,11 +418,8 @@ class Nodes:
         disk, status = self._disks.get(node.disk_id), self.last_status(node)
         if len(self._nodes) <= POLLS_MAX or disk is None or status is None or disk.down_since_ms is not None:
             return False
-        is_same = status.disk_id == node.disk_id and self._introduced.get(node.disk_id) == (
-            status.boot,
-            self.space.level,
-        )
-        if not is_same or not self._is_up(node) or self.is_failing(node):
+        is_introduced = self._introduced.get(node.disk_id) == (status.boot, self.space.level)
+        if status.disk_id != node.disk_id or not is_introduced or not self._is_up(node) or self.is_failing(node):
             return False
         self._answered_at[node.name] = now = trio.current_time()
         self._detectors[node.disk_id].note_response(now)

@@ -42,7 +42,7 @@ STUCK_S = 120.0
 
 
 class RepairTime(msgspec.Struct, kw_only=True):
-    """The repair of a disk with so many `files`. `hours` is the time for `DISK_FILES` at the same rate, from the moment
+    """The repair of a disk that held `files`. `hours` is the time for `DISK_FILES` at the same rate, from the moment
     at which the disk fails. `busy` has the share of the time in which each kind of hardware worked, on average."""
 
     disks: int

@@ -170,7 +170,7 @@ class _Story:
             self._require("cursor", f"slice {number} has ended before its work", holds=is_done)
 
     def _lacking(self, files_min: int) -> set[bytes]:
-        """The ids of what is missing in the chunks that lack at least so many files."""
+        """The ids of what is missing in the chunks that lack at least this number of files."""
         stored = {daemon.disk.disk_id: daemon.disk.replicas for daemon in self._site.daemons.values()}
         found = set[bytes]()
         for chunk in self._chunks():

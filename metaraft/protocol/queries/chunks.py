@@ -149,7 +149,7 @@ class ListChunks(Query[ChunksFound], frozen=True, tag="list_chunks"):
 
     * `disks` selects the chunks whose rows name one of these disks, even a removed one. A stripe is listed on each page
       that has such a row.
-    * `lacking` selects the chunks that lack at least so many files, if the `absent` and the removed disks do not count.
+    * `lacking` selects the chunks that lack at least this number of files. The `absent` and removed disks do not count.
 
     Members of earlier releases ignore these fields, and list all chunks.
     """
