@@ -87,6 +87,10 @@ class PackLoader:
         deleted = {mark.record: mark for mark in marks if mark.fate != Fate.CORRUPT}
         corrupt = {mark.record for mark in marks if mark.record not in deleted and mark.record.offset < size}
         contents = self._contents(pack, size, corrupt)
+        for record in contents.corrupt:
+            if record not in corrupt and record not in deleted and record.name not in table.corrupt:
+                self._folder.health.errors += 1
+                _log.warning("corruption_found", chunk=record.name[1].hex(), space=record.name[0])
         corrupt.update(contents.corrupt)
         with table.guard:
             pack.trash, pack.expired_bytes, pack.expired_hour = {}, 0, None

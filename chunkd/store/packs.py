@@ -47,7 +47,6 @@ class Packs:
         self.table = folder.table
         self._disk = folder.disk
         self._layout = folder.layout
-        self._on_lost = on_lost
         self.is_enabled = read_format(self._layout.root).format == PACKS_FORMAT
         saved = SavedTable(self._disk, self._layout)
         self.table.packs = {pack.id.number: pack for pack in saved.summary.packs}
@@ -141,28 +140,17 @@ class Packs:
                 if (record := self.table.find(name)) is None:
                     return None
                 pack = self._pack_id(record)
-            data, is_blank = memoryview(b""), False
+            data = memoryview(b"")
             try:
                 with PackFile(self._disk, self._layout.pack(pack), direct=direct) as file:
                     data = file.read(record.offset, record.size)
-                is_blank = not file.has_unreadable and not any(data[:1]) and bytes(data) == bytes(record.size)
             except OSError as error:
                 if error.errno in OUT_OF_RESOURCES:  # not the fault of the replica
                     raise self.folder.health.classify_error(error, f"reading chunk {name[1].hex()}") from error
-            if is_blank:
-                self._drop_blank(record)
-            elif len(data) < record.size:
+            if len(data) < record.size:
                 self.loader.maybe_refresh([record.pack])
             if self.table.has(record):
                 return pack, record, data
-
-    def _drop_blank(self, record: Record) -> None:
-        """A record of zeros has nothing that the quarantine could keep."""
-        with self.folder.changing:
-            if self.table.has(record):
-                self.table.mark(record, Fate.DROPPED)
-                self.folder.write_marks()
-                self._on_lost(record.name)
 
     def _pack_id(self, record: Record) -> PackId:
         if (pack := self.table.packs.get(record.pack)) is None:

@@ -22,6 +22,7 @@ from tests.chunkd.daemon import open_disk
 from tests.chunkd.modelled_disk import ModelledDisk, UnsyncedDisk
 from tests.disk import FaultyDisk
 from tests.polling import block_until
+from tests.replicas import overwrite
 from tests.seeded import random_bytes
 
 DAY_S = 86_400
@@ -179,6 +180,28 @@ def test_a_damaged_page_costs_only_the_records_in_it(packed, page, has_index):
     for name in hit:
         put(store, packed.data[name])
     packed.check(names)
+
+
+def test_a_record_of_zeros_is_corrupt_and_counts_as_an_error_of_the_disk(packed):
+    store = packed.start()
+    bad, kept = packed.fill(2)
+    overwrite(packed.files()[0], 0, bytes(packed.place(kept).start))
+    assert (store.report(bad), store.quarantined(), store.health.errors) == ("bad", [bad], 1)
+    put(packed.start(), packed.data[bad])
+    packed.check([bad, kept])
+
+
+def test_damage_that_a_scan_finds_counts_once_as_an_error_of_the_disk(packed):
+    store = packed.start()
+    bad, deleted, _ = map(packed.place, packed.fill(3))
+    store.delete([deleted.name], 9)
+    store.close()
+    packed.files("*.index")[0].unlink()
+    for place in (bad, deleted):
+        flip(place.path, place.offset)
+    store = packed.start()
+    store.packs.records_after(None, 0)  # the scrub scans the pack again
+    assert (store.quarantined(), store.health.errors) == ([bad.name], 1)
 
 
 def test_a_pack_inside_an_object_is_not_taken_for_records(packed):
