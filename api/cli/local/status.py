@@ -245,7 +245,9 @@ def _chunkd(chunkd: ChunkdFacts) -> str:
 
 def _repair(repair: RepairFacts) -> Iterator[str]:
     """Lines about the steward's work on the replicas."""
-    if repair.step != "done" and (repair.left or repair.step != "counting"):  # lost chunks keep the step at counting
+    if repair.step == "counting" and repair.checked not in (0, repair.chunks):  # the count has not ended
+        yield f"counting replicas: {repair.made} made, {plural(repair.checked, 'chunk')} checked so far"
+    elif repair.step != "done" and (repair.left or repair.step != "counting"):  # lost chunks keep the step at counting
         left = f"{repair.left} ({human_bytes(repair.left_bytes)}) left"
         rate = f", {human_bytes(repair.bytes_per_s)}/s" if repair.bytes_per_s else ""
         time_left = f", about {human_seconds(repair.seconds_left)}" if repair.seconds_left else ""

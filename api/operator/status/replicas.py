@@ -62,7 +62,8 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     if space.repair and space.repair.unanswered:
         names = ", ".join(space.repair.unanswered)
         report.add("degraded", f"the last check of all replicas is incomplete: {names} did not answer in time", "check")
-    if repair:
+    has_work = short is not None or (space.repair is not None and any(space.repair.draining.values()))
+    if repair and (repair.left or not has_work):  # otherwise the backlog is unknown, and not empty
         rate = repair.bytes_per_s if repair.left else 0
         per_s = rate * repair.made / max(1, repair.made_bytes)
         report.backlogs.append(BacklogFacts.of("repair", "replica", repair.left, per_s, repair.left_bytes, rate))

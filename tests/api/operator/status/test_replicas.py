@@ -113,3 +113,21 @@ async def test_the_status_is_not_ok_during_a_search_or_after_an_incomplete_count
         await w.shows("degraded", 8, "the steward has not counted them yet", "5 (90 B) left, 9 B/s, about 10 seconds")
         await w.commit(ReportRepair(RepairProgress(b"", "counting", 0, 0, unanswered=("chunk-2",))))
         await w.shows("degraded", 0, "incomplete: chunk-2 did not answer in time")
+
+
+async def test_the_status_shows_a_count_while_it_runs():
+    async with watched() as w:
+        await w.commit(ReportRepair(RepairProgress(b"", "counting", 0, 0, checked=700, made=3)))
+        await w.shows("ok", 0, "counting replicas: 3 made, 700 chunks checked so far")
+        await w.commit(ReportRepair(RepairProgress(b"", "counting", 0, 0, checked=900, chunks=900)))
+        await until(w.status, lambda shown: "counting" not in shown[1])
+
+
+async def test_repair_has_no_empty_backlog_while_chunks_lack_replicas_or_await_a_drain():
+    async with watched(1) as w:
+        for chunks, backlogs in ((5, []), (0, [0])):
+            await w.commit(ReportRepair(RepairProgress(b"", "counting", 0, 0, draining={disk_id(1): chunks})))
+            assert [one["left"] for one in (await w.facts())["backlogs"] if one["work"] == "repair"] == backlogs
+        await w.cluster.stop("chunk-1")
+        facts = await until(w.facts, lambda facts: facts["under_replicated"])
+        assert "repair" not in [one["work"] for one in facts["backlogs"]]
