@@ -20,7 +20,7 @@ COUNT_S = 600.0
 """How long a daemon may take to sum up the sizes of its files (chosen)."""
 
 
-_ADVICE = "Add a node first, or use --force"
+_ADVICE = "Add a disk first, or use --force"
 
 
 class Change(Plan, frozen=True):

@@ -106,12 +106,12 @@ def _serves(admin: Admin, disk: Disk) -> bool:
 def _risk(plan: Removal) -> Risk | None:
     report, name = plan.report, plan.name
     if report.chunks and plan.serves:
-        advice = (
-            f"`trilith disk drain {name}` moves them to other nodes, and `trilith disk list` shows when that is done"
-        )
+        is_draining = plan.disk is not None and plan.disk.state == "draining"
+        step = "It is being drained" if is_draining else f"`trilith disk drain {name}` moves them to other disks"
+        advice = f"{step}, and `trilith disk list` shows when that is done"
         return Risk("NotDrained", f"{name} has {report.chunks} chunks", advice)
     if plan.needed is not None:
-        advice = f"Add a node first, or use `trilith disk drain {name} --force`"
+        advice = f"Add a disk first, or use `trilith disk drain {name} --force`"
         return Risk("NotDrained", f"{name} is needed: {plan.needed}", advice)
     if report.objects_missing or report.untraced:
         down = f"; {', '.join(report.silent)} did not respond, and may have some" if report.silent else ""

@@ -19,7 +19,7 @@ async def test_a_disk_that_is_needed_is_emptied_only_by_force(tmp_path):
             before = await disks_of(o)
             plan = await planning(admin, "n1")
             assert (plan.risk.refusal_code, plan.moved) == ("CannotDrain", Movement(1, size))
-            with pytest.raises(Refused, match=r"has 3 copies of each\. Add a node first, or use --force"):
+            with pytest.raises(Refused, match=r"has 3 copies of each\. Add a disk first, or use --force"):
                 await apply_change(admin, plan)
             assert await disks_of(o) == before
             await apply_change(admin, plan, force=True)

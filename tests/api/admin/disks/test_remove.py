@@ -35,6 +35,9 @@ async def test_a_node_that_serves_is_drained_first(tmp_path: Path) -> None:
             await apply_removal(admin_of(o), made)
         assert raised.value.code == "NotDrained"
         assert "must be drained first; 0 of them are on no other disk" in made.describe()
+        await admin_of(o).meta.commit(ChangeDisk(made.disk.disk_id, state="draining"))
+        with pytest.raises(Refused, match="It is being drained, and `trilith disk list` shows"):
+            await apply_removal(admin_of(o), await removal(o))
 
 
 async def test_a_lost_node_is_removed_unless_it_has_the_last_replica(tmp_path: Path) -> None:
