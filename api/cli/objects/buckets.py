@@ -46,6 +46,9 @@ def mb(bucket: str, plan: bool, directory: str | None, endpoint: str | None, as_
     """Create a bucket. It is private unless --access opens it, and has the cluster's defaults for the other options."""
     changes = Changes(**options)
     if plan:
+        with client_of(directory, endpoint) as client, suppress_refused("NoSuchBucket"):
+            client.call("GET", bucket_path(bucket)).body()
+            raise Refused("BucketAlreadyExists", f"there is a bucket {bucket!r} already; use `trilith bucket set`")
         text = f"{shown(bucket)}: nothing was changed; a new bucket has no objects to rewrite"
         print_json({"bucket": bucket, "versions": 0, "bytes": 0}) if as_json else click.echo(text)
         return

@@ -41,6 +41,7 @@ async def test_a_bucket_is_added_with_all_its_settings_or_not_at_all():
             refused(await cluster.get("/buckets/logs"), 404, "NoSuchBucket")
         await site.trilith("bucket", "add", "logs", "--compress", "--existing", "--copies", "2", "--no-versioning")
         assert (await site.trilith("bucket", "add", "logs", "--no-compress")).exit_code
+        assert (await site.trilith("bucket", "add", "logs", "--plan")).exit_code == 1
         await site.trilith("bucket", "set", "logs", "--compress")
         shown = (await cluster.get("/buckets/logs")).json
         assert (shown["copies"], shown["versioning"]) == (2, "off")
