@@ -201,7 +201,7 @@ def name_order(name: str) -> list[str]:
     return [part.zfill(20) if part.isdigit() else part for part in re.split(r"(\d+)", name)]
 
 
-def grouped[T](items: Iterable[T], key: Callable[[T], str]) -> dict[str, list[T]]:
+def grouped[T, K](items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
     """The items by their keys, in their order."""
     groups = defaultdict(list)
     for item in items:
