@@ -27,6 +27,7 @@ from api.client.progress import shown
 from api.client.removal import removing
 from api.native.bucket_snapshots_schema import Past
 from api.native.schema import BucketCaching, BucketFeed, ObjectEntry, QuotaEntry, VersionEntry
+from api.operations.names import check_bucket
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.text import human_bytes, plural
 
@@ -47,8 +48,11 @@ def mb(bucket: str, plan: bool, directory: str | None, endpoint: str | None, as_
     changes = Changes(**options)
     if plan:
         with client_of(directory, endpoint) as client, suppress_refused("NoSuchBucket"):
-            client.call("GET", bucket_path(bucket)).body()
+            # The plan refuses a scheme that the disks cannot carry before it looks for the bucket.
+            path = bucket_path(check_bucket(bucket)) + ("/copies/plan" if changes.scheme else "")
+            client.call("GET", path, query={name: str(value) for name, value in changes.scheme.items()}).body()
             raise Refused("BucketAlreadyExists", f"there is a bucket {bucket!r} already; use `trilith bucket set`")
+        say("note: a plan checks only the name, and with the root key also --copies and --coded")
         text = f"{shown(bucket)}: nothing was changed; a new bucket has no objects to rewrite"
         print_json({"bucket": bucket, "versions": 0, "bytes": 0}) if as_json else click.echo(text)
         return

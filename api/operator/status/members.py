@@ -10,6 +10,7 @@ from api.operator.schema import MemberFacts, StatusFacts
 from api.operator.status.hosts import nodes_of_down_hosts, tcp_host
 from api.operator.status.report import Report, Survey
 from metaraft.protocol.client import MetaClient
+from metaraft.protocol.compression import COMPRESSION_LEVEL
 from metaraft.protocol.map_use import MAP_PERCENT_WARNED, describe_map
 from metaraft.protocol.messages import MemberStatus, Role
 
@@ -72,6 +73,9 @@ def read(survey: Survey, report: Report) -> None:
             text = describe_map(member.database_bytes, member.map_bytes, survey.config.limits)
             report.add("advice", f"{member.name}: {text}", host=member.host, node=member.name)
     _report_voters(facts.members, report)
+    if survey.config.compress and 0 < facts.level < COMPRESSION_LEVEL:
+        text = f"compress is set, but buckets that are created below feature level {COMPRESSION_LEVEL} do not compress"
+        report.add("advice", text, "level", "--raise")
     report.measure(_LEVELS, [facts])
     report.measure([_TERM], leaders)
     report.measure(_MEMBERS, facts.members, member="name")

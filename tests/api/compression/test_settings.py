@@ -50,6 +50,20 @@ async def test_a_bucket_is_added_with_all_its_settings_or_not_at_all():
         assert "compression" not in (await cluster.get("/buckets/logs")).json
 
 
+async def test_the_plan_of_a_new_bucket_refuses_the_names_and_schemes_that_the_command_refuses():
+    async with running_cluster() as cluster:
+        for line, error in (
+            ("new --coded 12+4", "can carry"),
+            ("new --copies 9", "copies is 9"),
+            ("N_w", "InvalidBucketName"),
+            ("new --coded 2+1", ""),
+            ("new --coded 2+1", "BucketAlreadyExists"),
+        ):
+            for plan in (["--plan"], []):
+                done = await Compressing(cluster).trilith("bucket", "add", *line.split(), *plan)
+                assert (done.exit_code, error in done.stderr) == (bool(error), True), done.output
+
+
 @pytest.mark.parametrize("level", [3, 4])
 async def test_new_buckets_compress_by_a_default_that_waits_for_its_level(level, monkeypatch):
     make = whole_cluster.make_config
@@ -63,6 +77,8 @@ async def test_new_buckets_compress_by_a_default_that_waits_for_its_level(level,
         assert ("compressed_bytes" in (await cluster.get("/buckets/logs")).json) == (level == 4)
         answer = await cluster.call("PUT", "/buckets/logs/compression", b'{"compress": true}')
         assert answer.status == (200 if level == 4 else 501)
+        status = await Compressing(cluster).operator("GET", "/status")
+        assert (b"below feature level 4 do not compress" in status.body) == (level == 3)
 
 
 async def test_encrypted_and_preserved_objects_need_further_rights():
