@@ -266,6 +266,15 @@ class RepairFacts(msgspec.Struct):
     garbage_bytes: int
     fragile: int = 0
 
+    @property
+    def is_left_known(self) -> bool:
+        return self.left_bytes > 0 or not self.left
+
+    @property
+    def is_counting(self) -> bool:
+        """Whether a count has begun and not ended."""
+        return self.step == "counting" and self.checked not in (0, self.chunks)
+
 
 class BacklogFacts(msgspec.Struct):
     """What some background `work` has `left` to do, and its rate, counted in a `unit` such as `replica`. None means

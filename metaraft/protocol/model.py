@@ -500,7 +500,8 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     * `checked` counts the chunks that this step has examined, out of `chunks`. That number is 0 until the chunks are
       counted, and `left`, `draining` and `fragile` are estimates meanwhile.
     * `made` and `made_bytes` count the replicas created since `started_ms`.
-    * `left` and `left_bytes` count the replicas that are still to be created.
+    * `left` and `left_bytes` count the replicas that are still to be created. Replicas without bytes mean that the
+      repair has used up its estimate, so the rest is unknown until the next count.
     * `draining` has the number of chunks that each draining disk still holds.
     * `garbage_bytes` is the size of the chunks without references, with each chunk counted once.
     * `crowded` is the number of chunks whose replicas shared a host or a drive at the last count.

@@ -245,10 +245,10 @@ def _chunkd(chunkd: ChunkdFacts) -> str:
 
 def _repair(repair: RepairFacts) -> Iterator[str]:
     """Lines about the steward's work on the replicas."""
-    if repair.step == "counting" and repair.checked not in (0, repair.chunks):  # the count has not ended
+    if repair.is_counting:
         yield f"counting replicas: {repair.made} made, {plural(repair.checked, 'chunk')} checked so far"
     elif repair.step != "done" and (repair.left or repair.step != "counting"):  # lost chunks keep the step at counting
-        left = f"{repair.left} ({human_bytes(repair.left_bytes)}) left"
+        left = f"{repair.left} ({human_bytes(repair.left_bytes)}) left" if repair.is_left_known else "the rest unknown"
         rate = f", {human_bytes(repair.bytes_per_s)}/s" if repair.bytes_per_s else ""
         time_left = f", about {human_seconds(repair.seconds_left)}" if repair.seconds_left else ""
         yield f"{repair.step} replicas: {repair.made} made, {left}{rate}{time_left}"

@@ -7,6 +7,7 @@ from api.data.coding.placement import not_carried
 from api.data.layout import usable_coded_bytes
 from api.http.counters import Row
 from api.operator.schema import CodingFacts
+from api.operator.status.repair import repair_command
 from api.operator.status.report import Report, Survey, listed
 from cluster.text import plural
 from metaraft.protocol.model import Coded, Scheme, SpaceInfo, scheme_for
@@ -26,7 +27,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     """Report the stripes at risk, and the codings that the disks cannot carry."""
     if space.repair is not None and space.repair.fragile:
         chunks = plural(space.repair.fragile, "coded chunk")
-        report.add("degraded", f"{chunks} would not survive the loss of a further zone", "check", "--repair")
+        report.add("degraded", f"{chunks} would not survive the loss of a further zone", *repair_command(survey))
     survey.facts.bucket_copies = sorted({scheme_for(scheme, 0).disks for scheme in await survey.shared(read_schemes)})
     reserve, codings = survey.config.limits.disk_reserve_bytes, survey.facts.codings
     for scheme, names in (await read_codings(survey)).items():

@@ -20,12 +20,13 @@ from api.data.chunk_rows import read_named
 from api.data.layout import Layout
 from api.data.space import disks_in_use, is_absent
 from api.http.counters import Row
-from api.operator.schema import BacklogFacts, RepairFacts, UnderReplicatedFacts
+from api.operator.schema import UnderReplicatedFacts
 from api.operator.status.codings import read_codings
+from api.operator.status.repair import repair_command, report_repair
 from api.operator.status.report import Report, Survey
 from cluster.local.restored import restoring_from
 from cluster.text import plural
-from metaraft.protocol.model import RepairProgress, SpaceInfo, UnderReplicated
+from metaraft.protocol.model import SpaceInfo, UnderReplicated
 from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListedChunk
 from metaraft.protocol.redundancy import redundancy
 
@@ -36,15 +37,6 @@ _SHORT: tuple[Row[UnderReplicatedFacts], ...] = (
     ("trilith_under_replicated_chunks", "Chunks with too few reachable replicas.", lambda one: one.chunks),
     ("trilith_lost_chunks", "Chunks without any replica.", lambda one: None if one.chunks is None else one.lost),
 )
-_REPAIR: tuple[Row[RepairFacts], ...] = (
-    ("trilith_repair_active", "Whether replicas are being counted, restored or moved.", lambda one: one.step != "done"),
-    ("trilith_repair_made_replicas", "Replicas made since the repair began.", lambda repair: repair.made),
-    ("trilith_repair_made_bytes", "Bytes of these replicas.", lambda repair: repair.made_bytes),
-    ("trilith_repair_left_replicas", "Replicas still to be made.", lambda repair: repair.left),
-    ("trilith_repair_left_bytes", "Bytes of these replicas.", lambda repair: repair.left_bytes),
-    ("trilith_fragile_stripes", "Coded chunks that would not survive the loss of a zone.", lambda one: one.fragile),
-    ("trilith_garbage_bytes", "Chunks of deleted objects, which will be freed.", lambda repair: repair.garbage_bytes),
-)
 
 
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
@@ -54,21 +46,10 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         report.add("degraded", "the restore has not finished storing the content", "backup", "restore", source)
     facts.under_replicated = short = await _read_short(survey, space)
     if short is not None:
-        _report_short(short, report, has_codings=has_codings, are_disks_up=len(survey.serving) == len(survey.daemons))
-    facts.repair = repair = None if space.repair is None else _repair(space.repair)
-    if repair and repair.left and repair.step != "done" and report.is_stalled(repair.made, repair.checked):
-        left = plural(repair.left, "replica")
-        report.add("degraded", f"the repair does not advance, with {left} left to make or move", "check", "--repair")
-    if space.repair and space.repair.unanswered:
-        names = ", ".join(space.repair.unanswered)
-        report.add("degraded", f"the last check of all replicas is incomplete: {names} did not answer in time", "check")
-    has_work = short is not None or (space.repair is not None and any(space.repair.draining.values()))
-    if repair and (repair.left or not has_work):  # otherwise the backlog is unknown, and not empty
-        rate = repair.bytes_per_s if repair.left else 0
-        per_s = rate * repair.made / max(1, repair.made_bytes)
-        report.backlogs.append(BacklogFacts.of("repair", "replica", repair.left, per_s, repair.left_bytes, rate))
+        are_disks_up = len(survey.serving) == len(survey.daemons)  # otherwise the finding of the disk has the remedy
+        _report_short(short, report, repair_command(survey) if are_disks_up else (), has_codings=has_codings)
     report.measure(_SHORT, [short or UnderReplicatedFacts(0, 0)])
-    report.measure(_REPAIR, [repair] if repair else [])
+    report_repair(survey, space, report)
 
 
 async def read_sample(survey: Survey) -> ChunksFound:
@@ -81,9 +62,8 @@ def chunks_have(count: int) -> str:
     return plural(count, "chunk has", "chunks have")
 
 
-def _report_short(short: UnderReplicatedFacts, report: Report, *, has_codings: bool, are_disks_up: bool) -> None:
+def _report_short(short: UnderReplicatedFacts, report: Report, repair: tuple[str, ...], *, has_codings: bool) -> None:
     files, about = "replicas or fragments" if has_codings else "replicas", "at least " if short.at_least else ""
-    repair = ("check", "--repair") if are_disks_up else ()  # otherwise the finding of the disk has the remedy
     if short.lost:
         lack = "no replica, or too few fragments to be read" if has_codings else "no replica"
         report.add("degraded", f"{chunks_have(short.lost)} {lack}; a check names the affected objects", "check")
@@ -142,21 +122,3 @@ def _count(
         lost += is_lost
         unreachable += served == "lost" and not is_lost
     return short, lost, unreachable
-
-
-def _repair(progress: RepairProgress) -> RepairFacts:
-    seconds = (progress.changed_ms - progress.started_ms) / 1000
-    rate = progress.made_bytes / seconds if seconds > 0 else 0.0
-    return RepairFacts(
-        step=progress.step,
-        chunks=progress.chunks,
-        checked=progress.checked,
-        made=progress.made,
-        made_bytes=progress.made_bytes,
-        left=progress.left,
-        left_bytes=progress.left_bytes,
-        bytes_per_s=int(rate),
-        seconds_left=0 if not progress.left else int(progress.left_bytes / rate) if rate else None,
-        garbage_bytes=progress.garbage_bytes,
-        fragile=progress.fragile,
-    )

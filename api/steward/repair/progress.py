@@ -163,7 +163,7 @@ class Progress:
             made=now.made + files,
             made_bytes=now.made_bytes + size,
             left=max(min(now.left, 1), now.left - files),
-            left_bytes=max(0, now.left_bytes - size),
+            left_bytes=max(0, now.left_bytes - size) if files < now.left else 0,
         )
 
     async def _save_sometimes(self) -> None:

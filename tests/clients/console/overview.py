@@ -110,7 +110,7 @@ def read_time_axis(visitor: Visitor) -> None:
 
 
 def read_scrubs(visitor: Visitor) -> None:
-    """A disk's row says when its last scrub ended, and how far the present one is."""
+    """A disk's row says when its last scrub ended, and how far the present one is. The page also shows a repair."""
     page, ended_ms = visitor.page, 1000 * (int(time.time()) - 3 * 86_400)
     visitor.go("cluster")
     with page.expect_response("**/operator/status") as response:
@@ -121,4 +121,7 @@ def read_scrubs(visitor: Visitor) -> None:
     page.route("**/operator/status", lambda route: route.fulfill(json=status))
     for text in ("the first check is 46 % done", "3 days ago; the next check is 12 % done", "3 days ago"):
         page.get_by_role("cell", name=text, exact=True).wait_for()
+    for step, text in (("counting", "700 chunks checked so far"), ("restoring", "3 copies made, the rest unknown")):
+        status["repair"] = {"step": step, "chunks": 0, "checked": 700, "made": 3, "left": 1, "left_bytes": 0}
+        page.get_by_text(text).wait_for()
     page.unroute("**/operator/status")

@@ -4,6 +4,8 @@ import pytest
 import trio
 
 from api.operator.status import replicas
+from api.operator.status.repair import SILENT_MS
+from api.steward.repair.progress import Progress
 from metaraft.protocol.commands.chunks import DropHolder
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.steward import ReportRepair
@@ -131,3 +133,30 @@ async def test_repair_has_no_empty_backlog_while_chunks_lack_replicas_or_await_a
         await w.cluster.stop("chunk-1")
         facts = await until(w.facts, lambda facts: facts["under_replicated"])
         assert "repair" not in [one["work"] for one in facts["backlogs"]]
+
+
+async def test_the_backlog_is_unknown_once_a_repair_has_outrun_its_estimate():
+    async with watched() as w:
+        for sizes in ([10, 10, 10], [100]):
+            progress = Progress(None, None, None, 0, None)
+            progress.change(left=2, left_bytes=90)
+            await progress.note_made(sizes)
+            progress.change(step="restoring", changed_ms=1000)
+            await w.commit(ReportRepair(progress.now))
+            await w.shows("degraded", 8, f"restoring replicas: {len(sizes)} made, the rest unknown, {sum(sizes)} B/s\n")
+            facts = await w.facts()
+            assert facts["repair"]["seconds_left"] is None
+            assert "repair" not in [one["work"] for one in facts["backlogs"]]
+
+
+async def test_a_repair_is_advised_only_while_none_runs():
+    async with watched(1) as w:
+        now_ms = w.cluster.apps.meta.state_time_ms
+        for step, changed_ms, checked, advised in (
+            ("restoring", now_ms, 0, 0),
+            ("restoring", now_ms - 2 * SILENT_MS, 0, 2),
+            ("counting", now_ms, 7, 0),
+            ("counting", now_ms, 0, 1),
+        ):
+            await w.commit(ReportRepair(RepairProgress(b"", step, 0, changed_ms, checked=checked, fragile=1)))
+            assert sum("check --repair" in one["command"] for one in (await w.facts())["findings"]) == advised

@@ -5,7 +5,7 @@ import { Badge, Waiting } from "../../parts/fields.js";
 import { ago, count, duration, milliseconds, plural, sentence, size } from "../../parts/format.js";
 import { Classes } from "./classes.js";
 import { Events } from "./events.js";
-import { Attention } from "./findings.js";
+import { Attention, Repair } from "./findings.js";
 import { DiskState, Space, freeOf } from "./hosts.js";
 
 function scrubbed({ scrubbed_ms: ended, scrub_percent: percent }) {
@@ -77,9 +77,10 @@ const Backlogs = ({ backlogs }) => html`
   </table>
 `;
 
-const Workers = ({ workers, backlogs }) => html`
+const Workers = ({ workers, backlogs, repair }) => html`
   <section class="card">
     <h2>Background work</h2>
+    ${repair && html`<${Repair} repair=${repair} />`}
     ${backlogs.length > 0 && html`<${Backlogs} backlogs=${backlogs} />`}
     <details>
       <summary>${plural(workers.length, "worker reports", "workers report")}</summary>
@@ -146,7 +147,7 @@ export const Cluster = ({ session, status }) => html`
       <${Layout} status=${found} />
       <${Members} members=${found.members} />
       <${Services} services=${found.services} />
-      <${Workers} workers=${found.workers ?? []} backlogs=${found.backlogs ?? []} />
+      <${Workers} workers=${found.workers ?? []} backlogs=${found.backlogs ?? []} repair=${found.state === "ok" && found.repair} />
       <${Events} />
     `}<//>
   </main>

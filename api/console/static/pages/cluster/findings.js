@@ -32,6 +32,18 @@ function Finding({ finding }) {
 
 const Findings = ({ list }) => list.length > 0 && html`<ul>${list.map((finding) => html`<${Finding} finding=${finding} />`)}</ul>`;
 
+export function Repair({ repair: { step, chunks, checked, made, left, left_bytes: bytes, seconds_left: seconds } }) {
+  const copies = (number) => plural(number, "copy", "copies");
+  if (step === "counting" && checked > 0 && checked !== chunks) return html`<p>Counting copies: ${plural(checked, "chunk")} checked so far</p>`;
+  if (!left) return null;
+  const verb = step === "moving" ? "Moving" : "Restoring";
+  if (!bytes) return html`<p>${verb}: ${copies(made)} made, the rest unknown</p>`;
+  return html`
+    <p>${verb} ${copies(left)}, ${size(bytes)}${seconds === null ? "" : `: about ${duration(seconds)} left`}
+      <progress aria-label="Repair" value=${made} max=${made + left} /></p>
+  `;
+}
+
 export function Attention({ loaded: { data, error } }) {
   const status = error ? { state: "unavailable", reasons: [error.message] } : data;
   const { state, repair } = status;
@@ -42,10 +54,7 @@ export function Attention({ loaded: { data, error } }) {
     <section class="state ${kind}">
       <h2><${Icon} name=${icon} /> ${state === "ok" && advice.length > 0 ? "The cluster works" : title}</h2>
       <${Findings} list=${findings.filter(isProblem)} />
-      ${repair?.left > 0 && html`
-        <p>${repair.step === "moving" ? "Moving" : "Restoring"} ${plural(repair.left, "copy", "copies")}, ${size(repair.left_bytes)}${repair.seconds_left === null ? "" : `: about ${duration(repair.seconds_left)} left`}
-          <progress aria-label="Repair" value=${repair.made} max=${repair.made + repair.left} /></p>
-      `}
+      ${repair && html`<${Repair} repair=${repair} />`}
       ${advice.length > 0 && html`<h3>Advice</h3><${Findings} list=${advice} />`}
       ${facts.length > 0 && html`<details><summary>${plural(facts.length, "fact that needs", "facts that need")} no action</summary><${Findings} list=${facts} /></details>`}
     </section>

@@ -1,0 +1,76 @@
+"""The progress of the steward's repair in the status."""
+
+from api.http.counters import Row
+from api.operator.schema import BacklogFacts, RepairFacts
+from api.operator.status.report import Report, Survey
+from cluster.text import plural
+from metaraft.protocol.model import RepairProgress, SpaceInfo
+
+SILENT_MS = 60_000
+"""A repair that has stored no progress for this long does not count as running (chosen)."""
+
+_REPAIR: tuple[Row[RepairFacts], ...] = (
+    ("trilith_repair_active", "Whether replicas are being counted, restored or moved.", lambda one: one.step != "done"),
+    ("trilith_repair_made_replicas", "Replicas made since the repair began.", lambda repair: repair.made),
+    ("trilith_repair_made_bytes", "Bytes of these replicas.", lambda repair: repair.made_bytes),
+    ("trilith_repair_left_replicas", "Replicas still to be made.", lambda one: one.left if one.is_left_known else None),
+    (
+        "trilith_repair_left_bytes",
+        "Bytes of these replicas.",
+        lambda one: one.left_bytes if one.is_left_known else None,
+    ),
+    ("trilith_fragile_stripes", "Coded chunks that would not survive the loss of a zone.", lambda one: one.fragile),
+    ("trilith_garbage_bytes", "Chunks of deleted objects, which will be freed.", lambda repair: repair.garbage_bytes),
+)
+
+
+def report_repair(survey: Survey, space: SpaceInfo, report: Report) -> None:
+    """Report the progress and the backlog. The facts must already have the chunks that lack replicas."""
+    facts, short = survey.facts, survey.facts.under_replicated
+    facts.repair = repair = None if space.repair is None else _repair(space.repair)
+    if repair and repair.left and repair.step != "done" and report.is_stalled(repair.made, repair.checked):
+        left = plural(repair.left, "replica") if repair.is_left_known else "an unknown number of replicas"
+        report.add("degraded", f"the repair does not advance, with {left} left to make or move", "check", "--repair")
+    if space.repair and space.repair.unanswered:
+        names = ", ".join(space.repair.unanswered)
+        report.add("degraded", f"the last check of all replicas is incomplete: {names} did not answer in time", "check")
+    has_work = short is not None or (space.repair is not None and any(space.repair.draining.values()))
+    if repair and repair.is_left_known and (repair.left or not has_work):  # an unknown backlog has no entry
+        rate = repair.bytes_per_s if repair.left else 0
+        per_s = rate * repair.made / max(1, repair.made_bytes)
+        report.backlogs.append(BacklogFacts.of("repair", "replica", repair.left, per_s, repair.left_bytes, rate))
+    report.measure(_REPAIR, [repair] if repair else [])
+
+
+def repair_command(survey: Survey) -> tuple[str, ...]:
+    """The command that makes missing replicas; empty while the steward's own repair runs."""
+    progress = None if survey.space is None else survey.space.repair
+    if (
+        progress is not None
+        and survey.meta.state_time_ms < progress.changed_ms + SILENT_MS
+        and (progress.step in ("restoring", "moving") or _repair(progress).is_counting)
+    ):
+        return ()
+    return ("check", "--repair")
+
+
+def _repair(progress: RepairProgress) -> RepairFacts:
+    seconds = (progress.changed_ms - progress.started_ms) / 1000
+    rate = progress.made_bytes / seconds if seconds > 0 else 0.0
+    return RepairFacts(
+        step=progress.step,
+        chunks=progress.chunks,
+        checked=progress.checked,
+        made=progress.made,
+        made_bytes=progress.made_bytes,
+        left=progress.left,
+        left_bytes=progress.left_bytes,
+        bytes_per_s=int(rate),
+        seconds_left=0
+        if not progress.left
+        else int(progress.left_bytes / rate)
+        if rate and progress.left_bytes
+        else None,
+        garbage_bytes=progress.garbage_bytes,
+        fragile=progress.fragile,
+    )
