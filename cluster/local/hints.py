@@ -17,6 +17,11 @@ def replace_disk(node: str, folder: str) -> str:
     return f"`{program()} disk replace {node} --dir {shlex.quote(folder)}`"
 
 
+def stop_process(node: str, folder: str) -> str:
+    """The command that stops a process of this host."""
+    return f"`{program()} process stop {node} --dir {shlex.quote(folder)}`"
+
+
 def replace_host(host: str, folder: str) -> str:
     """The command that invites a new host in place of a lost one."""
     return f"`{program()} host replace {shlex.quote(host)} --dir {shlex.quote(folder)}`"

@@ -6,6 +6,7 @@ The name of the small cluster's folder is too long for Unix sockets, so its sock
 import json
 import os
 import re
+import shlex
 import signal
 import socket
 import subprocess
@@ -96,6 +97,12 @@ def test_the_only_member_is_not_replaced_and_the_error_names_the_alternative(sma
     done = small.command("member", "replace", "meta-1", "--yes", "--dir", str(small.folder), check=False)
     assert done.returncode == 1
     assert "trilith backup restore" in done.stderr
+
+
+def test_a_running_disk_is_not_replaced_and_the_error_names_the_command_that_stops_it(small: LocalCluster) -> None:
+    done = small.command("disk", "replace", "chunk-1", "--dir", str(small.folder), check=False)
+    assert done.returncode == 1
+    assert f"trilith process stop chunk-1 --dir {shlex.quote(str(small.folder))}`" in done.stderr
 
 
 def test_an_invalid_configuration_is_explained_and_does_not_prevent_down(small: LocalCluster) -> None:

@@ -27,7 +27,7 @@ from api.cli.session import administer
 from chunkd.prepare import prepare_replacement
 from cluster.config import ChunkdConfig, Config
 from cluster.errors import Refused, Unavailable
-from cluster.local.hints import status
+from cluster.local.hints import status, stop_process
 from cluster.local.hosts import local_nodes_only
 from cluster.local.supervisor import RUN_NAME, ask_to_start
 from cluster.process import read_pid
@@ -77,8 +77,9 @@ def replace(name: str, directory: str | None, disk_id: str | None, lose_chunks: 
         if not started:
             raise Refused(
                 "DiskInUse",
-                f"{name} runs on its disk {plan.old.disk_id.hex()}. To replace it, mount an empty one at "
-                f"{config.path(node.directory)}, end process {read_pid(pid_file(config, node))}, and run this again",
+                f"{name} runs on its disk {plan.old.disk_id.hex()}. To replace it, run "
+                f"{stop_process(name, config.base)}, mount an empty disk at {config.path(node.directory)}, "
+                "and run this again",
             )
         click.echo(f"{name} runs again, on the disk that it had")
         return
