@@ -138,12 +138,18 @@ async def lack_of_encryption(remote: Remote, key: str, mode: EncryptionMode, kms
     if remote.is_trilith and not kms_key:  # it always can, and a trial would create its key `default`
         return ""
     headers = {SSE: ALGORITHMS[mode]} | ({KEY_ID: kms_key} if kms_key else {})
-    try:
-        async with trial_upload(remote, key, headers) as upload:
-            shown = (await _put_byte(remote, upload)).get(SSE) or upload.headers.get(SSE)
-    except TrilithError as error:  # SeaweedFS without a KMS responds with 500
-        return f"it fails: {reason_of(error)}" if status_of(error) == "500" else _refusal(error)
-    return "" if shown in (ALGORITHMS[mode], ALGORITHMS["kms"]) else f"it ignores SSE-{mode.upper()}"
+    lack = ""
+    for _ in range(2):  # SeaweedFS without a KMS always responds with 500, but any store may do so once
+        try:
+            async with trial_upload(remote, key, headers) as upload:
+                shown = (await _put_byte(remote, upload)).get(SSE) or upload.headers.get(SSE)
+        except TrilithError as error:
+            if status_of(error) != "500":
+                return _refusal(error)
+            lack = f"it fails: {reason_of(error)}"
+        else:
+            return "" if shown in (ALGORITHMS[mode], ALGORITHMS["kms"]) else f"it ignores SSE-{mode.upper()}"
+    return lack
 
 
 async def lack_of_tags(remote: Remote, key: str) -> str:

@@ -247,7 +247,9 @@ async def test_each_change_ends_equal_or_with_its_cause_in_the_status(name, tmp_
                 "lock": "retained",
                 "odd keys": "leading-slash",
             }
-            assert {one: works[one] for one in rows} == {one: expected[row] == "=" for one, row in rows.items()}
+            assert {one: works[one] for one in rows} == {one: expected[row] == "=" for one, row in rows.items()}, str(
+                found
+            )
             assert await trio.to_thread.run_sync(contents, there) == []
 
             await near.add_target(SimpleNamespace(url=url), key=key, region=region)
@@ -265,3 +267,16 @@ async def test_each_change_ends_equal_or_with_its_cause_in_the_status(name, tmp_
         assert await causes(near) == expected
         assert {one: len(keys) for one, keys in differs.items()} == {one: expected[one] != "=" for one in CHANGES}
         assert await verified(near) == {one: not keys for one, keys in differs.items()}
+
+
+async def test_only_a_repeated_internal_error_means_that_a_store_cannot_encrypt():
+    failures = {"AES256": iter([True]), "aws:kms": iter([True, True])}
+
+    async def fail(request, _far):
+        if (algorithm := request.headers.get(mock_stores.SSE)) and next(failures[algorithm], False):
+            raise mock_stores.Refusal(500, "InternalError", "try again")
+
+    async with mock_stores.mock_store(fail) as store:
+        found = await examine(Target("far", "s3", store.url, bucket="data"), Destination(store.url, ACCESS, SECRET))
+    works = {one.name: one.works for one in found.abilities}
+    assert (works["SSE-S3"], works["SSE-KMS"]) == (True, False)
