@@ -81,6 +81,11 @@ class Replica(NamedTuple):
         place = self.locate()
         os.truncate(place.path, place.offset + length)
 
+    def cut_off(self) -> None:
+        """Lose the replica under a daemon of any process. A pack also loses all later records."""
+        place = self.locate()
+        os.truncate(place.path, place.start) if place.is_packed else place.path.unlink()
+
     def unlink(self, *, missing_ok: bool = False) -> None:
         """Lose the replica, unknown to the metadata. Only a daemon in this process can lose a single record."""
         if missing_ok and not self.exists():

@@ -61,17 +61,19 @@ def chunkds(roles: Roles) -> list[dict[str, Any]]:
         return list(decode(client.call("GET", "/status"), dict[str, Any])["chunkds"])
 
 
-def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path) -> None:
+@pytest.mark.parametrize("is_packed", [True, False])
+def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path, is_packed: bool) -> None:
     with running(folder) as roles:
         roles.stop("steward-1")  # it would restore replicas before they are named
         http = Http(roles.access())
         chunk: dict[str, str] = {}
-        for key in ("whole", "missing", "corrupt", "lost"):
+        for key in ("whole", "corrupt", "missing", "lost"):  # a pack can lose only its last records
             before = chunk_files(folder)
-            size = 300_000 if key in ("missing", "lost") else 20_000  # only a file can be lost alone
+            size = 20_000 if is_packed else 300_000
             assert http("PUT", f"/objects/{key}", random_bytes(size)).status == 201
             block_until(lambda before=before: len(new := chunk_files(folder).keys() - before.keys()) == 1 and new)
             (chunk[key],) = chunk_files(folder).keys() - before.keys()
+            block_until(lambda key=key: len(chunk_files(folder)[chunk[key]]) == 3)
         assert http("PUT", "/objects/whole-too", http("GET", "/objects/whole").body).status == 201
         block_until(lambda: all(len(files) == 3 for files in chunk_files(folder).values()))
         healthy = check(folder)
@@ -82,9 +84,9 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
         )
 
         files = chunk_files(folder)
-        files[chunk["missing"]][0].unlink()
-        for file in files[chunk["lost"]]:
-            file.unlink()
+        for replica in (*files[chunk["lost"]], files[chunk["missing"]][0]):
+            assert replica.locate().is_packed == is_packed
+            replica.cut_off()
         files[chunk["corrupt"]][1].flip(0)
         added = folder / "chunk-3/space-1/ab" / ORPHAN
         added.write_bytes(bytes(5000))

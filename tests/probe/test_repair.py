@@ -13,7 +13,7 @@ from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
-SIZES = (5_000, 300_000, 9_000_000, 20_000_000)
+SIZES = (5_000, 6_000, 300_000, 9_000_000, 20_000_000)
 
 
 def replicas(cluster: LocalCluster) -> dict[Replica, bytes]:
@@ -43,9 +43,11 @@ def test_corrupt_and_missing_replicas_are_restored_when_objects_are_read(cluster
     whole = replicas(cluster)
     damaged = [replica for replica in sorted(whole) if read_first(cluster, replica)]
     assert len(damaged) == chunks
+    damaged.sort(key=lambda replica: (not (place := replica.locate()).is_packed, place.start))
+    assert all(replica.locate().is_packed for replica in damaged[:2])
     for number, replica in enumerate(damaged):
-        if number % 2 and not replica.locate().is_packed:
-            replica.unlink()
+        if number % 2:
+            replica.cut_off()
         else:
             replica.flip(-1)
 

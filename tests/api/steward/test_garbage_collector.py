@@ -13,6 +13,7 @@ from api.operations.values import Changes, NewObject, Source
 from api.steward import garbage_collector, garbage_queues
 from api.steward.garbage_round import Tally
 from api.steward.horizon import Horizon
+from chunkd.store.pack_format import PACKED_BYTES_MAX
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.backups import BackupProgress, ReportBackup, StartBackup
@@ -274,10 +275,11 @@ async def test_a_restarted_daemon_keeps_what_it_may_have_acknowledged_until_a_la
         assert replicas(o) == Counter()
 
 
-async def test_a_failing_daemon_is_tried_once_per_round(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_packed", [True, False])
+async def test_a_failing_daemon_is_tried_once_per_round(tmp_path, monkeypatch, is_packed):
     async with steward(tmp_path) as (o, s):
         for key in ("a", "b", "c"):
-            await stored(o, key)
+            await stored(o, key, random_bytes(DATA_BYTES if is_packed else PACKED_BYTES_MAX + 1))
         await delete(o, "a", "b", "c")
         await s.round()
         await s.later()
@@ -289,7 +291,10 @@ async def test_a_failing_daemon_is_tried_once_per_round(tmp_path: Path, monkeypa
 
         with monkeypatch.context() as patched:
             patched.setattr(garbage_queues, "DELETED", 1)
-            patched.setattr(OPEN_STORES[tmp_path / "n2"].packs, "delete", fail)
+            if is_packed:
+                patched.setattr(OPEN_STORES[tmp_path / "n2"].packs, "delete", fail)
+            else:
+                patched.setattr(o.disks.files[1], "rename", lambda source, _target: fail([source], erase=False))
             for times in (1, 2):
                 assert await s.round() == Tally(deleted=6 if times == 1 else 0, waiting=3)
                 assert len(tried) == times

@@ -421,14 +421,21 @@ async def test_a_member_that_disconnects_during_the_transfer_is_skipped(tmp_path
             assert done == [verify(tmp_path / "file")[0]]
 
 
-async def test_a_member_creates_one_backup_at_a_time(tmp_path: Path) -> None:
+@pytest.mark.usefixtures("endless_first_snapshot")
+async def test_a_member_creates_one_backup_at_a_time(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(backup_stream, "PROGRESS_S", 0.01)  # a report notices that the client has left
     with cluster_folder(members=1) as config:
         async with members_of(config) as (members, client):
             await fill(client, 1)
-            with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(members.running[1]._backups, "_sending", True)
-                with pytest.raises(Unavailable, match="is creating another"), (tmp_path / "file").open("wb") as target:
-                    await fetch(pool_of(config), "meta-1", 0, target.fileno(), Heard())
+            copy = config.path(config.member[0].directory) / backup_stream.BACKUP_FILE
+            with (tmp_path / "file").open("wb") as target:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(fetch, pool_of(config), "meta-1", 0, target.fileno(), Heard())
+                    await until(copy.exists)
+                    with pytest.raises(Unavailable, match="is creating another"):
+                        await fetch(pool_of(config), "meta-1", 0, target.fileno(), Heard())
+                    nursery.cancel_scope.cancel()
+            await until(lambda: not copy.exists())
             assert await saved(members, tmp_path / "next") == verify(tmp_path / "next")[0]
 
 

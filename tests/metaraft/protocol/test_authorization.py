@@ -114,13 +114,12 @@ async def test_only_operators_change_members_move_the_leader_or_copy_the_databas
 
 async def test_an_unfinished_copy_is_logged_with_its_requester(tmp_path: Path) -> None:
     with cluster_folder(members=1) as config, capture_logs() as logs:
-        async with members_of(config) as (members, _):
+        async with members_of(config):
             where = address(config.member[0].listen, config.base)
             who = identity(config, OPERATOR_NAME)
             pool = TransferPool(where, "meta-1", SERVICE, who, config.limits, config.timings)
-            members.running[1]._backups._sending = True  # so that no copy is created
-            with (tmp_path / "file").open("wb") as target, pytest.raises(Unavailable):
-                await fetch(pool, "meta-1", 0, target.fileno(), Watcher())
+            with (tmp_path / "file").open("wb") as target, pytest.raises(Unavailable, match="not yet 1000"):
+                await fetch(pool, "meta-1", 1000, target.fileno(), Watcher())
     assert [line["by"] for line in logs if line["event"] == "copy_asked"] == [OPERATOR_NAME]
     assert not [line for line in logs if line["event"] == "copy_sent"]
 

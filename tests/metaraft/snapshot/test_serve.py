@@ -185,13 +185,24 @@ async def test_pieces_are_sent_at_the_limited_rate_to_all_members_together(tmp_p
         assert trio.current_time() - began >= 0.29
 
 
-async def test_pieces_take_longer_by_the_factor_of_the_slowdown(tmp_path):
+async def test_pieces_take_longer_by_the_factor_of_the_slowdown(tmp_path, monkeypatch, autojump_clock):
+    times = []
+
+    async def copy_in_pieces(_frozen, size, take):
+        for factor in (1, 1, 8, 8):
+            world.slowdown = factor
+            await trio.sleep(0.125)
+            await take(0, bytes(size))
+            times.append(trio.current_time())
+        ended.set()
+        return "0" * 64
+
+    monkeypatch.setattr(serve, "copy_in_pieces", copy_in_pieces)
     async with serving(tmp_path) as world:
-        world.slowdown = 8
-        snapshot = await world.offer()
-        world.snapshots._transfers[2].piece_s, began = 0.005, trio.current_time()
-        await world.read(snapshot, 11 * PIECE, 1)
-        assert trio.current_time() - began >= 5 * 8 * 0.005
+        ended = trio.Event()
+        await world.offer()
+        await ended.wait()
+    assert times == [0.125, 0.25, 1.25, 2.25]
 
 
 async def test_a_snapshot_ends_when_its_requester_has_it_or_is_silent(tmp_path, clock) -> None:
