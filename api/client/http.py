@@ -335,8 +335,11 @@ class Client:
                 raise Refused("WrongCertificate", f"{self._url.geturl()} has another certificate than the cluster")
             self._connection = secure
         else:
-            self._connection = http.client.HTTPConnection(*peer, timeout=self._timeout_s)
-            self._connection.connect()
+            self._connection = plain = http.client.HTTPConnection(*peer, timeout=self._timeout_s)
+            plain.connect()
+            if self._connection is not plain:
+                plain.close()
+                raise ConnectionAbortedError("another thread has closed the client")
         self._connection.auto_open = 0  # reconnecting would bypass the check above
         if not self._confirmed:
             self._confirm(self._connection)

@@ -345,3 +345,16 @@ def test_a_local_cluster_that_cannot_be_reached_names_its_start(tmp_path: Path) 
     gone = Access(script.endpoint, "AK", "SK", directory=tmp_path / "a b")
     with Client(gone, attempts=1) as client, pytest.raises(Unavailable, match=r"`trilith up '.*/a b'` starts"):
         client.call("GET", "/buckets")
+
+
+def test_a_client_that_is_closed_while_it_connects_leaves_no_socket_open(monkeypatch):
+    def connect_after_close(*_arguments):
+        client.close()
+        made.append(socket.socket())
+        return made[-1]
+
+    made, client = [], Client(Access("http://127.0.0.1:1", "AK", "SK"), pause=lambda _seconds: None)
+    monkeypatch.setattr(socket, "create_connection", connect_after_close)
+    with pytest.raises(Unavailable):
+        put(client)
+    assert {one.fileno() for one in made} == {-1}
