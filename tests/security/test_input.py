@@ -124,8 +124,10 @@ UNPACKING_NOTHING_OF_CLIENTS = [
     "api/console/zips/writer.py",
     "api/cli/importing/iam_export.py",
     "api/backup/destination.py",
+    "api/data/frames.py",
 ]
-"""Files of the product itself, a writer that only packs, and files that the operator names, up to a limit."""
+"""Files of the product itself, a writer that only packs, files that the operator names, and frames that the server has
+compressed. The last two are decompressed up to a limit."""
 
 
 @pytest.mark.slow
