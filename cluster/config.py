@@ -154,6 +154,7 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     * `public_listen` is an address at which the object port also serves, with TLS (`api.server.public_port`).
     * `new_buckets` is `acls` if new buckets accept ACLs, also public ones. With `policies`, only policies grant access.
     * `new_bucket_encryption` names the key that encrypts the objects of new buckets; `default` means SSE-S3.
+    * `like_minio` chooses the behaviour of MinIO where it differs from AWS.
     """
 
     domains: tuple[str, ...] = ("s3.localhost",)
@@ -165,6 +166,7 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     new_buckets: Literal["policies", "acls"] = "policies"
     new_bucket_encryption: str = ""
     public_listen: str = ""
+    like_minio: bool = False
 
 
 class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
