@@ -174,7 +174,7 @@ def reaches_cluster[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 
 
 def _reaches[**P, R](port: str, function: Callable[P, R]) -> Callable[P, R]:
-    text = f"URL of the {port} port; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY."
+    text = f"URL of the {port} port, or several with commas; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY."
     return dir_option("a local cluster")(click.option("--endpoint", help=text)(json_option(function)))
 
 

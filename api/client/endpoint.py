@@ -64,6 +64,13 @@ class Access:
     """Headers of each request, from `api.client.encryption`."""
     storage_class: str = ""
     """The class of the objects that the client writes."""
+    fallbacks: tuple[str, ...] = ()
+    """Further endpoints of the same cluster, for the time in which `endpoint` fails."""
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        """All endpoints, in the order of preference."""
+        return (self.endpoint, *self.fallbacks)
 
     def __repr__(self) -> str:
         return f"Access(endpoint={self.endpoint!r}, access_key={self.access_key!r})"
@@ -121,7 +128,7 @@ def find(directory: str | None, endpoint: str | None, *, operator: bool = False)
     access = local(local_nodes_only(config) if endpoint.startswith("https:") else config, endpoint)
     if may_be_exported and any(os.environ.get(name) for name in (*_KEY_VARIABLES, "AWS_PROFILE")):
         url, source = _exported_endpoint(must_exist=False)
-        if url and _leads_to(url, endpoint, config):
+        if url and _leads_to(url.partition(",")[0], endpoint, config):
             access = replace(with_environment_keys(endpoint, source), ca_file=None, certificate=access.certificate)
         elif not url and os.environ.get("AWS_ACCESS_KEY_ID", "") not in ("", access.access_key):
             _say_once(f"warning: using the root key, not AWS_ACCESS_KEY_ID; to use that key, add --endpoint {endpoint}")
@@ -216,12 +223,20 @@ def require_endpoint(endpoint: str) -> str:
     return endpoint.rstrip("/")
 
 
+def require_endpoints(text: str) -> list[str]:
+    """The endpoints in a list with commas. Raises Refused (BadEndpoint)."""
+    endpoints = [*dict.fromkeys(require_endpoint(one.strip()) for one in text.split(","))]
+    if len({urlsplit(one).scheme for one in endpoints}) > 1:  # a failure must not lead to keys in clear text
+        raise Refused("BadEndpoint", "all endpoints must begin with https://, or all with http://")
+    return endpoints
+
+
 def with_environment_keys(endpoint: str, source: str) -> Access:
-    """Access to an endpoint, with the keys from the environment. `source` names the endpoint's origin, for messages.
+    """Access to one endpoint or several, with the keys from the environment. `source` names their origin, for messages.
 
     A profile is used only if AWS_PROFILE names it, because the default profile seldom has the keys of this store.
     """
-    endpoint = require_endpoint(endpoint)
+    endpoint, *fallbacks = require_endpoints(endpoint)
     values = {name: os.environ.get(name, "") for name in _KEY_VARIABLES}
     profile: dict[str, str] = {}
     if not any(values.values()):
@@ -239,7 +254,7 @@ def with_environment_keys(endpoint: str, source: str) -> Access:
     token = profile.get("aws_session_token", "") if profile else os.environ.get("AWS_SESSION_TOKEN", "")
     if not (access_key.startswith("ASIA") and token.isascii() and token.isprintable()):
         token = ""  # it was left over from other credentials
-    access = Access(endpoint, access_key, secret_key, ca_file, session_token=token)
+    access = Access(endpoint, access_key, secret_key, ca_file, session_token=token, fallbacks=(*fallbacks,))
     return _checked(access, " or ".join(_KEY_VARIABLES))
 
 

@@ -1,7 +1,8 @@
 """A small blocking HTTP client for the commands, with one connection and streamed bodies.
 
 Each error response becomes Refused, Unavailable, OutcomeUnknown or Corrupt. Unavailable and OutcomeUnknown are retried
-if the call is repeatable. All attempts of a write carry the same Idempotency-Key.
+if the call is repeatable. All attempts of a write carry the same Idempotency-Key. The cluster keeps that key in its
+metadata, so a retry may go to another host (`api.client.failover`).
 
 Once an attempt of a write may have taken effect, a later Unavailable is raised as OutcomeUnknown. So is a later refusal
 with status 404, 409 or 412, because the earlier attempt may have caused it.
@@ -26,6 +27,7 @@ from urllib.parse import quote, urlencode, urlsplit
 import msgspec
 
 from api.client.endpoint import Access, how_to_start
+from api.client.failover import Server, connect_any, note_failure
 from api.native.schema import ErrorBody
 from api.outbound.retry_after import retry_after_s
 from cluster.backoff import Backoff
@@ -98,7 +100,7 @@ class Response:
 
 
 class Client:
-    """Calls one endpoint. Not thread-safe, except `interrupt`."""
+    """Calls one cluster. `endpoint` is the URL of the last connection. Not thread-safe, except `interrupt`."""
 
     retry_after_s_max = _BACKOFF.longest_s
 
@@ -110,7 +112,7 @@ class Client:
         attempts: int = ATTEMPTS,
         pause: Callable[[float], None] = time.sleep,
     ) -> None:
-        self._url = urlsplit(access.endpoint)
+        self.endpoint = access.endpoint
         self._access = access
         self.encryption = dict(access.encryption)
         self.storage_class = {"x-amz-storage-class": access.storage_class} if access.storage_class else {}
@@ -118,7 +120,8 @@ class Client:
         self._attempts = attempts
         self._pause = pause
         self._connection: http.client.HTTPConnection | None = None
-        self._confirmed = access.confirmed
+        self._server: Server | None = None
+        self._confirmed: set[str] = set()
         self._proxy: Proxy | None = None
 
     def __enter__(self) -> Self:
@@ -149,11 +152,21 @@ class Client:
         value: object,
         query: dict[str, str] | None = None,
         headers: dict[str, str] | None = None,
+        *,
+        idempotent: bool = True,
     ) -> Response:
         """Send a request whose body is a value as JSON, or a document in bytes. Raises as `call`."""
         document = value if isinstance(value, bytes) else msgspec.json.encode(value)
         sent = {"Content-Type": "application/json", **(headers or {})}
-        return self.call(method, path, query=query, headers=sent, body=lambda: io.BytesIO(document), size=len(document))
+        return self.call(
+            method,
+            path,
+            query=query,
+            headers=sent,
+            body=lambda: io.BytesIO(document),
+            size=len(document),
+            idempotent=idempotent,
+        )
 
     def call(
         self,
@@ -165,22 +178,16 @@ class Client:
         body: Callable[[], Source] | None = None,
         size: int | None = None,
         repeatable: bool = True,
+        idempotent: bool = True,
         presigned: bool = False,
     ) -> Response:
         """Send a request, with retries if `repeatable`. Raises Refused, Unavailable, OutcomeUnknown or Corrupt.
 
         `body` opens the source again for each attempt. If `size` is None, the body is sent with chunked encoding.
-        `presigned` means that `path` already contains a signature.
+        `presigned` means that `path` already contains a signature, for the first endpoint. A route that ignores the
+        Idempotency-Key may not be `idempotent`: its request is repeated only if it has certainly had no effect.
         """
-        sent = {**self.encryption, **self.storage_class, **(headers or {})}
-        _refuse_bad_headers(sent)
-        writes = method not in ("GET", "HEAD")
-        if writes:
-            sent.setdefault("Idempotency-Key", secrets.token_hex(16))
-        if not presigned:
-            sent["Authorization"] = f"Bearer {self._access.access_key}:{self._access.secret_key}"
-            if self._access.session_token:
-                sent["X-Amz-Security-Token"] = self._access.session_token
+        sent = self._headers_for(method, headers or {}, presigned=presigned)
         target = path + ("?" + urlencode(query, quote_via=quote) if query else "")
         unknown: OutcomeUnknown | None = None
         for attempt in itertools.count(1):
@@ -188,8 +195,10 @@ class Client:
                 return self._once(method, target, sent, body, size)
             except (Unavailable, OutcomeUnknown) as error:
                 self.close()
+                if self._server is not None:
+                    note_failure(self._server)
                 if isinstance(error, OutcomeUnknown):
-                    unknown = error
+                    unknown, repeatable = error, repeatable and idempotent
                 if attempt >= self.attempts_for(error) or not repeatable or status_of(error) == "507":
                     raise unknown or error from None
                 self.pause(attempt, error.retry_after_s)
@@ -208,6 +217,19 @@ class Client:
                 raise
         raise AssertionError("the last attempt returns or raises")
 
+    def _headers_for(self, method: str, given: dict[str, str], *, presigned: bool) -> dict[str, str]:
+        """The headers that all attempts of a request have."""
+        sent = {**self.encryption, **self.storage_class, **given}
+        _refuse_bad_headers(sent)
+        if method not in ("GET", "HEAD"):
+            sent.setdefault("amz-sdk-invocation-id" if presigned else "Idempotency-Key", secrets.token_hex(16))
+        if presigned:
+            return sent | {"Host": _host_of(self._access.endpoint)}
+        sent["Authorization"] = f"Bearer {self._access.access_key}:{self._access.secret_key}"
+        if self._access.session_token:
+            sent["X-Amz-Security-Token"] = self._access.session_token
+        return sent
+
     def attempts_for(self, _error: TrilithError) -> int:
         """How often a request is tried if it ends with this error."""
         return self._attempts
@@ -220,8 +242,7 @@ class Client:
     @property
     def host(self) -> str:
         """The value of the Host header."""
-        host = f"[{self._url.hostname}]" if ":" in (self._url.hostname or "") else self._url.hostname or ""
-        return host if self._url.port in (None, _DEFAULT_PORTS[self._url.scheme]) else f"{host}:{self._url.port}"
+        return _host_of(self.endpoint)
 
     def _once(
         self, method: str, target: str, headers: dict[str, str], body: Callable[[], Source] | None, size: int | None
@@ -229,10 +250,12 @@ class Client:
         try:
             connection = self._connected()
             line, sent = target, self.sign(method, target, headers)
-            if self._proxy is not None and self._url.scheme == "http":  # HTTPS goes through a tunnel instead
+            if (
+                self._proxy is not None and urlsplit(self.endpoint).scheme == "http"
+            ):  # HTTPS goes through a tunnel instead
                 line, sent = f"http://{self.host}{target}", sent | self._proxy.headers
-            connection.putrequest(method, line, skip_accept_encoding=True)
-            for name, value in sent.items():
+            connection.putrequest(method, line, skip_host=True, skip_accept_encoding=True)
+            for name, value in ({"Host": self.host} | sent).items():
                 connection.putheader(name, value)
             if body is not None and size is None:
                 connection.putheader("Transfer-Encoding", "chunked")
@@ -242,7 +265,7 @@ class Client:
         except (OSError, http.client.HTTPException) as error:
             way_out = f"; {how_to_start(folder)}" if (folder := self._access.directory) else ""
             through = f" through the proxy {self._proxy.host}:{self._proxy.port}" if self._proxy else ""
-            message = f"{self._url.geturl()} cannot be reached{through}: {error}{way_out}"
+            message = f"{', '.join(self._access.endpoints)} cannot be reached{through}: {error}{way_out}"
             raise Unavailable("CannotConnect", message) from error
         lost: BaseException | None = None
         whole = True
@@ -322,42 +345,62 @@ class Client:
     def _connected(self) -> http.client.HTTPConnection:
         if self._connection is not None and self._connection.sock is not None:
             return self._connection
-        host, port = self._url.hostname or "", self._url.port or _DEFAULT_PORTS[self._url.scheme]
-        peer = (host, port) if self._proxy is None else (self._proxy.host, self._proxy.port)
-        if self._url.scheme == "https":
-            secure = http.client.HTTPSConnection(*peer, timeout=self._timeout_s, context=self.tls_context())
-            if self._proxy is not None:
-                secure.set_tunnel(host, port, self._proxy.headers)
-            secure.connect()
-            received = secure.sock.getpeercert(True) if isinstance(secure.sock, ssl.SSLSocket) else None
-            if self._access.certificate is not None and received != self._access.certificate:
-                secure.close()
-                raise Refused("WrongCertificate", f"{self._url.geturl()} has another certificate than the cluster")
-            self._connection = secure
-        else:
-            self._connection = plain = http.client.HTTPConnection(*peer, timeout=self._timeout_s)
-            plain.connect()
-            if self._connection is not plain:
-                plain.close()
-                raise ConnectionAbortedError("another thread has closed the client")
-        self._connection.auto_open = 0  # reconnecting would bypass the check above
-        if not self._confirmed:
-            self._confirm(self._connection)
+        proxy = None if self._proxy is None else (self._proxy.host, self._proxy.port)
+        named = [Server(url, *(proxy or _place_of(url))) for url in self._access.endpoints]
+        self._connection = connection = http.client.HTTPConnection("")
+        connection.auto_open = 0  # only `_connect` checks the server
+        self._server, connection.sock = connect_any(named, self._connect, self._timeout_s)
+        self.endpoint = self._server.endpoint
+        if self._connection is not connection:
+            connection.close()
+            raise ConnectionAbortedError("another thread has closed the client")
+        if not (self._access.confirmed or self.endpoint in self._confirmed):
+            self._confirm(connection)
             return self._connected()  # the server may have closed the connection after its response
-        return self._connection
+        return connection
+
+    def _connect(self, server: Server, timeout_s: float) -> socket.socket:
+        """Raises OSError, Refused (WrongCertificate, BadAuthorities)."""
+        host, port = _place_of(server.endpoint)
+        context = self.tls_context() if urlsplit(server.endpoint).scheme == "https" else None
+        plain = http.client.HTTPConnection(server.address, server.port, timeout=timeout_s)
+        if context is not None and self._proxy is not None:
+            plain.set_tunnel(host, port, self._proxy.headers)
+        with contextlib.closing(plain):
+            plain.connect()
+            connected: socket.socket = plain.sock
+            plain.sock = None
+        if context is None:
+            return connected
+        secure = context.wrap_socket(connected, server_hostname=host)
+        if self._access.certificate not in (None, secure.getpeercert(True)):
+            secure.close()
+            raise Refused("WrongCertificate", f"{server.endpoint} has another certificate than the cluster")
+        return secure
 
     def _confirm(self, connection: http.client.HTTPConnection) -> None:
         """Raises Refused (NotTrilith) if the answer to a request without a key is not that of Trilith."""
-        connection.request("GET", "/")
+        connection.request("GET", "/", headers={"Host": self.host})
         response = connection.getresponse()
         response.read(_ERROR_BYTES_MAX)
         if "X-Error-Code" not in response.headers:
             raise Refused(
                 "NotTrilith",
-                f"{self._url.geturl()} is not Trilith, so it did not get the key; set "
+                f"{self.endpoint} is not Trilith, so it did not get the key; set "
                 "AWS_ENDPOINT_URL to the endpoint of a cluster, or name one by --endpoint or --dir",
             )
-        self._confirmed = True
+        self._confirmed.add(self.endpoint)
+
+
+def _place_of(endpoint: str) -> tuple[str, int]:
+    url = urlsplit(endpoint)
+    return url.hostname or "", url.port or _DEFAULT_PORTS[url.scheme]
+
+
+def _host_of(endpoint: str) -> str:
+    name, port = _place_of(endpoint)
+    host = f"[{name}]" if ":" in name else name if name.isascii() else name.encode("idna").decode()
+    return host if port == _DEFAULT_PORTS[urlsplit(endpoint).scheme] else f"{host}:{port}"
 
 
 class _Lost(Exception):

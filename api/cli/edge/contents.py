@@ -52,7 +52,13 @@ def warm(url: str, name: str, directory: str | None, endpoint: str | None, as_js
     where, access, skipped = names.parse(name), find(directory, endpoint), Skipped()
     authority = os.environ.get("AWS_CA_BUNDLE") or access.ca_file
     at_edge = replace(
-        access, endpoint=require_endpoint(url), ca_file=authority, certificate=None, directory=None, confirmed=True
+        access,
+        endpoint=require_endpoint(url),
+        fallbacks=(),
+        ca_file=authority,
+        certificate=None,
+        directory=None,
+        confirmed=True,
     )
     objects = size = 0
     with Client(access) as origin, Client(at_edge) as edge:

@@ -254,7 +254,7 @@ def replay(
     since = iso_time(since_ms)
     with operator_client(directory, endpoint) as client:
         body = {"since": since, "bucket": bucket or ""}
-        moved = decode(client.send_json("POST", f"{target_path(name)}/replay", body), MovedList)
+        moved = decode(client.send_json("POST", f"{target_path(name)}/replay", body, idempotent=False), MovedList)
     if as_json:
         print_json(moved)
         return
@@ -274,7 +274,7 @@ def skip(
     """Give up the oldest event that a target keeps rejecting, in each bucket."""
     with operator_client(directory, endpoint) as client:
         body = {"all": everything, "bucket": bucket or ""}
-        moved = decode(client.send_json("POST", f"{target_path(name)}/skip", body), MovedList)
+        moved = decode(client.send_json("POST", f"{target_path(name)}/skip", body, idempotent=False), MovedList)
     if as_json:
         print_json(moved)
         return

@@ -64,7 +64,7 @@ class SourceClient(S3Client):
     def _move(self, place: Place) -> None:
         if place != self._place:
             self.close()
-            self._access, self._url = replace(self._access, endpoint=place.endpoint), urlsplit(place.endpoint)
+            self._access = replace(self._access, endpoint=place.endpoint)
             self._place, self._region, self._proxy = place, place.region, environment_proxy_for(place.endpoint)
 
     def _named_place(self, bucket: str, detail: Mapping[str, str]) -> Place:
@@ -73,7 +73,8 @@ class SourceClient(S3Client):
         if detail.get("status") not in ("301", "302", "307", "308", "400"):
             return self._place
         with contextlib.suppress(Refused):
-            named = require_endpoint(f"{self._url.scheme}://{detail.get('endpoint', '').removeprefix(f'{bucket}.')}")
+            host = detail.get("endpoint", "").removeprefix(f"{bucket}.")
+            named = require_endpoint(f"{urlsplit(endpoint).scheme}://{host}")
             if _is_related(urlsplit(named).hostname or "", urlsplit(self._home.endpoint).hostname or ""):
                 endpoint = named
         return Place(endpoint, detail.get("region", region))

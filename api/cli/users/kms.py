@@ -107,7 +107,7 @@ def rotate(name: str, no_wait: bool, directory: str | None, endpoint: str | None
     The steward does the work, and continues if this command is interrupted.
     """
     with operator_client(directory, endpoint) as client:
-        entry = decode(client.send_json("POST", f"{_path(name)}/rotate", {}), NamedKeyEntry)
+        entry = decode(client.send_json("POST", f"{_path(name)}/rotate", {}, idempotent=False), NamedKeyEntry)
         warning = entry.warning
         if not no_wait and not entry.problem:
             entry = _wait(client, entry)

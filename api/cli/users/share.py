@@ -54,6 +54,8 @@ def share(
     if not put:
         with Client(access) as client:
             objects.stat(client, target)  # fail now if the object is missing, not when somebody opens the link
+        if shown_endpoint == access.endpoint:
+            shown_endpoint = client.endpoint  # the first endpoint may be down
     method, now = "PUT" if put else "GET", time.time()
     link = presigned_link(replace(access, endpoint=shown_endpoint), method, target, expires, now)
     if as_json:

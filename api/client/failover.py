@@ -1,0 +1,76 @@
+"""Chooses the server for a new connection, among several endpoints and among the addresses of each.
+
+Servers are tried in the given order, except that a server goes to the end when it fails. All clients of a process
+share that order, so the threads of one command do not each wait for a host that is down.
+"""
+
+import socket
+import time
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+CONNECT_S = 2.0
+"""How long a server has for the connection and the TLS handshake, before the next server is tried (chosen)."""
+
+LOST_S = 15
+"""A connection ends when the server's host has acknowledged nothing for this long, if there is another one (chosen)."""
+
+
+class Server(NamedTuple):
+    """One address of an endpoint."""
+
+    endpoint: str
+    address: str
+    port: int
+
+
+_failed_at: dict[Server, float] = {}
+
+
+def note_failure(server: Server) -> None:
+    """Prefer all other servers to this one."""
+    _failed_at[server] = time.monotonic()
+
+
+def connect_any(
+    named: Iterable[Server], connect: Callable[[Server, float], socket.socket], timeout_s: float
+) -> tuple[Server, socket.socket]:
+    """Connect to the first server that accepts. The addresses in `named` may be host names. `connect` gets a server and
+    a timeout. Raises OSError with the reason of each server."""
+    servers, errors = list[Server](), dict[Server, OSError]()
+    for one in named:
+        try:
+            found = socket.getaddrinfo(one.address, one.port, type=socket.SOCK_STREAM)
+        except OSError as error:
+            errors[one] = error
+        else:
+            servers += dict.fromkeys(one._replace(address=str(each[4][0])) for each in found)
+    servers.sort(key=lambda server: _failed_at.get(server, 0.0))
+    share_s = timeout_s / max(1, len(servers))
+    for wait_s in (CONNECT_S, share_s) if len(servers) > 1 and share_s > CONNECT_S else (share_s,):
+        for server in servers:
+            if server in errors and not isinstance(errors[server], TimeoutError):
+                continue  # the second round is for a slow link
+            try:
+                connected = connect(server, wait_s)
+            except OSError as error:
+                errors[server] = error
+                note_failure(server)
+                continue
+            connected.settimeout(timeout_s)
+            if len(servers) > 1:
+                _detect_lost_host(connected)
+            return server, connected
+    first = next(iter(errors.values()))
+    if len(set(map(str, errors.values()))) == 1:
+        raise first
+    raise OSError("; ".join(f"{one.address} port {one.port}: {error}" for one, error in errors.items())) from first
+
+
+def _detect_lost_host(connected: socket.socket) -> None:
+    """A host without power sends no reset. Keepalive tells it from a server that only takes long to respond."""
+    connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    options = {"TCP_KEEPIDLE": LOST_S // 3, "TCP_KEEPINTVL": LOST_S // 3, "TCP_USER_TIMEOUT": 1000 * LOST_S}
+    for name, value in options.items():
+        if hasattr(socket, name):  # only Linux has all
+            connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
