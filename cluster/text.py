@@ -7,6 +7,7 @@ escaped. Counts in messages have the right plural. Sizes and durations are read 
 import codecs
 import json
 import re
+from collections import Counter
 
 import msgspec
 
@@ -33,6 +34,17 @@ def decode_text(raw: bytes) -> str:
     return raw.decode("utf-16" if raw.startswith(_UTF_16) else "utf-8-sig")
 
 
+def in_utf_8(document: bytes) -> bytes:
+    """JSON or XML in UTF-8, without a byte-order mark. A document in an unknown encoding is returned unchanged."""
+    try:
+        text = decode_text(document)
+    except UnicodeDecodeError:
+        return document
+    if text.lstrip().startswith("<?xml"):  # a shell that saves it as UTF-16 leaves the declaration as it was
+        text = text.partition("?>")[2]
+    return document if "\0" in text else text.encode()
+
+
 def encode_like(original: bytes, text: str) -> bytes:
     """The text with the encoding and the byte-order mark of `original`, and with CRLF if all its lines have that."""
     encoding = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}.get(original[:2], "utf-8")
@@ -43,17 +55,29 @@ def encode_like(original: bytes, text: str) -> bytes:
 
 
 def decode_json[T](raw: bytes, shape: type[T]) -> T:
-    """Decode JSON. Raises NotJson, which names the line; ValueError if the value does not match `shape`."""
+    """Decode JSON. Raises NotJson, which names the line; ValueError if the value does not match `shape`, or
+    if an object repeats a field."""
     try:
         text = raw if raw[:1] in (b"{", b"[") else decode_text(raw).encode()
     except UnicodeDecodeError as error:
         raise NotJson(f"it is neither UTF-8 nor UTF-16: {error.reason} at byte {error.start}") from None
     try:
-        return msgspec.json.decode(text, type=shape)
+        value = msgspec.json.decode(text, type=shape)
+        json.loads(text, object_pairs_hook=unique_fields, parse_int=str)  # msgspec keeps the last of repeated fields
     except msgspec.ValidationError as error:
         raise ValueError(str(error)) from None
     except UNDECODABLE as error:
         raise NotJson(_AT_BYTE.sub(lambda match: f" (line {_line(text, int(match[1]))})", str(error))) from None
+    return value
+
+
+def unique_fields[T](pairs: list[tuple[str, T]]) -> dict[str, T]:
+    """The `object_pairs_hook` for `json.loads` that raises ValueError for a repeated field."""
+    found = dict(pairs)
+    if len(found) < len(pairs):
+        [(name, count)] = Counter(name for name, _ in pairs).most_common(1)
+        raise ValueError(f"an object has the field {name[:80]!r} {count} times")
+    return found
 
 
 def printable_json(document: bytes) -> bytes:

@@ -1,7 +1,6 @@
 """Options that several commands share."""
 
 import functools
-import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -17,6 +16,7 @@ from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
 from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
 from cluster.text import parse_seconds, parse_size
+from cluster.typed_files import name_of, read_bytes
 
 if TYPE_CHECKING:
     from cluster.local.create import Shape
@@ -235,18 +235,14 @@ def shape_of(given: dict[str, Any], **defaults: int) -> "Shape":
     return Shape(**values)
 
 
-_DOCUMENT_BYTES_MAX = 1024 * 1024
-"""Far more than a valid document can have. The server refuses a document that is too long, and names its own limit."""
+def read_required[T: (str, bytes)](read: Callable[[str], T], file: str, what: str) -> T:
+    """Read a file with a function of `cluster.typed_files`. Raises Refused (EmptyFile), OSError."""
+    content = read(file)
+    if not content.strip():
+        raise Refused("EmptyFile", f"{name_of(file)} has no {what} in it")
+    return content
 
 
-def read_document(file: str, what: str, most: int = _DOCUMENT_BYTES_MAX) -> bytes:
-    """Read a file, or standard input (-), as bytes, because the server detects the encoding. Raises Refused
-    (EmptyFile)."""
-    if file == "-":
-        document = sys.stdin.buffer.read(most)
-    else:
-        with Path(file).open("rb") as opened:
-            document = opened.read(most)
-    if not document.strip():
-        raise Refused("EmptyFile", f"{'standard input' if file == '-' else file} has no {what} in it")
-    return document
+def read_document(file: str, what: str) -> bytes:
+    """Read JSON or XML from a file, or from standard input (-). Raises as `read_required`."""
+    return read_required(read_bytes, file, what)

@@ -9,11 +9,12 @@ from pathlib import Path
 from api.client.http import Client
 from api.client.paths import bucket_path
 from cluster.errors import Refused
+from cluster.text import decode_text
+from cluster.typed_files import read_bytes
 
 _SSE = "x-amz-server-side-encryption"
 _SOURCE_SSE = "x-amz-copy-source-server-side-encryption"
 _KEY_BYTES = 32
-_FILE_BYTES_MAX = 100
 
 
 def named_key_headers(name: str | None) -> dict[str, str]:
@@ -23,11 +24,10 @@ def named_key_headers(name: str | None) -> dict[str, str]:
 
 def customer_key_headers(file: Path, *, of_source: bool = False) -> dict[str, str]:
     """The headers for SSE-C with the key in a file. Raises Refused (InvalidArgument), OSError."""
-    with file.open("rb") as opened:
-        key = opened.read(_FILE_BYTES_MAX)
+    key = read_bytes(file)
     if len(key) != _KEY_BYTES:
         with contextlib.suppress(ValueError):
-            text = key.decode().strip()
+            text = decode_text(key).strip()
             key = bytes.fromhex(text) if len(text) == 2 * _KEY_BYTES else base64.b64decode(text, validate=True)
     if len(key) != _KEY_BYTES:
         raise Refused("InvalidArgument", f"{file} must have a key of {_KEY_BYTES} bytes: raw, in hex or in base64")

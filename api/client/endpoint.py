@@ -30,6 +30,7 @@ from cluster.config import FILE_NAME, Config, TcpAddress, address, load
 from cluster.errors import Refused, Unavailable
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hosts import is_this_host, local_nodes_only
+from cluster.typed_files import UnusableFile, read_text
 
 DEFAULT_DIRECTORY = "./data"
 
@@ -275,9 +276,11 @@ def _read_profile() -> dict[str, str]:
     for file, section in files.items():
         parser = RawConfigParser(default_section="")
         try:
-            parser.read(os.path.expanduser(file), "utf-8")
-        except (Error, UnicodeDecodeError) as error:  # the error's text may quote a secret
+            parser.read_string(read_text(os.path.expanduser(file)))
+        except (Error, UnusableFile) as error:  # the error's text may quote a secret
             raise Refused("NoProfile", f"{file} is not a file of profiles ({type(error).__name__})") from None
+        except OSError:  # either file may be missing
+            continue
         if parser.has_section(section):
             found |= parser[section]
     if not found:

@@ -35,6 +35,7 @@ from cluster.limits import KIB
 from cluster.log import get_logger
 from cluster.oidc import OidcConfig
 from cluster.sealing import Sealer
+from cluster.typed_files import read_secret
 
 if TYPE_CHECKING:
     from api.iam.sts.tokens import Identity
@@ -242,10 +243,9 @@ def _client_proofs(config: OidcConfig) -> list[tuple[dict[str, str], dict[str, s
     if not config.client_secret_file:
         return [({}, {})]
     try:
-        secret = Path(config.client_secret_file).read_text().strip()
-    except (OSError, ValueError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not text"
-        raise _failed(f"this host cannot read its oidc.client_secret_file: {reason}") from None
+        secret = read_secret(Path(config.client_secret_file))
+    except OSError as error:
+        raise _failed(f"this host cannot read its oidc.client_secret_file: {error.strerror}") from None
     pair = base64.b64encode(f"{quote_plus(config.client_id)}:{quote_plus(secret)}".encode()).decode()
     return [({"Authorization": f"Basic {pair}"}, {}), ({}, {"client_secret": secret})]
 

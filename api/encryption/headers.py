@@ -18,6 +18,7 @@ from api.encryption.choice import Choice
 from api.http.messages import Request
 from cluster.errors import Refused
 from cluster.limits import KIB
+from cluster.text import unique_fields
 from metaraft.protocol.encryption import EncryptionMode
 
 SSE = "x-amz-server-side-encryption"
@@ -152,8 +153,8 @@ def _parse_context(text: str) -> dict[str, str]:
 
 def _text_map(entries: list[tuple[str, Any]]) -> dict[str, str]:
     """Raises ValueError for a repeated name, a value that is no text, and a lone surrogate."""
-    found = dict(entries)
-    if len(found) < len(entries) or not all(isinstance(value, str) for value in found.values()):
+    found = unique_fields(entries)
+    if not all(isinstance(value, str) for value in found.values()):
         raise ValueError
     "".join((*found, *found.values())).encode()
     return found

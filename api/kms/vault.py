@@ -22,6 +22,7 @@ from api.outbound.http import Service
 from api.outbound.tls import tls_context
 from cluster.errors import UNDECODABLE, Refused, Unavailable
 from cluster.ports import is_loopback
+from cluster.typed_files import read_secret
 from metaraft.protocol.named_keys import VaultKey
 
 CALL_S = 5.0
@@ -205,7 +206,7 @@ class Vault:
         """Kubernetes replaces the file before its token ends, so each login reads it."""
         file = os.environ.get(JWT_VARIABLE) or _JWT_FILE
         try:
-            return (await trio.Path(file).read_text(errors="replace")).strip()
+            return await trio.to_thread.run_sync(read_secret, file)
         except OSError as error:
             remedy = f"mount it there, or name its file in {JWT_VARIABLE}"
             raise self._unavailable(f"needs a service account's token, {file}: {error.strerror}; {remedy}") from None

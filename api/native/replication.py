@@ -13,8 +13,9 @@ from api.openapi.operations import described
 from api.operations.replication.configuration import DOCUMENT_BYTES_MAX, Configuration, parse
 from api.operations.replication.states import LinkState
 from api.operations.replications import Replications
-from cluster.errors import UNDECODABLE, Refused
+from cluster.errors import Refused
 from cluster.limits import KIB
+from cluster.text import decode_json
 from metaraft.protocol.commands.replication import VerifyLinks
 from metaraft.protocol.replication import DifferenceKind
 
@@ -130,8 +131,8 @@ class ReplicationHandlers:
         """Replace the rules: 204, with a header `x-trilith-warning` for each warning about the target of a new rule."""
         body = await read_whole(request.http, DOCUMENT_BYTES_MAX, limit="replication_body_bytes_max")
         try:
-            document = msgspec.json.decode(body, type=dict[str, object])
-        except UNDECODABLE as error:
+            document = decode_json(body, dict[str, object])
+        except ValueError as error:
             raise Refused("InvalidArgument", f"the rules must be a JSON object: {error}") from None
         return await self._replace(request, parse(document))
 

@@ -14,6 +14,7 @@ from api.origin.token import Token, parse_token
 from cluster.errors import Refused
 from cluster.limits import MIB
 from cluster.ports import is_loopback, join_listen
+from cluster.typed_files import read_text
 
 if TYPE_CHECKING:
     from api.edge.server.process import Settings
@@ -90,7 +91,7 @@ def _token(directory: Path, file: str | None, origins: tuple[str, ...]) -> Token
     text = "" if file else os.environ.get(VARIABLE, "")
     path = Path(file or directory / "token")
     try:
-        token = parse_token(text or path.read_text(errors="replace"))
+        token = parse_token(text or read_text(path))
     except OSError as error:
         remedy = f"`trilith edge add NAME` at the origin prints one; put it into {VARIABLE} or into {path}"
         raise Refused("NoEdgeToken", f"the edge has no token ({error.strerror}): {remedy}") from error

@@ -11,7 +11,7 @@ import msgspec
 
 from api.cli.grammar import Renamed, Verbs
 from api.cli.lag import describe_lag
-from api.cli.options import BUCKET, TEXT, Size, operator_client, reaches_operator, read_document
+from api.cli.options import BUCKET, TEXT, Size, operator_client, reaches_operator, read_required
 from api.cli.output import print_json, say
 from api.cli.times import EXAMPLES, read_time
 from api.client.http import Client, decode
@@ -22,6 +22,7 @@ from api.operations.replication.states import LinkState
 from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, human_seconds, plural
+from cluster.typed_files import read_secret, read_text
 from metaraft.protocol.targets import LOSSES
 
 _SECRET_VARIABLE = "TRILITH_TARGET_SECRET"  # noqa: S105 - a name
@@ -58,12 +59,9 @@ def credentials_body(
     body = {"user": user, "secret": os.environ.get(_SECRET_VARIABLE) or None}
     for name, file in files.items():
         if file is not None:
-            body[name] = file and _read_text(file, name.replace("_", " "))
+            read = read_secret if name.endswith("secret") else read_text
+            body[name] = file and read_required(read, file, name.replace("_", " ")).strip()
     return {name: value for name, value in body.items() if value is not None}
-
-
-def _read_text(file: str, what: str) -> str:
-    return read_document(file, what).decode(errors="replace").rstrip("\r\n")
 
 
 def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
@@ -110,7 +108,7 @@ def _body(
         "region": region,
         "bytes_per_s": bandwidth,
         "losses": None if allow_loss is None else allow_loss.replace(",", " ").split(),
-        "session_token": session_token_file and _read_text(session_token_file, "session token"),
+        "session_token": session_token_file and read_required(read_secret, session_token_file, "session token"),
         "virtual_host": addressing and addressing == "virtual",
     }
     return credentials_body(**credentials) | {name: value for name, value in body.items() if value is not None}

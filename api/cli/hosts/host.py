@@ -43,7 +43,7 @@ from cluster.local.restored import JOINING_FILE
 from cluster.local.supervisor import PID_FILE, RUN_NAME
 from cluster.ports import HOST_PORT
 from cluster.process import leaves
-from cluster.text import decode_text
+from cluster.typed_files import read_text
 from metaraft.protocol.client import MetaClient
 
 RETRY_S = 2.0
@@ -143,9 +143,9 @@ def read_hosts(hosts: str) -> list[str]:
     text = hosts
     if "/" in hosts:
         try:
-            text = decode_text(Path(hosts).read_bytes())
-        except (OSError, ValueError) as error:
-            raise Refused("BadHosts", f"{hosts} cannot be read: {error}") from None
+            text = read_text(hosts)
+        except OSError as error:
+            raise Refused("BadHosts", f"{hosts} cannot be read: {error.strerror}") from None
     names = text.replace(",", " ").split()
     if not names or len(set(names)) != len(names):
         raise Refused("BadHosts", f"--hosts {hosts!r} is not a list of different hosts, such as host-1,host-2,host-3")

@@ -19,7 +19,7 @@ from api.cli.hosts.exchange import fingerprint
 from api.cli.hosts.protocol import SECRET_BYTES, Token
 from cluster.errors import Refused
 from cluster.ports import INVITATION_PORT
-from cluster.text import decode_text
+from cluster.typed_files import read_text
 
 LENGTH_MIN = 32
 """The minimum length of a secret, in characters."""
@@ -31,9 +31,9 @@ _BEGIN, _END = datetime(2020, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, tzinfo=U
 def read_secret(file: Path) -> bytes:
     """The secret in a file, without white space around it. Raises Refused (BadSecret)."""
     try:
-        secret = decode_text(file.read_bytes()).strip()
-    except (OSError, ValueError) as error:
-        raise Refused("BadSecret", f"{file} cannot be read: {error}") from None
+        secret = read_text(file).strip()
+    except OSError as error:
+        raise Refused("BadSecret", f"{file} cannot be read: {error.strerror}") from None
     if len(secret) < LENGTH_MIN:
         raise Refused(
             "BadSecret",

@@ -23,8 +23,9 @@ import msgspec
 from api.access.policies.actions import matching_actions
 from api.access.policies.document import parse
 from api.access.policies.faults import PolicyFault
-from cluster.errors import UNDECODABLE, Refused
+from cluster.errors import Refused
 from cluster.limits import MIB
+from cluster.text import decode_json
 
 _FILE_BYTES_MAX = 256 * MIB
 """The size limit of one JSON file after decompression. The ZIP file can be far smaller than its content."""
@@ -122,7 +123,7 @@ def read_export(path: Path) -> Export:
                     return {}
                 if entry.file_size > _FILE_BYTES_MAX:
                     raise Refused("NotAnExport", f"{name} in {path} has {entry.file_size} bytes")
-                return msgspec.json.decode(archive.read(entry), type=dict[str, shape] | None) or {}  # type: ignore[valid-type]
+                return decode_json(archive.read(entry), dict[str, shape] | None) or {}  # type: ignore[valid-type, arg-type]
 
             mappings = [load(f"{kind}_mappings.json", _Mapping) for kind in ("user", "group", "stsuser", "stsgroup")]
             policies = [{name: each.names for name, each in found.items()} for found in mappings[:2]]
@@ -137,7 +138,7 @@ def read_export(path: Path) -> Export:
             )
     except (zipfile.BadZipFile, NotImplementedError, RuntimeError) as error:
         raise Refused("NotAnExport", f"{path} is not a readable ZIP file: {error}") from error
-    except UNDECODABLE as error:
+    except ValueError as error:
         raise Refused("NotAnExport", f"a file in {path} does not have the expected form: {error}") from None
 
 

@@ -5,7 +5,6 @@ import os
 import time
 from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
-from pathlib import Path
 from typing import Any
 
 import click
@@ -28,6 +27,7 @@ from api.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes
+from cluster.typed_files import read_text
 
 JOBS_DEFAULT = 8
 JOBS_MAX = 64
@@ -125,8 +125,7 @@ def source_access(url: str, keys_file: str | None) -> Access:
         values += os.environ.get("SOURCE_SESSION_TOKEN", "").split()
         where = " and ".join(names)
     else:
-        with Path(keys_file).open("rb") as file:
-            values = file.read(_KEYS_BYTES_MAX).decode("ascii", "replace").split()
+        values = read_text(keys_file, _KEYS_BYTES_MAX).split()
         where = f"the first two lines of {keys_file}"
     if len(values) not in (2, 3) or not all(value.isascii() and value.isprintable() and value for value in values):
         raise Refused("NoKeys", f"the access key and the secret key of {endpoint} must be in {where}")

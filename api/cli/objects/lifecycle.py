@@ -21,7 +21,6 @@ from api.client.progress import shown
 from api.http.timestamps import parse_iso_ms
 from api.native.lifecycle import BucketLifecycle, Planned, PlanPage
 from api.operations.lifecycle.configuration import (
-    DOCUMENT_BYTES_MAX,
     AbortUploads,
     And,
     Configuration,
@@ -37,7 +36,7 @@ from api.operations.lifecycle.json_form import parse_json
 from api.s3.formats.lifecycle import ROOT, parse_configuration
 from api.s3.protocol import xml
 from cluster.errors import Refused, suppress_refused
-from cluster.text import decode_text, human_bytes
+from cluster.text import human_bytes, in_utf_8
 from metaraft.protocol.commands.lifecycle import COLDNESS, NEWER_VERSIONS_MAX, Action
 
 _NOUNS: dict[Action, str] = {
@@ -270,19 +269,13 @@ def _given(file: str | None, **options: Any) -> Configuration | Rule | None:
         return _rule(**options) if has_options else None
     if has_options:
         raise click.UsageError("give either a FILE or the options of one rule")
-    return parse_file(read_document(file, "lifecycle rules", DOCUMENT_BYTES_MAX))
+    return parse_file(read_document(file, "lifecycle rules"))
 
 
 def parse_file(raw: bytes) -> Configuration:
     """The configuration in a file of JSON or XML. Raises Refused."""
-    try:
-        text = decode_text(raw).lstrip()
-    except UnicodeDecodeError:
-        text = ""  # only XML may declare another encoding
-    if text.startswith("<?xml"):  # a shell that saves it as UTF-16 leaves the declaration as it was
-        text = text.partition("?>")[2].lstrip()
-    if text.startswith("<") or (not text and raw.startswith(b"<")):
-        return parse_configuration(xml.parse(text.encode() or raw, ROOT))
+    if (document := in_utf_8(raw).lstrip()).startswith(b"<"):
+        return parse_configuration(xml.parse(document, ROOT))
     return parse_json(raw)
 
 

@@ -14,7 +14,8 @@ from api.cli.shell.names import complete_bucket, complete_file, complete_name
 from api.client import names
 from api.client.endpoint import find
 from api.client.progress import shown
-from cluster.errors import UNDECODABLE, Refused, suppress_refused
+from cluster.errors import Refused, suppress_refused
+from cluster.text import decode_json, in_utf_8
 
 _version = version_option("Of this version, not the current one.")
 
@@ -121,8 +122,8 @@ _ELEMENTS = {
 @reaches_cluster
 def set_cors(bucket: str, file: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Make FILE (or standard input, -) the CORS rules of BUCKET: JSON as for the AWS CLI, or XML."""
-    text = read_document(file, "CORS rules")
-    document = text if text.lstrip(b"\xef\xbb\xbf \t\r\n").startswith(b"<") else _to_xml(text, file)
+    text = in_utf_8(read_document(file, "CORS rules"))
+    document = text if text.lstrip().startswith(b"<") else _to_xml(text, file)
     s3_documents.request(find(directory, endpoint), "PUT", names.Name(bucket, ""), "cors", document)
     print_json({"bucket": bucket, "set": True}) if as_json else click.echo(f"set the CORS rules of {shown(bucket)}")
 
@@ -130,13 +131,13 @@ def set_cors(bucket: str, file: str, directory: str | None, endpoint: str | None
 def _to_xml(text: bytes, file: str) -> bytes:
     """The XML of a configuration in JSON. Raises Refused (MalformedCors)."""
     try:
-        found = msgspec.json.decode(text.removeprefix(b"\xef\xbb\xbf"), type=_Rules | list[_Rule])
-    except UNDECODABLE as error:
+        rules = decode_json(text, list[_Rule]) if text.lstrip().startswith(b"[") else decode_json(text, _Rules).rules
+    except ValueError as error:
         raise Refused(
             "MalformedCors", f"{file} is neither XML nor the JSON of `aws s3api put-bucket-cors`: {error}"
         ) from error
     root = ET.Element("CORSConfiguration")
-    for rule in found.rules if isinstance(found, _Rules) else found:
+    for rule in rules:
         element = ET.SubElement(root, "CORSRule")
         for name, value in msgspec.to_builtins(rule).items():
             for each in value if isinstance(value, list) else [value]:

@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from itertools import pairwise
-from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
@@ -27,6 +26,7 @@ from api.operator.schema import DetailedUserEntry, KeyDetails, UserPage
 from cluster.errors import Refused
 from cluster.identity import random_credentials
 from cluster.local.key_files import replace_root_secret
+from cluster.typed_files import name_of, read_secret, read_text
 
 RIGHTS = ("read", "write", "delete", "list", "past", "snapshot", "all")
 _HOW_TO_PAIR = "give one --rights for all buckets, or one after each --bucket"
@@ -292,13 +292,9 @@ def _time_in(seconds: int) -> str:
 def _read_secret(source: str) -> str:
     """Read the secret from the first line of a file, or of standard input (-). Raises Refused (BadSecret), with a
     message that does not quote the secret."""
-    if source == "-":
-        text = sys.stdin.readline(_SECRET_CHARS_MAX + 2)
-    else:
-        with Path(source).open(encoding="utf-8", errors="replace") as file:
-            text = file.readline(_SECRET_CHARS_MAX + 2)
-    secret = text.removesuffix("\n")
+    text = read_secret(source) if source == "-" and sys.stdin.isatty() else read_text(source)
+    secret = text.strip().partition("\n")[0].strip()  # a password manager prints notes after the first line
     if not secret or len(secret) > _SECRET_CHARS_MAX:
-        name = "standard input" if source == "-" else source
+        name = name_of(source)
         raise Refused("BadSecret", f"the first line of {name} is not a secret key: 8 to {_SECRET_CHARS_MAX} characters")
     return secret

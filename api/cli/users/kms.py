@@ -9,13 +9,14 @@ from urllib.parse import quote
 import click
 
 from api.cli.grammar import Verbs
-from api.cli.options import TEXT, operator_client, reaches_operator, read_document, with_options, yes_option
+from api.cli.options import TEXT, operator_client, reaches_operator, read_required, with_options, yes_option
 from api.cli.output import confirm, meter, print_json, say
 from api.client.http import Client, decode
 from api.client.progress import shown
 from api.kms.schema import NamedKeyEntry, NamedKeyList
 from cluster.errors import Refused
 from cluster.text import plural
+from cluster.typed_files import read_secret, read_text
 
 _POLL_S = 0.5
 
@@ -170,7 +171,7 @@ def _body(users: tuple[str, ...], **options: str | None) -> dict[str, Any]:
     vault = {name: value for name, value in options.items() if value is not None}
     for name, what in (("secret", "token"), ("ca", "certificate"), ("certificate", "certificate")):
         if name in vault:
-            vault[name] = read_document(vault[name], what).decode(errors="replace").strip()
+            vault[name] = read_required(read_secret if name == "secret" else read_text, vault[name], what).strip()
     if "url" in vault and not vault.keys() & {"secret", "kubernetes_role"}:
         if "role_id" in vault or not os.environ.get("VAULT_TOKEN"):
             raise click.UsageError("--vault needs --vault-token-file, or a token in the variable VAULT_TOKEN")

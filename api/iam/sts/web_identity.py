@@ -20,6 +20,8 @@ from cluster.errors import Refused
 from cluster.log import get_logger
 from cluster.oidc import JWKS_URL, OidcConfig
 from cluster.outside_tls import outside_context
+from cluster.text import decode_json
+from cluster.typed_files import read_text
 
 if TYPE_CHECKING:
     from api.iam.sts.tokens import Identity
@@ -51,7 +53,7 @@ async def fetch(url: str, ca_file: str = "", token_file: str = "") -> bytes:
     """
     headers = {"Accept": "application/json, application/jwk-set+json, */*"}
     if token_file:
-        token = (await trio.Path(token_file).read_bytes()).strip()
+        token = (await trio.to_thread.run_sync(read_text, token_file)).strip().encode()
         if not _BEARER_TOKEN.fullmatch(token):
             raise ValueError(f"{token_file} does not contain one token")
         headers["Authorization"] = f"Bearer {token.decode()}"
@@ -160,9 +162,6 @@ def _named_issuer(token: str) -> str:
     if len(token) > TOKEN_CHARACTERS_MAX or len(parts) != 3:
         return ""
     try:
-        return _decode(base64.urlsafe_b64decode(parts[1] + "=" * (-len(parts[1]) % 4))).iss
-    except (msgspec.DecodeError, ValueError, RecursionError):
+        return decode_json(base64.urlsafe_b64decode(parts[1] + "=" * (-len(parts[1]) % 4)), _Claims).iss
+    except ValueError:
         return ""
-
-
-_decode = msgspec.json.Decoder(_Claims).decode

@@ -4,13 +4,12 @@ Whatever could be misread is refused, because a condition that is lost lets a ru
 """
 
 import json
-from collections import Counter
 from typing import Any
 
 from api.http.timestamps import iso_time
 from api.operations.lifecycle.configuration import Configuration, parse
 from cluster.errors import Refused
-from cluster.text import decode_text
+from cluster.text import decode_text, unique_fields
 
 _WRAPPERS = ("LifecycleConfiguration", "config")
 """The field with the configuration, in the input of `aws --cli-input-json` and in the output of `mc --json`."""
@@ -35,7 +34,7 @@ def parse_json(raw: bytes) -> Configuration:
     """The configuration in a document, which may also be a list of rules or one rule. Raises Refused (MalformedJSON,
     and as `configuration.parse`)."""
     try:
-        found = _without_empty(json.loads(decode_text(raw), object_pairs_hook=_unique))
+        found = _without_empty(json.loads(decode_text(raw), object_pairs_hook=unique_fields))
     except (ValueError, RecursionError) as error:
         raise Refused("MalformedJSON", f"The lifecycle rules are not valid JSON: {str(error)[:300]}") from None
     if isinstance(found, dict):
@@ -51,13 +50,6 @@ def parse_json(raw: bytes) -> Configuration:
         if error.code != "MalformedXML":
             raise
         raise Refused("MalformedJSON", error.message) from None
-
-
-def _unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    for name, count in Counter(name for name, _ in pairs).most_common(1):
-        if count > 1:
-            raise ValueError(f"an object has the field {name!r} {count} times")
-    return dict(pairs)
 
 
 def _without_empty(value: Any) -> Any:

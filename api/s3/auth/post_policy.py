@@ -30,6 +30,7 @@ from api.encryption.headers import (
 )
 from cluster.errors import Refused
 from cluster.limits import KIB
+from cluster.text import unique_fields
 
 POLICY_BYTES_MAX = 20 * KIB
 """As sent, in base64: S3's limit for everything in a form before the file."""
@@ -178,16 +179,9 @@ def read_json(text: str) -> Any:
             if pieces[-1:] == [","] and pieces[-2:-1] not in (["["], ["{"], [","], [":"]):
                 pieces.pop()
         pieces.append(_ESCAPE.sub(lambda match: _ESCAPES.get(match[1], match[0]), piece) if piece[0] == '"' else piece)
-    value = json.loads(" ".join(pieces), object_pairs_hook=_unique_members, parse_constant=_refuse_constant)
+    value = json.loads(" ".join(pieces), object_pairs_hook=unique_fields, parse_constant=_refuse_constant)
     json.dumps(value, ensure_ascii=False).encode()  # raises for half of a surrogate pair
     return value
-
-
-def _unique_members(members: list[tuple[str, Any]]) -> dict[str, Any]:
-    found = dict(members)
-    if len(found) < len(members):
-        raise ValueError("an object has a duplicate name")
-    return found
 
 
 def _refuse_constant(constant: str) -> Never:
