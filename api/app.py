@@ -87,6 +87,7 @@ from api.server.request_limit import RequestLimit
 from api.server.request_log import request_ids
 from cluster.config import Config
 from cluster.identity import Credentials, NodeIdentity
+from cluster.local.endpoints import STARTING_FILE
 from cluster.sealing import Sealer
 from cluster.tracing.spans import open_exporter
 from metaraft.direct.reader import DirectReader
@@ -233,7 +234,9 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     )
     process = Process(name, lambda: port.in_flight, lambda: len(connections.open))
     health = health_blueprint(
-        Health(data.nodes, process, Replicated(config.copies)), ids, config.path(config.identity.tls)
+        Health(data.nodes, process, Replicated(config.copies), config.path(config.run) / STARTING_FILE),
+        ids,
+        config.path(config.identity.tls),
     )
     return ObjectApp(
         **vars(data),

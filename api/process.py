@@ -155,7 +155,7 @@ async def _make_default_bucket(apps: Apps, config: Config) -> float:
     found = None
     with suppress_refused("NoSuchBucket"):
         found = await buckets.find(DEFAULT_BUCKET, call)
-    if found is None:
+    if found is None and not config.s3.like_minio:  # MinIO starts without a bucket
         with suppress_refused("BucketAlreadyExists"):  # replicas, because the disks for a coding are not known yet
             await buckets.create(DEFAULT_BUCKET, call, Replicated(config.copies))
     apps.process.bucket_made.set()

@@ -160,6 +160,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
     },
     "Hosts and disks": {
         "init": Lazy(".local.up:init", "Create a cluster without starting it."),
+        "server": Lazy(".minio_server.command:server", "Run a cluster with the arguments and variables of MinIO."),
         "down": Lazy(".local.up:down", "Stop the cluster on this host."),
         "service": Lazy(".local.up:service", "Print a systemd unit that starts the cluster at boot."),
         "host": _group(_HOST_HELP, _HOST),

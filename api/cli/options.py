@@ -183,6 +183,11 @@ def client_of(directory: str | None, endpoint: str | None) -> Client:
     return Client(find(directory, endpoint))
 
 
+copies_option = click.option(
+    "--copies",
+    type=click.IntRange(1, 5),
+    help="Replicas of each object in a new cluster (default 3, or as many as it has disks).",
+)
 apis_option = click.option(
     "--apis",
     type=click.IntRange(1, HOST_APIS_MAX),

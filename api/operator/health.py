@@ -77,9 +77,10 @@ class PortApp(QuartTrio):
 
 
 class Health:
-    """Decides the health checks."""
+    """Decides the health checks. All fail until the file `starting` is gone."""
 
-    def __init__(self, nodes: Nodes, process: Process, scheme: Scheme) -> None:
+    def __init__(self, nodes: Nodes, process: Process, scheme: Scheme, starting: Path) -> None:
+        self._starting: Path | None = starting
         self._nodes = nodes
         self._process = process
         self._scheme = scheme
@@ -89,6 +90,9 @@ class Health:
 
     async def failure(self, check: str) -> str | None:
         """Why a check fails, or None if it passes."""
+        if self._starting is not None and self._starting.exists():
+            return "the start is still setting up the cluster"
+        self._starting = None
         if check == "live":
             return None
         if check == "ready" and not self._process.bucket_made.is_set():

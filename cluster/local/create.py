@@ -14,7 +14,7 @@ import shutil
 import stat
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from itertools import batched, count, islice
@@ -74,6 +74,7 @@ class Shape:
     members: int = 3
     chunkds: int = 3
     apis: int = 1
+    copies: int | None = None
     transport: Literal["unix", "tcp"] = "unix"
     listen: str = "127.0.0.1"
     port: int = 9000
@@ -114,6 +115,8 @@ def create(directory: Path, shape: Shape, origin: Origin | None = None) -> Confi
     require_utf8_path(directory)
     if (directory / FILE_NAME).exists():
         raise Refused("ClusterExists", f"{directory / FILE_NAME} exists already; a cluster is created once")
+    if not shape.address and (shape.copies or 0) > shape.chunkds:
+        raise Refused("BadConfig", f"--copies {shape.copies} needs as many disks, and the cluster has {shape.chunkds}")
     directory.mkdir(parents=True, exist_ok=True)
     draft = directory / _DRAFT_NAME
     _clear_interrupted(draft)
@@ -146,6 +149,17 @@ def require_utf8_path(directory: Path) -> None:
         str(directory).encode()
     except UnicodeEncodeError:
         raise Refused("BadFolder", f"the path {os.fsencode(directory)!r} is not UTF-8; name another folder") from None
+
+
+def refuse_minio_data(folders: Iterable[Path | str]) -> None:
+    """Raises Refused (FolderNotEmpty) if one of the folders is a drive of MinIO, and has no cluster."""
+    for folder in folders:
+        if os.path.exists(Path(folder, ".minio.sys")) and not os.path.exists(Path(folder, FILE_NAME)):
+            raise Refused(
+                "FolderNotEmpty",
+                f"{folder} has the data of MinIO, which Trilith cannot read in place. Nothing was changed. Start "
+                "Trilith in an empty folder while MinIO runs, and copy the buckets with `trilith import s3 URL`",
+            )
 
 
 def _refuse_remains(directory: Path, shape: Shape, origin: Origin | None) -> None:
@@ -215,7 +229,7 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
         format=FORMAT,
         cluster_id=cluster_id,
         founding_level=FOUNDING_LEVEL if origin is None else 1,  # a restored cluster has the level of its rows
-        copies=_COPIES if shape.address else max(1, min(_COPIES, shape.chunkds + old_disks)),
+        copies=shape.copies or (_COPIES if shape.address else max(1, min(_COPIES, shape.chunkds + old_disks))),
         member=tuple(
             MemberConfig(
                 name=name,

@@ -10,6 +10,10 @@ from cluster.errors import Refused, Unavailable
 
 ENDPOINTS_FILE = "endpoints.json"
 
+STARTING_FILE = "starting"
+"""In the folder of the roles' pid files. The health checks fail while it exists, because a start is creating
+buckets."""
+
 
 class Missing(msgspec.Struct, frozen=True):
     """Why a host has not become ready: a sentence for each of its `nodes` that fails, and one about the `cluster`."""

@@ -153,3 +153,8 @@ def _is_own(family: socket.AddressFamily, host: str | int) -> bool:
             return bool(probe.getsockname()[0] == host)
     except OSError:
         return False
+
+
+def is_open_to_hosts(config: Config) -> bool:
+    """Whether other hosts can reach the members. The file does not show whether such hosts have joined."""
+    return any(host_of(address(member.dial or member.listen, config.base)) for member in config.member)

@@ -21,7 +21,7 @@ from cluster.config import ChunkdConfig, Config, MemberConfig, TcpAddress, addre
 from cluster.errors import Refused, Unavailable
 from cluster.identity import make_ca, make_node_certificate
 from cluster.local.address import address_advice
-from cluster.local.hosts import local_nodes_only, own_host
+from cluster.local.hosts import is_open_to_hosts, local_nodes_only, own_host
 from cluster.local.public import PublicAccess, provide
 from cluster.local.sections import set_dials
 from cluster.local.settings import change_settings
@@ -53,7 +53,7 @@ def open_to_hosts(config: Config, host: str | None) -> Config:
             "BadAddress", f"other hosts reach this one at {present}, not at {host}; `trilith up --address` changes that"
         )
     if not present:
-        if any(host_of(address(node.dial or node.listen, config.base)) for node in config.member):
+        if is_open_to_hosts(config):
             raise Refused(
                 "BadAddress",
                 "the cluster is open to other hosts already, and "

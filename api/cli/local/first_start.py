@@ -91,10 +91,15 @@ def root_key(file: Path | None) -> Credentials | None:
         found = Credentials(*values)
     else:
         return None
+    return checked_root_key(found, str(file or " and ".join(ROOT_VARIABLES)))
+
+
+def checked_root_key(found: Credentials, source: str) -> Credentials:
+    """Return the key if root may have it. Raises Refused (NoKeys), which quotes no part of it."""
     if not _ACCESS_KEY.fullmatch(found.access_key) or not _SECRET_KEY.fullmatch(found.secret_key):
         raise Refused(
             "NoKeys",
-            f"the root key in {file or ' and '.join(ROOT_VARIABLES)} is not allowed: the access key has 3 to 128 "
+            f"the root key in {source} is not allowed: the access key has 3 to 128 "
             "letters, digits and ._@+-, and the secret key has 8 to 128 ASCII characters without spaces",
         )
     return found

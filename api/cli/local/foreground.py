@@ -8,7 +8,7 @@ import math
 import os
 import shlex
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +25,7 @@ from cluster.exit_codes import CommandExit
 from cluster.identity import read_cluster_key
 from cluster.local.address import PENDING, lost_address
 from cluster.local.create import ensure_private_folder
-from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, Missing, write_endpoints
+from cluster.local.endpoints import ENDPOINTS_FILE, STARTING_FILE, Endpoints, Missing, write_endpoints
 from cluster.local.hints import program
 from cluster.local.hosts import AddressChange, pending_change
 from cluster.local.supervisor import Supervisor
@@ -41,6 +41,10 @@ _RECHECK_S = 2.0  # while something is missing; the pace of `trilith status --wa
 CONTACT_S = 5.0
 """Time to find the nodes of other hosts. cluster.toml omits their chunk daemons and may have old addresses of members,
 so an API process reads both from the members, which takes two or three seconds."""
+
+type Step = Callable[[Config, Endpoints], None]
+"""Work of a start that needs the cluster, such as creating buckets. It runs in a thread as soon as the cluster takes
+writes, before the host counts as ready or healthy. A TrilithError or OSError ends the host."""
 
 
 @contextlib.contextmanager
@@ -99,7 +103,12 @@ class _HostAddress:
 
 
 async def run(
-    supervisor: Supervisor, whole: Config, config: Config, folder: Path, change: AddressChange | None
+    supervisor: Supervisor,
+    whole: Config,
+    config: Config,
+    folder: Path,
+    change: AddressChange | None,
+    steps: Sequence[Step],
 ) -> bool:
     """Run this host's nodes, which `config` has, until SIGINT, SIGTERM or SIGHUP, and publish a `change`. Returns True
     if they have ended to start with another address. Raises Unavailable (StartFailed) if they cannot start."""
@@ -113,7 +122,7 @@ async def run(
                 async def announce() -> None:
                     nonlocal failure
                     try:
-                        await _announce(supervisor, config, folder, own)
+                        await _announce(supervisor, config, folder, own, [*steps])
                     except (TrilithError, OSError) as error:
                         failure = error if isinstance(error, TrilithError) else Unavailable("StartFailed", str(error))
                         nursery.cancel_scope.cancel()
@@ -152,9 +161,17 @@ async def run(
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-async def _announce(supervisor: Supervisor, config: Config, folder: Path, own: _HostAddress) -> None:
+async def _announce(supervisor: Supervisor, config: Config, folder: Path, own: _HostAddress, steps: list[Step]) -> None:
     """Report the outcome of the start. If something is missing, report each change until the host is ready."""
     logs, late_at, contact_until = config.path(config.run), trio.current_time() + READY_S, math.inf
+
+    async def take_steps(found: Missing | None) -> None:
+        while steps and (found is None or (found.serves and not found.cluster)):
+            await trio.to_thread.run_sync(steps.pop(0), config, supervisor.endpoints, abandon_on_cancel=True)
+
+    if steps:
+        with contextlib.suppress(OSError):  # a host with a full disk must start too
+            (logs / STARTING_FILE).touch()
     while True:
         if config.api and {api.name for api in config.api} <= supervisor.given_up:
             raise Unavailable("StartFailed", f"no API process can run; see above, and the logs in {logs}")
@@ -168,12 +185,14 @@ async def _announce(supervisor: Supervisor, config: Config, folder: Path, own: _
             say(f"not ready after {READY_S:.0f} s, still trying: {found}; logs are in {logs}")
             notify(f"STATUS={found}")
         await trio.sleep(_POLL_S)
+    await take_steps(found)
+    (logs / STARTING_FILE).unlink(missing_ok=True)
     _report(replace(supervisor.endpoints, missing=found), config, folder)
     while found is not None:
         await trio.sleep(_RECHECK_S)
         latest, _ = await _examine(supervisor, config, own.left_out)
         if not isinstance(latest := own.added_to(latest), str) and latest != found:
-            found = latest
+            await take_steps(found := latest)
             with contextlib.suppress(OSError):  # a full disk or a closed terminal must not end a running cluster
                 _report(replace(supervisor.endpoints, missing=found), config, folder)
 
@@ -213,7 +232,8 @@ def _report(endpoints: Endpoints, config: Config, folder: Path) -> None:
     if found is not None:
         say(readiness.describe(found))
     elif config.api:
-        say(welcome(folder, config.path(config.run), objects_shown(config, endpoints.object), endpoints.operator))
+        objects = objects_shown(config, endpoints.object)
+        say(welcome(folder, config.path(config.run), objects, endpoints.operator, has_bucket=not config.s3.like_minio))
     else:
         say(f"This host's nodes run: {', '.join(node.name for node in config.nodes)}")
 
@@ -238,17 +258,18 @@ def as_listened(url: str) -> str:
     return f"{scheme}://{join_listen('::' if ':' in host else '0.0.0.0', port)} (all addresses of this host)"  # noqa: S104
 
 
-def welcome(folder: Path, logs: Path, objects: str, operator_url: str) -> str:
+def welcome(folder: Path, logs: Path, objects: str, operator_url: str, *, has_bucket: bool = True) -> str:
     """The message with endpoints, files, and commands to copy."""
     where = "" if folder == Path("data") else f" --dir {shlex.quote(str(folder))}"
     command = _shortest(program())
+    first = "" if has_bucket else f"\n  {command} bucket add default{where}"
     return f"""Trilith is ready.
   objects   {objects}
   operator  {as_listened(operator_url)}
   console   {operator_url}/console/
   keys      {folder / "credentials.json"}
   logs      {logs}
-Try:
+Try:{first}
   date | {command} put - default/hello.txt{where}
   {command} ls default{where}
   {command} get default/hello.txt -{where}"""

@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -27,27 +27,27 @@ from api.cli.local.first_start import (
     root_key_option,
     take_public_access,
 )
-from api.cli.options import directory_argument, shape_of, shape_options
+from api.cli.options import copies_option, directory_argument, shape_of, shape_options
 from api.cli.output import say
 from api.client import known_clusters
 from api.client.endpoint import directory_of
-from cluster.config import FILE_NAME, Config, address, load
+from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.identity import file_version, read_credentials
 from cluster.limits import Timings
 from cluster.local.address import address_advice, apply_change, own_servers
 from cluster.local.api_processes import set_apis
-from cluster.local.create import STEWARD_NAME, Shape, create
+from cluster.local.create import STEWARD_NAME, Shape, create, refuse_minio_data
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, read_endpoints
 from cluster.local.hints import program
-from cluster.local.hosts import local_nodes_only, own_host, pending_change, read_change
+from cluster.local.hosts import is_open_to_hosts, local_nodes_only, own_host, pending_change, read_change
 from cluster.local.public import advice_for, has_authority
 from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, Supervisor, locked
 from cluster.local.systemd import unit
 from cluster.log import configure, redirect
-from cluster.ports import host_of, is_loopback, join_listen, parse_listen, require_reachable_name, reserved_ports
+from cluster.ports import is_loopback, join_listen, parse_listen, require_reachable_name, reserved_ports
 from cluster.process import leaves, opened_process, read_pid, send_signal
 
 address_option = click.option("--address", help="Where other hosts reach this one, if they are to join.")
@@ -61,6 +61,7 @@ address_option = click.option("--address", help="Where other hosts reach this on
 @member_dir_option
 @root_key_option
 @public_options
+@copies_option
 @shape_options(has_own_listen=True)
 def init(directory: str | None, **shape: Any) -> None:
     """Create a cluster in DIRECTORY (default ./data) without starting it.
@@ -73,6 +74,7 @@ def init(directory: str | None, **shape: Any) -> None:
 
 def create_cluster(folder: Path, shape: dict[str, Any]) -> None:
     """Create a cluster. `shape` has the given options of `trilith init`."""
+    refuse_minio_data([folder, *shape.get("disks", ())])
     with locked(folder / RUN_NAME):
         refuse_unfinished_recovery(folder)
         made = create(folder, new_shape(shape))
@@ -120,12 +122,16 @@ def _check_first_start(config: Config, options: dict[str, Any]) -> None:
             )
     if take_public_access(given) is not None and not config.s3.public_listen:
         raise Refused("ShapeFixed", "this cluster was made without --public-url; `trilith certificate` opens it")
+    if given.get("copies") not in (None, config.copies):
+        say(f"--copies counts only for a new cluster; this one has {config.copies} (see `trilith settings`)")
     key = root_key(given.get("root_key_file"))
     if key is not None and key != read_credentials(config.path(config.identity.credentials)):
         say(f"the given root key counts only for a new cluster; this one keeps that in {config.identity.credentials}")
 
 
 def _say_advice(config: Config) -> None:
+    if config.copies == 1 and not config.coded:
+        say("This cluster keeps one copy of each object, so the loss of a drive loses data.")
     if advice := advice_for_clients(config, own_host(config)):
         say(advice)
 
@@ -145,6 +151,7 @@ def _say_advice(config: Config) -> None:
 @member_dir_option
 @root_key_option
 @public_options
+@copies_option
 @shape_options()
 def up(directory: str | None, detach: bool, peers: tuple[str, ...], **shape: Any) -> None:
     """Run the cluster in DIRECTORY (default ./data; created at the first start) until Ctrl-C.
@@ -157,6 +164,9 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], **shape: Any
     5 this host does not serve; 8 it serves, but something is missing.
     """
     folder = directory_of(directory)
+    if unused := sorted(name for name, value in os.environ.items() if value and name.startswith("MINIO_")):
+        say(f"these variables are not used: {', '.join(unused)}; only `trilith server` reads the variables of MinIO")
+    refuse_minio_data([folder])
     if shape["chunkds"] is not None:
         _refuse_if_running(folder)
     refuse_unfinished_recovery(folder)
@@ -167,13 +177,18 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], **shape: Any
         raise click.UsageError(f"--peer is for a host of a cluster, and {folder} has none")
     if detach:
         sys.exit(start_and_report(folder, shape))
+    run_in_foreground(folder, shape)
+
+
+def run_in_foreground(folder: Path, shape: dict[str, Any], steps: Sequence[foreground.Step] = ()) -> None:
+    """Run this host until a signal. `shape` has the options of `trilith up`."""
     with locked(folder / RUN_NAME), _supervisor_log(folder):
-        while _run_host(folder, shape):
+        while _run_host(folder, shape, steps):
             (folder / RUN_NAME / PID_FILE).touch()  # its time tells when the processes have read their settings
     say("stopped")
 
 
-def _run_host(folder: Path, shape: dict[str, Any]) -> bool:
+def _run_host(folder: Path, shape: dict[str, Any], steps: Sequence[foreground.Step]) -> bool:
     """Run the processes of this host. Returns whether they are to start again."""
     change = None
     if (folder / FILE_NAME).exists() and (change := pending_change(stored := load(folder / FILE_NAME))):
@@ -192,7 +207,7 @@ def _run_host(folder: Path, shape: dict[str, Any]) -> bool:
     with reserved_ports(config.api) as ports, foreground.socket_folders(config):
         supervisor = Supervisor(config, say=say, ports=ports)
         try:
-            return trio.run(foreground.run, supervisor, whole, config, folder, change)
+            return trio.run(foreground.run, supervisor, whole, config, folder, change, steps)
         except* (OSError, TrilithError) as errors:
             raise next(leaves(errors)) from errors
 
@@ -286,7 +301,7 @@ def _config(folder: Path, shape: dict[str, Any]) -> Config:
     refuse_unfinished_recovery(folder)
     if not (folder / FILE_NAME).exists():
         return create(folder, new_shape(shape))
-    config = _with_chunkds(load(folder / FILE_NAME), shape["chunkds"])
+    config = _with_chunkds(load(folder / FILE_NAME), shape.get("chunkds"))
     _check_first_start(config, shape)
     if shape.get("member_dir"):
         from api.cli.local.member_dirs import spread_members  # the supervisor would keep megabytes of modules
@@ -294,11 +309,11 @@ def _config(folder: Path, shape: dict[str, Any]) -> Config:
         config = spread_members(config, shape["member_dir"])
     members = len(config.member)
     first = len(config.first_incarnations)  # a service keeps the options of its first start
-    if shape["members"] is not None and int(shape["members"]) not in (members, first):
+    if shape.get("members") is not None and int(shape["members"]) not in (members, first):
         hint = "`trilith member add` and `trilith member remove` change that"
         raise Refused("ShapeFixed", f"this cluster has --members {members}; {shape['members']} was asked for; {hint}")
     made_with = "unix" if config.member[0].listen.startswith("unix:") else "tcp"
-    if shape["transport"] not in (None, made_with):
+    if shape.get("transport") not in (None, made_with):
         raise Refused("ShapeFixed", f"this cluster was made with --transport {made_with}")
     if shape["apis"] is not None:
         config = set_apis(config, shape["apis"])
@@ -476,12 +491,10 @@ def stop_cluster(folder: Path) -> None:
 
 
 def _is_for_hosts(folder: Path) -> bool:
-    """Whether other hosts can reach the members. The file does not show whether such hosts have joined."""
     try:
-        config = load(folder / FILE_NAME)
+        return is_open_to_hosts(load(folder / FILE_NAME))
     except Refused:
         return False
-    return any(host_of(address(member.dial or member.listen, config.base)) for member in config.member)
 
 
 def _shutdown_s(folder: Path) -> float:

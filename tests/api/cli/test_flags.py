@@ -10,11 +10,11 @@ from tests.api.cli.listed import listed_commands, listed_options
 
 MEANINGS = """
 --access-key          | an access key of a user                         | key policy user
---address             | where other hosts reach this host               | backup host init join recover up
+--address             | where others reach this host                    | backup host init join recover server up
 --admin-listen        | the address that the operator port binds        | autojoin backup edge init up
 --admin-port          | the number of the operator port                 | backup edge init recover up
 --all                 | all, not only the usual part                    | settings status target
---apis                | the number of API processes                     | backup init join up
+--apis                | the number of API processes                     | backup init join server up
 --bucket              | the bucket that it is limited to                | group key policy target user
 --bypass              | override governance retention                   | bucket lock rm
 --ca                  | the authorities of a target                     | notification target
@@ -24,7 +24,7 @@ MEANINGS = """
 --class               | the storage class of new objects                | cp put
 --cluster-key-file    | the cluster key of the old cluster              | backup recover
 --coded               | erasure coding                                  | bucket class
---copies              | the number of replicas                          | bucket class
+--copies              | the number of replicas                          | bucket class init server up
 --credentials-file    | the root key of the old cluster                 | backup recover
 --customer-key        | the client's own key of an object               | cat cp get put stat
 --days                | how long it lasts                               | lock thaw

@@ -1,0 +1,1 @@
+"""`trilith server`, which takes the command line and the variables of `minio server`."""

@@ -1,0 +1,158 @@
+"""`trilith server`: translates the arguments and variables of `minio server`, and then runs as `trilith up` does.
+
+The first folder is the cluster's folder. Each folder has one disk, and the first three have a member each.
+"""
+
+import os
+import signal
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+
+from api.cli.local.up import run_in_foreground
+from api.cli.minio_server import settings
+from api.cli.minio_server.buckets import default_buckets, make_bucket
+from api.cli.minio_server.folders import check_same_disks, check_usable, expand, foreign_folders
+from api.cli.minio_server.variables import Variables
+from api.cli.options import apis_option, copies_option, shape_of
+from api.cli.output import say
+from api.client.endpoint import directory_of, local
+from api.client.http import Client
+from cluster.config import FILE_NAME, Config, load
+from cluster.identity import Credentials, read_credentials
+from cluster.limits import MIB
+from cluster.local.create import create, refuse_minio_data
+from cluster.local.endpoints import Endpoints
+from cluster.local.hosts import is_open_to_hosts
+from cluster.local.restored import refuse_unfinished_recovery
+from cluster.local.settings import change_settings
+from cluster.local.supervisor import RUN_NAME, locked
+from cluster.ports import parse_listen
+
+_BITNAMI = Path("/bitnami/minio")
+"""Services that were written for Bitnami's image have no command, and mount their volume here or at `data` below."""
+
+_SMALL_RESERVE = {"limits.free_bytes_min": 64 * MIB, "limits.free_percent_min": 1.0}
+"""A single folder is often a small tmpfs, or on the well-filled drive of a laptop (chosen)."""
+
+
+@click.command()
+@click.argument("words", metavar="[FOLDER]...", nargs=-1, type=click.Path(readable=False))
+@click.option("--address", metavar="[HOST]:PORT", help="The object port (default :9000, on all addresses).")
+@click.option(
+    "--console-address",
+    metavar="[HOST]:PORT",
+    help="The operator port, with the web console (default: a free port of 127.0.0.1).",
+)
+@click.option(
+    "--certs-dir",
+    "-S",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Serve HTTPS if this folder has public.crt and private.key (default ~/.minio/certs).",
+)
+@copies_option
+@apis_option
+# These choose the form of MinIO's log. Trilith's logs are files of JSON lines without secrets in any case.
+@click.option("--quiet", "--json", "--anonymous", is_flag=True, hidden=True, expose_value=False)
+def server(
+    words: tuple[str, ...], address: str | None, console_address: str | None, certs_dir: Path | None, **shape: Any
+) -> None:
+    """Run a cluster in place of MinIO, with its arguments and variables, until Ctrl-C.
+
+    \b
+    MINIO_ROOT_USER=shop MINIO_ROOT_PASSWORD=long-secret trilith server ./data
+    trilith server '/mnt/drive{1...4}' --console-address :9001
+
+    Each FOLDER is one disk, so a single folder keeps one copy of each object. Other commands take the first folder as
+    --dir. The start names each MINIO_ variable that it does not use.
+    """
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # the first process of a container ignores it otherwise
+    variables = Variables(os.environ)
+    folders = expand(words or variables.text("VOLUMES", "DATA_DIR").split() or [_default_folder()])
+    listeners = _listeners(variables, address, console_address)
+    key, values = settings.given_root_key(variables), settings.given_settings(variables)
+    buckets, certificate = default_buckets(variables), settings.find_certificate(certs_dir)
+    if variables.unused:
+        say(f"these variables are not used: {', '.join(variables.unused)}")
+    refuse_minio_data(folders)
+    check_usable(folders)
+    refuse_unfinished_recovery(folders[0])
+    with locked(folders[0] / RUN_NAME):
+        config = _open(folders, shape | {"root_key": key or settings.WELL_KNOWN_KEY})
+        config = settings.store_certificate(_follow_variables(config, key, values), certificate)
+    empty, others = foreign_folders(config, folders)
+    _warn(config, [one for one in others if certs_dir is None or one != certs_dir.resolve()])
+    run_in_foreground(folders[0], shape | listeners, [partial(_make_buckets, buckets, empty)])
+
+
+def _default_folder() -> str:
+    return str(_BITNAMI / "data" if _BITNAMI.is_dir() else directory_of(None))
+
+
+def _listeners(variables: Variables, address: str | None, console: str | None) -> dict[str, Any]:
+    """The options of `trilith up` for both ports. Raises Refused (BadAddress)."""
+
+    def parse(text: str) -> tuple[str, int]:
+        return parse_listen(f"0.0.0.0:{port}" if (port := text.removeprefix(":")).isdigit() else text)
+
+    host, port = parse(address or variables.text("ADDRESS", "API_PORT_NUMBER") or ":9000")
+    console = (
+        console or variables.text("CONSOLE_ADDRESS", "CONSOLE_PORT_NUMBER") or (":9001" if _BITNAMI.is_dir() else "")
+    )
+    admin_host, admin_port = parse(console if variables.switch("BROWSER") is not False and console else "127.0.0.1:0")
+    return {"listen": host, "port": port, "admin_listen": admin_host, "admin_port": admin_port, "insecure_listen": True}
+
+
+def _open(folders: Sequence[Path], given: dict[str, Any]) -> Config:
+    """Load the cluster, or create it. The addresses are not stored, so `trilith up` serves it on loopback only."""
+    first = folders[0]
+    if (first / FILE_NAME).exists():
+        check_same_disks(config := load(first / FILE_NAME), folders)
+        return config
+    if len(folders) == 1:
+        return change_settings(create(first, shape_of(given, members=1, chunkds=1, apis=1)), _SMALL_RESERVE, write=True)
+    disks = tuple(str(folder / f"chunk-{number}") for number, folder in enumerate(folders, 1))
+    spread = given | {"disks": disks, "member_dir": tuple(map(str, folders))}
+    return create(first, shape_of(spread, members=3 if len(folders) >= 3 else 1, chunkds=len(disks)))
+
+
+def _follow_variables(config: Config, key: Credentials | None, values: dict[str, Any]) -> Config:
+    """Store the root key and the settings, unless other hosts share them."""
+    is_new_key = key not in (None, read_credentials(config.path(config.identity.credentials)))
+    if is_open_to_hosts(config):
+        if is_new_key:
+            say("the given root key is not used, because all hosts share one; `trilith key rotate-root` changes it")
+        if keys := [name for name in values if change_settings(config, {name: values[name]}, write=False) != config]:
+            say(f"all hosts share their settings, so only `trilith settings set` changes {', '.join(keys)}")
+        return config
+    config = settings.store_settings(config, values)
+    if key is not None and is_new_key:
+        settings.replace_root_key(config, key)
+        say("the root key has changed; the former one is refused")
+    return config
+
+
+def _warn(config: Config, ignored: Sequence[Path]) -> None:
+    if read_credentials(config.path(config.identity.credentials)) == settings.WELL_KNOWN_KEY:
+        say("warning: everybody knows the default root key; set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD")
+    if ignored:
+        say(
+            f"these folders are not served: {', '.join(map(str, ignored))}. Only an empty folder with a valid name "
+            "becomes a bucket; `trilith sync FOLDER s3://BUCKET` uploads files"
+        )
+
+
+def _make_buckets(modes: dict[str, str], folders: Sequence[Path], config: Config, endpoints: Endpoints) -> None:
+    """Each of the empty `folders` is then removed, so that a deleted bucket does not return at the next start."""
+    with Client(local(config, endpoints.object)) as client:
+        for name, mode in ({folder.name: "none" for folder in folders} | modes).items():
+            if make_bucket(client, name, mode):
+                say(f"made the bucket {name}")
+    for folder in {*folders} - {config.path(config.audit.directory)}:
+        with suppress(OSError):  # a mount point
+            folder.rmdir()

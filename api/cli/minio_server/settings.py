@@ -1,0 +1,80 @@
+"""The root key, the settings and the certificate that `trilith server` gives its cluster at each start."""
+
+import os
+from pathlib import Path
+from typing import Any
+
+from api.cli.local.first_start import checked_root_key, root_key
+from api.cli.minio_server.variables import Variables
+from cluster.config import Config, S3Config
+from cluster.disk import write_file
+from cluster.errors import Refused
+from cluster.identity import Credentials, write_credentials
+from cluster.local.key_files import accepted_file
+from cluster.local.sections import Document, edit_config
+from cluster.local.settings import change_settings
+
+WELL_KNOWN_KEY = Credentials("minioadmin", "minioadmin")
+"""The root key of a new cluster whose variables name none. Applications that were written for MinIO rely on it."""
+
+_APPLIED_FILE = "variables.applied"
+_CERTIFICATE, _KEY = "public.crt", "private.key"
+
+
+def given_root_key(variables: Variables) -> Credentials | None:
+    """The root key in MinIO's variables, or else in Trilith's. Raises Refused (NoKeys)."""
+    user, password = variables.secret("ROOT_USER", "ACCESS_KEY"), variables.secret("ROOT_PASSWORD", "SECRET_KEY")
+    if user or password:
+        return checked_root_key(Credentials(user, password), "MINIO_ROOT_USER and MINIO_ROOT_PASSWORD")
+    file = os.environ.get("TRILITH_ROOT_KEY_FILE")
+    return root_key(Path(file) if file else None)
+
+
+def replace_root_key(config: Config, key: Credentials) -> None:
+    """Make this the only root key of a stopped cluster on one machine."""
+    accepted_file(config).unlink(missing_ok=True)
+    write_credentials(config.path(config.identity.credentials), key)
+
+
+def given_settings(variables: Variables) -> dict[str, Any]:
+    """The values of the settings that variables stand for, by their keys."""
+    domains = variables.items("DOMAIN")
+    values = {
+        "s3.like_minio": True,
+        "s3.region": variables.text("SITE_REGION", "REGION", "REGION_NAME"),
+        "s3.domains": domains and [*dict.fromkeys([*domains, *S3Config().domains])],
+        "s3.public_url": variables.text("SERVER_URL"),
+        "s3.new_bucket_encryption": variables.switch("KMS_AUTO_ENCRYPTION") and "default",
+        "compress": variables.switch("COMPRESSION_ENABLE", "COMPRESS"),
+    }
+    return {key: value for key, value in values.items() if value}
+
+
+def store_settings(config: Config, values: dict[str, Any]) -> Config:
+    """Store the values. A setting whose variable is gone returns to its default. Raises as `change_settings`."""
+    applied = Path(config.base, _APPLIED_FILE)
+    former = applied.read_text().split() if applied.exists() else []
+    config = change_settings(config, dict.fromkeys(former) | values, write=True)
+    if former != [*values]:
+        write_file(applied, "".join(f"{key}\n" for key in values).encode())
+    return config
+
+
+def find_certificate(folder: Path | None) -> tuple[str, str] | None:
+    """The files of the certificate and the key in a folder, by default MinIO's. Raises Refused (BadKeys)."""
+    folder = (folder or Path(os.path.expanduser("~/.minio/certs"))).absolute()
+    certificate, key = files = str(folder / _CERTIFICATE), str(folder / _KEY)
+    if os.path.exists(certificate) != os.path.exists(key):
+        raise Refused("BadKeys", f"{folder} must have both {_CERTIFICATE} and {_KEY}, or neither")
+    return files if os.path.exists(key) else None
+
+
+def store_certificate(config: Config, files: tuple[str, str] | None) -> Config:
+    """Point the API processes to these files. None undoes that, and keeps a certificate of another origin."""
+
+    def change(document: Document) -> None:
+        for section in document.get("api", ()):
+            if files or section.get("tls_cert", "").endswith(f"/{_CERTIFICATE}"):
+                section["tls_cert"], section["tls_key"] = files or ("", "")
+
+    return edit_config(config.base, change)
