@@ -134,7 +134,7 @@ class Site(Hosts):
 
     @contextmanager
     def writing(self):
-        """Write through host 1. The context begins when its mirrors have the first objects."""
+        """Write through host 1. The context begins when a complete mirror has the first objects."""
         s3, before = self.s3(1), len(self.written)
 
         def write(number):
@@ -143,7 +143,8 @@ class Site(Hosts):
 
         def is_mirrored():
             with suppress(OSError):
-                return any(b"later-" in file.read_bytes() for file in self.root.glob("1?/mirror*/**/entries"))
+                whole = (one for one in self.root.glob("1?/mirrors/*") if one.suffix != ".partial")
+                return any(b"later-" in (one / "entries").read_bytes() for one in whole)
 
         with load_in_threads(write, pause_s=0.05):
             block_until(lambda: len(self.written) > before + 20 and is_mirrored())
