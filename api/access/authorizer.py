@@ -10,13 +10,16 @@ read the object.
 The name of a bucket may be an alias: see `api.access.aliases`.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
+import trio
+
 from api.access.administrators import Administrators
 from api.access.aliases import Aliases, refuse_change
+from api.access.authority import Authority
 from api.access.call import Call
 from api.access.check import Check
 from api.access.encryption import ENCRYPTION_KEYS, upload_facts, with_key_arn
@@ -47,6 +50,9 @@ from metaraft.protocol.queries.uploads import GetUpload
 
 _CACHE_MAX = 1024
 """Buckets whose rules are cached (chosen)."""
+
+_DECISIONS_PER_TURN = 32
+"""Other requests run after this many decisions about a listing, because a large policy makes each slow (chosen)."""
 
 _EXISTING_TAG = "s3:existingobjecttag/"
 _COPY_SOURCE = "s3:x-amz-copy-source"
@@ -129,6 +135,38 @@ class Authorizer:
             return False
         call.authority.add(self._meta, decide_again, revision)
         return True
+
+    async def allows_folder(self, action: str, bucket: str, prefix: str, call: Call, context: Context) -> bool:
+        """Whether it is certain that the caller may do an action on every key below a prefix. The rules are as new as
+        the call's last read, and later reads do not repeat the decision."""
+        check = await self._resolved(Check(action, bucket, prefix, context, is_folder=True), call)
+        caller, known = await self._rules_now(check.bucket, call)
+        if known.rules.needs_object(action) and not caller.superuser:  # another account may own some of the objects
+            return False
+        return (await self._by_rules(caller, check, call, known)).allowed
+
+    async def allows_each(self, bucket: str, listed: Sequence[tuple[Check, Version]], call: Call) -> list[bool]:
+        """Decide checks on versions of one bucket, by the tags and ACLs that the call's last read has returned."""
+        name = await self._aliases.bucket_of(bucket, call)
+        caller, known = await self._rules_now(name, call)
+        aside, verdicts = replace(call, authority=Authority()), []
+        for check, version in listed:
+            aside.authority.note_found(ObjectName(bucket, check.key, check.version), version)
+            resolved = check if name == bucket else replace(check, bucket=name, alias=bucket)
+            verdicts.append((await self._by_rules(caller, resolved, aside, known)).allowed)
+            if len(verdicts) % _DECISIONS_PER_TURN == 0:
+                await trio.lowlevel.checkpoint()
+        call.is_conditional |= aside.is_conditional
+        return verdicts
+
+    async def _rules_now(self, bucket: str, call: Call) -> tuple[Caller, _Known]:
+        """The caller and the rules of a bucket that the call was admitted to, as they were in force at one moment."""
+        while True:
+            revision = self._meta.access_revision
+            principal, known = await self._principal(call, fresh=False), await self._bucket(bucket, call, fresh=False)
+            if call.authority.is_unchanged(self._meta, revision):
+                call.check(known.row)
+                return principal.caller, known
 
     async def require_read(self, name: ObjectName, call: Call, context: Context) -> None:
         """Raises as `require` unless the caller may read the object, whether that exists or not."""

@@ -41,6 +41,7 @@ from api.native.replication import ReplicationHandlers
 from api.native.request import NativeRequest, Table
 from api.native.routes import PREFIXES, Target, match_path, path_of
 from api.native.schema import ErrorBody
+from api.native.search import SearchHandler
 from api.native.transactions import TransactionHandler
 from api.native.uploads import UploadHandlers
 from api.native.websites import WebsiteHandlers
@@ -251,7 +252,7 @@ def _tag(target: Target) -> str:
         return "jobs"
     if target in ("snapshots", "snapshot", "schedules", "history", "alias", "diff", "erase"):
         return "snapshots"
-    if target == "transactions":
+    if target in ("transactions", "search"):
         return "objects"
     return "objects" if target in ("object", "listing", "versions", "retention", "hold", "restore") else "buckets"
 
@@ -391,6 +392,7 @@ def compose_native(
                 "DELETE": ("s3:PutObjectLegalHold", locks.delete_hold, ("key", "version")),
             },
             **snapshots.routes(),
+            **SearchHandler(operations.meta, access.authorizer, cursors).routes(),
             **(more or {}),
             "diff": {"GET": ("s3:ListBucket", diff.get, ("from", "to", "prefix", "limit", "cursor"))},
             "feed": {

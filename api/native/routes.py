@@ -8,6 +8,7 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}                               a bucket
     /buckets/{bucket}/objects                       list it
     /buckets/{bucket}/objects/{key}                 an object of it
+    /buckets/{bucket}/search                        list its objects that meet conditions
     /buckets/{bucket}/versions                      list its versions
     /buckets/{bucket}/versioning                    its versioning state
     /buckets/{bucket}/policy                        its policy
@@ -88,6 +89,7 @@ type Target = Literal[
     "restore",
     "retention",
     "schedules",
+    "search",
     "snapshot",
     "snapshots",
     "transactions",
@@ -107,6 +109,7 @@ _DEFAULT = DEFAULT_BUCKET.encode()
 
 _IN_BUCKET: dict[bytes, Target] = {
     b"objects": "listing",
+    b"search": "search",
     b"versions": "versions",
     b"versioning": "versioning",
     b"policy": "policy",

@@ -42,6 +42,15 @@ class ObjectPage(msgspec.Struct):
     cursor: str | None
 
 
+class SearchPage(msgspec.Struct):
+    """One page of a search. `denied` counts the objects that were not compared, because the caller may not read their
+    tags or metadata."""
+
+    objects: list[ObjectEntry]
+    denied: int
+    cursor: str | None
+
+
 class ObjectRetention(msgspec.Struct):
     """The retention of a version. It may have ended."""
 

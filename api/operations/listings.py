@@ -29,6 +29,7 @@ from metaraft.protocol.queries.objects import (
     VersionsFound,
 )
 from metaraft.protocol.queries.uploads import ListUploads, UploadsFound
+from metaraft.protocol.retry import level_too_low
 
 type _Found = ObjectsFound | VersionsFound | UploadsFound | DiffFound
 
@@ -53,22 +54,45 @@ class Listing:
         self._meta = meta
         self._clock = clock
 
-    async def page(self, bucket: str, prefix: str, delimiter: str, after: str, limit: int, call: Call) -> ObjectsFound:
-        """At most `limit` entries after `after`. Raises Refused (NoSuchBucket)."""
+    async def page(
+        self,
+        bucket: str,
+        prefix: str,
+        delimiter: str,
+        after: str,
+        limit: int,
+        call: Call,
+        *,
+        with_attributes: bool = False,
+    ) -> ObjectsFound:
+        """At most `limit` entries after `after`. Raises Refused (NoSuchBucket; LevelTooLow for attributes)."""
         objects, prefixes, last = await self._fill(
-            ListObjects(bucket=bucket, prefix=prefix, delimiter=delimiter, after=after),
+            ListObjects(
+                bucket=bucket, prefix=prefix, delimiter=delimiter, after=after, with_attributes=with_attributes
+            ),
             limit,
             lambda found: found.objects,
             lambda after: {"after": after},
             call,
         )
+        if with_attributes:
+            _require_attributes(objects)
         return ObjectsFound(objects, prefixes, last.next_after, last.bucket)
 
     async def versions(
-        self, bucket: str, prefix: str, delimiter: str, after_key: str, after: Which | None, limit: int, call: Call
+        self,
+        bucket: str,
+        prefix: str,
+        delimiter: str,
+        after_key: str,
+        after: Which | None,
+        limit: int,
+        call: Call,
+        *,
+        with_attributes: bool = False,
     ) -> VersionsFound:
         """At most `limit` versions and common prefixes after the version `after` of `after_key` (None: after all of
-        them), the newest of a key first. Raises Refused (NoSuchBucket)."""
+        them), the newest of a key first. Raises as `page`."""
         query = ListVersions(
             bucket=bucket,
             prefix=prefix,
@@ -76,6 +100,7 @@ class Listing:
             after_key=after_key,
             after_revision=None if after is None else after.revision,
             after_null=after is not None and after.revision is None,
+            with_attributes=with_attributes,
         )
         versions, prefixes, last = await self._fill(
             query,
@@ -84,6 +109,8 @@ class Listing:
             lambda after: {"after_key": after[0], "after_revision": after[1], "after_null": False},
             call,
         )
+        if with_attributes:
+            _require_attributes(versions)
         return VersionsFound(last.bucket, versions, prefixes, last.next_after)
 
     async def checked_page(self, bucket: str, page: ObjectsFound, call: Call) -> tuple[ObjectsFound, set[int]]:
@@ -179,6 +206,11 @@ class Listing:
         if isinstance(query, ListObjects | ListVersions) and found.bucket and found.bucket.name != query.bucket:
             return 0
         return (await read(self._meta, GetSpace(), call)).space.revision
+
+
+def _require_attributes(entries: Sequence[ListedObject | ListedVersion]) -> None:
+    if any(one.attributes is None for one in entries):  # the leader runs an older release
+        raise level_too_low(4, "A listing with metadata")
 
 
 def _prefixes(found: _Found) -> tuple[str, ...]:

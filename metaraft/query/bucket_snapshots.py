@@ -31,7 +31,7 @@ from metaraft.protocol.queries.objects import (
 )
 from metaraft.protocol.results import Failed
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, Span, after_key, group_of, span_after
-from metaraft.query.list_objects import decode_head, listed_object
+from metaraft.query.list_objects import attributes_of, decode_head, entry_bytes, listed_object
 from metaraft.query.list_versions import listed_version
 from metaraft.rows.bucket_snapshots.differences import differences
 from metaraft.rows.bucket_snapshots.snapshots import snapshots_of
@@ -45,7 +45,7 @@ from metaraft.rows.bucket_snapshots.timeline import (
     timeline_of,
 )
 from metaraft.rows.bucket_snapshots.versions import preserved_usage, preserved_usage_key, revision_of
-from metaraft.rows.bucket_snapshots.view import View
+from metaraft.rows.bucket_snapshots.view import Step, View
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_bucket
 from metaraft.rows.schema import (
@@ -130,8 +130,9 @@ def list_view_objects(view: View, query: ListObjects, rows_max: int) -> ObjectsF
         elif head is None or head.delete_marker:
             after = after if is_full else key + (_NUL if group_of(key, prefix, delimiter) else b"")
         elif (group := group_of(key, prefix, delimiter)) is None:
-            objects.append(listed_object(view.rows, key.decode(), head))
-            after, bytes_left = key, bytes_left - len(key) - len(head.content_type)
+            attributes = attributes_of(_value_then(view, step)) if query.with_attributes else None
+            objects.append(listed_object(view.rows, key.decode(), head, attributes))
+            after, bytes_left = key, bytes_left - entry_bytes(objects[-1])
         else:
             prefixes.append(group.decode())
             position, after = successor(view.base + group), group
@@ -166,14 +167,21 @@ def list_view_versions(view: View, query: ListVersions, rows_max: int) -> Versio
         elif group is None:
             row = step.row_key, step.value
             latest = key != last and (key != marker or view.current(key) == row)  # the page may start within a key
-            value = encode_row(view.version(row)) if query.with_details else step.value
-            versions.append(listed_version(view.rows, key.decode(), value, latest=latest, details=query.with_details))
+            is_whole = query.with_details or query.with_attributes
+            value = _value_then(view, step) if is_whole else step.value
+            versions.append(listed_version(view.rows, key.decode(), value, query, latest=latest))
             last, after = key, (versions[-1].key, versions[-1].revision)
-            bytes_left -= len(value) if query.with_details else 0
+            bytes_left -= len(value) if is_whole else 0
         else:
             prefixes.append(group.decode())
             position, after = successor(view.base + group), (prefixes[-1], None)
     return VersionsFound(view.bucket, tuple(versions), tuple(prefixes), None)
+
+
+def _value_then(view: View, step: Step) -> bytes:
+    """The encoded version of a step, with the tags, ACL and lock that it had."""
+    assert step.value is not None, "the view shows this version"
+    return encode_row(view.version((step.row_key, step.value))) if view.has_former else step.value
 
 
 def _span(view: View, prefix: bytes, delimiter: bytes, marker: bytes, revision: int | None) -> Span | None:

@@ -54,6 +54,7 @@ from metaraft.query.jobs import list_jobs, list_pairs
 from metaraft.query.list_objects import list_objects
 from metaraft.query.list_versions import list_versions
 from metaraft.query.objects import StoredObjectFound
+from metaraft.query.search import find_objects, find_view_objects
 from metaraft.query.slices import list_shares
 from metaraft.query.stripes import get_stripes, list_codings
 from metaraft.rows.bucket_snapshots.snapshots import snapshot_at
@@ -310,6 +311,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.chunks.ListReferences: chunks.list_references,
     queries.objects.ListObjects: _or_alias(list_objects, list_view_objects),
     queries.objects.ListVersions: _or_alias(list_versions, list_view_versions),
+    queries.objects.FindObjects: _or_alias(find_objects, find_view_objects),
     DiffBucket: _in_bucket(diff_bucket),
     queries.uploads.GetUpload: _in_bucket(list_uploads.get_upload),
     queries.uploads.ListParts: _in_bucket(list_uploads.list_parts),

@@ -11,16 +11,28 @@ import msgspec
 
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.classes import STANDARD
-from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, StorageClass
+from metaraft.protocol.model import (
+    Assembled,
+    Body,
+    Bucket,
+    Checksum,
+    ChecksumAlgorithm,
+    DeleteMarker,
+    Inline,
+    Parts,
+    StorageClass,
+    Version,
+)
 from metaraft.protocol.queries.objects import ListedObject, ListObjects, ObjectsFound
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, after_key, group_of, span_after
-from metaraft.rows.lookups import passed_ms
+from metaraft.rows.lookups import decode_version, passed_ms
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key, successor
 
 DELETE_MARKER = msgspec.Raw(b"\x91\xaddelete_marker")
 """An encoded `DeleteMarker`."""
 
 _NIL = msgspec.Raw(b"\xc0")
+_EMPTY: dict[type, Body] = {type(one): one for one in (Inline(b""), Parts(()), Assembled(b"", ()), DeleteMarker())}
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -91,8 +103,9 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
             next_after = key.decode() + ("" if group is None else "\x00")
         elif group is None:
             next_after = key.decode()
-            objects.append(listed_object(rows, next_after, head))
-            bytes_left -= len(key) + len(head.content_type)
+            attributes = attributes_of(row[1]) if query.with_attributes else None
+            objects.append(listed_object(rows, next_after, head, attributes))
+            bytes_left -= len(key) + len(head.content_type) if attributes is None else entry_bytes(objects[-1])
         else:
             next_after = group.decode()
             prefixes.append(next_after)
@@ -100,7 +113,18 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
     return ObjectsFound(tuple(objects), tuple(prefixes), None, bucket)
 
 
-def listed_object(rows: Reader, key: str, head: Head) -> ListedObject:
+def attributes_of(value: bytes) -> Version:
+    """A stored version with an empty body of the same type."""
+    version = decode_version(value)
+    return msgspec.structs.replace(version, body=_EMPTY[type(version.body)])
+
+
+def entry_bytes(entry: ListedObject) -> int:
+    """The size of an entry in a response."""
+    return len(msgspec.msgpack.encode(entry))
+
+
+def listed_object(rows: Reader, key: str, head: Head, attributes: Version | None = None) -> ListedObject:
     """The entry for a version in a listing of objects."""
     sha256 = head.checksums.get("SHA256")
     return ListedObject(
@@ -115,4 +139,5 @@ def listed_object(rows: Reader, key: str, head: Head) -> ListedObject:
         checksums=head.checksums,
         storage_class=head.class_name,
         restored_until_ms=head.restore_end(rows),
+        attributes=attributes,
     )

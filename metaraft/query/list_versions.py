@@ -9,7 +9,7 @@ from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.objects import ListedVersion, ListVersions, VersionsFound
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, scan_groups, span_after
-from metaraft.query.list_objects import decode_head
+from metaraft.query.list_objects import attributes_of, decode_head
 from metaraft.query.objects import newest_version, null_version
 from metaraft.rows.lookups import decode_version
 from metaraft.rows.schema import (
@@ -50,8 +50,8 @@ def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: i
             assert newest is not None, "the key has at least this version"
             latest = newest[0] == row_key
         last = key
-        versions.append(listed_version(rows, key.decode(), value, latest=latest, details=query.with_details))
-        if query.with_details:
+        versions.append(listed_version(rows, key.decode(), value, query, latest=latest))
+        if query.with_details or query.with_attributes:
             bytes_left -= len(value)
         after = (versions[-1].key, versions[-1].revision)
     return VersionsFound(bucket, tuple(versions), tuple(prefixes), None)
@@ -70,9 +70,9 @@ def _after_version(rows: Reader, bucket: Bucket, key: bytes, query: ListVersions
     return version_key(versions, min(max(query.after_revision, 0), REVISION_MAX)) + b"\x00"
 
 
-def listed_version(rows: Reader, key: str, value: bytes, *, latest: bool, details: bool) -> ListedVersion:
-    """The entry for a stored version. `details`: with its tags and its lock."""
-    head, whole = decode_head(value), decode_version(value) if details else None
+def listed_version(rows: Reader, key: str, value: bytes, query: ListVersions, *, latest: bool) -> ListedVersion:
+    """The entry for a stored version."""
+    head, whole = decode_head(value), decode_version(value) if query.with_details else None
     return ListedVersion(
         key=key,
         revision=head.revision,
@@ -88,4 +88,5 @@ def listed_version(rows: Reader, key: str, value: bytes, *, latest: bool, detail
         restored_until_ms=head.restore_end(rows),
         tags={} if whole is None else whole.tags,
         lock=None if whole is None else whole.lock,
+        attributes=attributes_of(value) if query.with_attributes else None,
     )

@@ -1,22 +1,24 @@
 """`trilith find` and `trilith du`: which objects there are, and how much space they use."""
 
+import sys
 import time
 from collections import Counter
-from datetime import datetime
-from fnmatch import fnmatchcase
 from typing import Any
 
 import click
 
 from api.cli.grammar import Renamed
-from api.cli.options import Duration, Size, client_of, reaches_cluster
-from api.cli.output import print_json
+from api.cli.options import TEXT, Duration, Size, client_of, reaches_cluster
+from api.cli.output import print_json, say
 from api.cli.shell.names import complete_name
 from api.client import listings, names, objects
 from api.client.http import Client
 from api.client.progress import shown
+from api.client.search import search
 from api.native.schema import ObjectEntry
-from cluster.text import human_bytes
+from cluster.exit_codes import CommandExit
+from cluster.text import human_bytes, plural
+from metaraft.protocol.search import ANY, Filter
 
 
 @click.command()
@@ -24,56 +26,70 @@ from cluster.text import human_bytes
 @click.option(
     "--match",
     "pattern",
+    type=TEXT,
     cls=Renamed,
     formerly="--name",
     metavar="PATTERN",
     help="Keys whose last part matches, such as '*.jpg'.",
 )
-@click.option("--path", metavar="PATTERN", help="Whole keys that match, such as '2026/*/cat.*'.")
+@click.option("--path", type=TEXT, metavar="PATTERN", help="Whole keys that match, such as '2026/*/cat.*'.")
 @click.option("--larger", type=Size(), metavar="SIZE", help="Larger than 16M, 1G, ...")
 @click.option("--smaller", type=Size(), metavar="SIZE", help="Smaller than this.")
 @click.option("--older", type=Duration(), metavar="TIME", help="Stored longer ago than 12h, 30d, ...")
 @click.option("--newer", type=Duration(), metavar="TIME", help="Stored less long ago than this.")
+@click.option("--tag", "tags", type=TEXT, multiple=True, metavar="KEY=VALUE", help="Only with this tag.")
+@click.option("--meta", type=TEXT, multiple=True, metavar="KEY=VALUE", help="Only with this user metadata.")
+@click.option("--type", "content_type", type=TEXT, metavar="TYPE", help="A content type: image/png, 'image/*'.")
 @reaches_cluster
 def find(where: str, directory: str | None, endpoint: str | None, as_json: bool, **conditions: Any) -> None:
-    """List objects by name, size and age.
+    """List objects by name, size, age, tags, metadata and type.
 
-    Prints those below BUCKET[/PREFIX] that meet all conditions, one BUCKET/KEY a line.
+    Prints the objects below BUCKET[/PREFIX] that meet all conditions, one BUCKET/KEY a line. A KEY without a value
+    matches every value. The command fails at the end if you may not read the tags or metadata of some objects.
     """
-    name, now_s = names.parse(where), time.time()
+    name, wanted, denied = names.parse(where), _filter(**conditions), 0
     found: list[ObjectEntry] = []
     with client_of(directory, endpoint) as client:
-        for entry in listings.keys(client, name):
-            if not _meets(entry, now_s, **conditions):
-                continue
+        for page in search(client, name, wanted):
+            denied += page.denied
             if as_json:
-                found.append(entry)
-            else:
-                click.echo(shown(f"{name.bucket}/{entry.key}"))
+                found += page.objects
+            elif page.objects:
+                click.echo("\n".join(shown(f"{name.bucket}/{entry.key}") for entry in page.objects))
     if as_json:
-        print_json({"objects": found})
+        print_json({"objects": found, "denied": denied})
+    if denied:
+        say(f"trilith: left out {plural(denied, 'object')} whose tags or metadata you may not read")
+        sys.exit(CommandExit.INCOMPLETE)
 
 
-def _meets(
-    entry: ObjectEntry,
-    now_s: float,
+def _filter(
     *,
     pattern: str | None,
-    path: str | None,
-    larger: int | None,
-    smaller: int | None,
     older: int | None,
     newer: int | None,
-) -> bool:
-    age_s = now_s - datetime.fromisoformat(entry.created).timestamp()
-    return (
-        (pattern is None or fnmatchcase(entry.key.rpartition("/")[2], pattern))
-        and (path is None or fnmatchcase(entry.key, path))
-        and (larger is None or entry.size > larger)
-        and (smaller is None or entry.size < smaller)
-        and (older is None or age_s > older)
-        and (newer is None or age_s < newer)
+    tags: tuple[str, ...],
+    meta: tuple[str, ...],
+    **same: Any,
+) -> Filter:
+    before_ms, after_ms = (
+        None if age_s is None else max(0, int(time.time() * 1000) - age_s * 1000) for age_s in (older, newer)
     )
+    return Filter(
+        pattern,
+        before_ms=before_ms,
+        after_ms=after_ms,
+        tags=_pairs("--tag", tags),
+        metadata=_pairs("--meta", meta),
+        **same,
+    )
+
+
+def _pairs(option: str, given: tuple[str, ...]) -> dict[str, str]:
+    pairs = {key: value if equals else ANY for key, equals, value in (one.partition("=") for one in given)}
+    if len(pairs) < len(given) or "" in pairs:
+        raise click.UsageError(f"{option} takes KEY=VALUE or KEY, and each KEY only once")
+    return pairs
 
 
 @click.command()

@@ -10,6 +10,7 @@ from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, UploadedPart, Version, Which
 from metaraft.protocol.queries.stripes import ListedStripe
+from metaraft.protocol.search import Filter
 
 
 class ObjectFound(msgspec.Struct, frozen=True, tag="object_found"):
@@ -42,7 +43,7 @@ class PartsFound(msgspec.Struct, frozen=True, tag="parts_found"):
 
 class ListedVersion(msgspec.Struct, frozen=True, array_like=True):
     """A version or delete marker in a listing. `latest`: the newest of its key. `tags` and `lock` are set only
-    `with_details`."""
+    `with_details`. `attributes` are as in `ListedObject`."""
 
     key: str
     revision: int
@@ -58,6 +59,7 @@ class ListedVersion(msgspec.Struct, frozen=True, array_like=True):
     lock: Lock | None = None
     storage_class: str = STANDARD
     restored_until_ms: int = 0
+    attributes: Version | None = None
 
 
 class VersionsFound(msgspec.Struct, frozen=True, tag="versions_found"):
@@ -71,7 +73,8 @@ class VersionsFound(msgspec.Struct, frozen=True, tag="versions_found"):
 
 
 class ListedObject(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A version in a listing, without its body."""
+    """A version in a listing. If the query asks for them, `attributes` has the whole version with an empty body of the
+    same type. Members of releases up to level 3 never set that field."""
 
     key: str
     revision: int
@@ -84,6 +87,7 @@ class ListedObject(msgspec.Struct, frozen=True, array_like=True, gc=False):
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
     storage_class: str = STANDARD
     restored_until_ms: int = 0
+    attributes: Version | None = None
 
 
 class ObjectsFound(msgspec.Struct, frozen=True, tag="objects_found"):
@@ -143,6 +147,7 @@ class ListVersions(Query[VersionsFound], frozen=True, tag="list_versions"):
     after_null: bool = False
     limit: int = 1000
     with_details: bool = False
+    with_attributes: bool = False
 
 
 class ListObjects(Query[ObjectsFound], frozen=True, tag="list_objects"):
@@ -161,9 +166,22 @@ class ListObjects(Query[ObjectsFound], frozen=True, tag="list_objects"):
     delimiter: str = ""
     after: str = ""
     limit: int = 1000
+    with_attributes: bool = False
 
 
-type ObjectQuery = GetObject | GetParts | ListVersions | ListObjects
+class FindObjects(Query[ObjectsFound], frozen=True, tag="find_objects"):
+    """As `ListObjects` without a delimiter, for the objects that meet a filter. It is a query of its own because an
+    older member ignores an unknown field, but refuses an unknown query. Refused: NoSuchBucket, InvalidArgument."""
+
+    bucket: str
+    filter: Filter
+    prefix: str = ""
+    after: str = ""
+    limit: int = 1000
+    with_attributes: bool = False
+
+
+type ObjectQuery = GetObject | GetParts | ListVersions | ListObjects | FindObjects
 
 
 type ObjectResult = ObjectFound | PartsFound | VersionsFound | ObjectsFound

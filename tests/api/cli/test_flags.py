@@ -70,6 +70,7 @@ MEANINGS = """
 --signing-secret-file | the secret that signs a webhook's requests      | notification target
 --since               | begin with the changes at this time             | target watch
 --socket              | where one process listens                       | disk member
+--tag                 | a tag that objects must have                    | find lifecycle
 --tls-cert            | the certificate for clients                     | autojoin backup edge host init up
 --tls-key             | the key of --tls-cert                           | autojoin backup edge host init up
 --tls-name            | a further name in the certificate for clients   | autojoin backup host init up

@@ -1,0 +1,58 @@
+"""Searches for objects, page by page."""
+
+from collections.abc import Iterator
+from urllib.parse import urlencode
+
+from api.client.http import Client, decode
+from api.client.listings import LIST_PAGE, objects
+from api.client.names import Name
+from api.client.paths import bucket_path
+from api.http.timestamps import iso_time, parse_iso_ms
+from api.native.schema import SearchPage
+from cluster.errors import Refused
+from metaraft.protocol.search import Filter, Matcher
+
+
+def search(client: Client, name: Name, wanted: Filter) -> Iterator[SearchPage]:
+    """All pages of the objects whose key begins with the name's key, and that meet a filter.
+
+    If a process of an older release responds, this function filters the rest of a listing. A listing has neither tags
+    nor metadata, so it raises Refused (LevelTooLow) if the filter names these.
+    """
+    path, query, last = bucket_path(name.bucket) + "/search", _query(name, wanted), ""
+    try:
+        while True:  # `listings.pages` would omit an empty pattern, which is a condition too
+            yield (page := decode(client.call("GET", path, query=query), SearchPage))
+            if page.cursor is None:
+                return
+            query["cursor"], last = page.cursor, page.objects[-1].key if page.objects else last
+    except Refused as error:
+        if error.code not in ("NoSuchPath", "LevelTooLow"):
+            raise
+        if wanted.tags or wanted.metadata:
+            raise Refused("LevelTooLow", "a search by tags or metadata needs a newer Trilith on all hosts") from None
+        accepts = Matcher(wanted).accepts_entry
+        for listed in objects(client, name):
+            found = [
+                one
+                for one in listed.objects
+                if one.key > last and accepts(one.key, one.size, parse_iso_ms(one.created) or 0, one.content_type or "")
+            ]
+            yield SearchPage(found, 0, listed.cursor)
+
+
+def _query(name: Name, wanted: Filter) -> dict[str, str]:
+    given = {
+        "limit": LIST_PAGE,
+        "prefix": name.key or None,
+        "match": wanted.match,
+        "path": wanted.path,
+        "larger": wanted.larger,
+        "smaller": wanted.smaller,
+        "created_before": None if wanted.before_ms is None else iso_time(wanted.before_ms),
+        "created_after": None if wanted.after_ms is None else iso_time(wanted.after_ms),
+        "type": wanted.content_type,
+        "tags": urlencode(wanted.tags) or None,
+        "meta": urlencode(wanted.metadata) or None,
+    }
+    return {parameter: str(value) for parameter, value in given.items() if value is not None}

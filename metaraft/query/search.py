@@ -1,0 +1,102 @@
+"""Lists the current versions that meet a filter. Pure reads.
+
+There is no index. A query examines a bounded number of rows, and so its page may be empty before the end.
+"""
+
+from collections.abc import Iterator
+
+import msgspec
+
+from cluster.limits import LIST_LIMIT_MAX
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.queries.objects import FindObjects, ListedObject, ListObjects, ObjectsFound
+from metaraft.protocol.results import Failed, refused
+from metaraft.protocol.search import ANY, Filter, Matcher
+from metaraft.query.bucket_snapshots import list_view_objects
+from metaraft.query.key_ranges import PAGE_BYTES_MAX, Span, after_key, span_after
+from metaraft.query.list_objects import attributes_of, decode_head, entry_bytes, listed_object
+from metaraft.rows.bucket_snapshots.view import View
+from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key
+
+_PATTERN_CHARACTERS_PER_ROW = 16
+"""A pattern may be tried at each position of a key. So this many of its characters count as a further row (chosen)."""
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_pairs = msgspec.msgpack.Decoder(dict[str, str]).decode
+
+
+def find_objects(rows: Reader, bucket: Bucket, query: FindObjects, rows_max: int) -> ObjectsFound | Failed:
+    """The page that `query` requests."""
+    if (reason := query.filter.invalid()) is not None:
+        return refused("InvalidArgument", reason)
+    base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
+    span = span_after(base, query.prefix.encode(), b"", query.after.encode())
+    matcher, needle, keys_max = Matcher(query.filter), _needle(query.filter), _keys_max(query.filter, rows_max)
+    found: list[ListedObject] = []
+    limit, bytes_left, last = _limit(query), PAGE_BYTES_MAX, b""
+    for examined, (key, value) in enumerate(_newest_rows(rows, span) if span else ()):
+        if examined == keys_max or len(found) == limit or bytes_left <= 0:
+            return ObjectsFound(tuple(found), (), last.decode(), bucket)
+        last = key
+        if needle not in value or (head := decode_head(value)).delete_marker:
+            continue
+        if not matcher.accepts_entry(key.decode(), head.size, head.created_ms, head.content_type):
+            continue
+        if not needle or matcher.accepts_attributes(_decode_pairs(head.tags), _decode_pairs(head.user_metadata)):
+            found.append(
+                listed_object(rows, key.decode(), head, attributes_of(value) if query.with_attributes else None)
+            )
+            bytes_left -= entry_bytes(found[-1])
+    return ObjectsFound(tuple(found), (), None, bucket)
+
+
+def find_view_objects(view: View, query: FindObjects, rows_max: int) -> ObjectsFound | Failed:
+    """As `find_objects`, in a view. The tags of that time may be in other rows, so this filters a listing."""
+    wanted = query.filter
+    if (reason := wanted.invalid()) is not None:
+        return refused("InvalidArgument", reason)
+    with_attributes = query.with_attributes or bool(wanted.tags or wanted.metadata)
+    listing = ListObjects(query.bucket, query.prefix, "", query.after, _limit(query), with_attributes)
+    page, matcher = list_view_objects(view, listing, _keys_max(wanted, rows_max)), Matcher(wanted)
+    found = (
+        one
+        for one in page.objects
+        if matcher.accepts_entry(one.key, one.size, one.created_ms, one.content_type)
+        and (one.attributes is None or matcher.accepts_attributes(one.attributes.tags, one.attributes.user_metadata))
+    )
+    return msgspec.structs.replace(page, objects=tuple(found))
+
+
+def _limit(query: FindObjects) -> int:
+    return min(max(query.limit, 1), LIST_LIMIT_MAX)
+
+
+def _keys_max(wanted: Filter, rows_max: int) -> int:
+    """How many keys one query examines. A key with several versions costs two rows."""
+    characters = len(wanted.match or "") + len(wanted.path or "")
+    return max(1, rows_max // (2 + characters // _PATTERN_CHARACTERS_PER_ROW))
+
+
+def _needle(wanted: Filter) -> bytes:
+    """Bytes that each row with the wanted tags and metadata contains, so that the other rows need no decoding. Empty if
+    the filter names neither."""
+    pairs = (*wanted.tags.items(), *wanted.metadata.items())
+    return max(
+        (_encode(name) + (b"" if value == ANY else _encode(value)) for name, value in pairs), key=len, default=b""
+    )
+
+
+def _newest_rows(rows: Reader, span: Span) -> Iterator[tuple[bytes, bytes]]:
+    """Yield each key with the value of its newest version. A step is cheaper than a seek, so only a key with older
+    versions costs a seek."""
+    position: bytes | None = span.start
+    last = b""
+    while position is not None:
+        start, position = position, None
+        for row_key, value in rows.scan(start, span.stop):
+            key = row_key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]
+            if key == last:
+                position = after_key(row_key[:VERSION_HEAD_BYTES], key)
+                break
+            last = key
+            yield key, value
