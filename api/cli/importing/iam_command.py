@@ -19,15 +19,8 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from api.cli.importing.iam_export import (
-    BUILT_IN,
-    Export,
-    ExportedKey,
-    ExportedUser,
-    convert_policy,
-    has_deny,
-    read_export,
-)
+from api.access.policies.minio import convert_policy, has_deny
+from api.cli.importing.iam_export import BUILT_IN, Export, ExportedKey, ExportedUser, read_export
 from api.cli.options import dir_option, json_option
 from api.cli.output import print_json
 from api.cli.users.iam import call_iam

@@ -10,7 +10,8 @@ import pytest
 import trio
 from click.testing import CliRunner
 
-from api.cli.importing.iam_export import convert_policy, read_export
+from api.access.policies.minio import convert_policy
+from api.cli.importing.iam_export import read_export
 from api.cli.main import main
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
