@@ -1,15 +1,16 @@
-"""Changes as the event records of S3. Pure.
+"""Changes as the event records of S3 and of MinIO. Pure.
 
 Source: S3 User Guide, 'Event message structure' and 'Event notification types and destinations'.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import quote_plus
 
 from api.http.timestamps import iso_time
 from api.http.version_ids import version_id
 from metaraft.protocol.feed import Change, ChangeKind
+from metaraft.protocol.model import Version
 
 EVENTS: dict[ChangeKind, str] = {
     "put": "ObjectCreated:Put",
@@ -30,7 +31,17 @@ EVENTS: dict[ChangeKind, str] = {
 }
 """The event for each kind of change. S3 has none for a legal hold."""
 
-_REMOVING = frozenset({"delete", "marker", "expire", "expire_marker"})
+MINIO_EVENTS: dict[ChangeKind, str] = EVENTS | {
+    "expire": "ObjectRemoved:Delete",
+    "expire_marker": "ObjectRemoved:DeleteMarkerCreated",
+    "tags_put": "ObjectCreated:PutTagging",
+    "tags_deleted": "ObjectCreated:DeleteTagging",
+    "retention": "ObjectCreated:PutRetention",
+    "transition": "ObjectTransition:Complete",
+}
+"""The same events by MinIO's names."""
+
+REMOVING = frozenset({"delete", "marker", "expire", "expire_marker"})
 
 _SERVICE = "s3.amazonaws.com"
 """S3's principal and address for its own work. AWS's parsers accept no other word in place of an IP address."""
@@ -49,16 +60,16 @@ def selects(event_type: str, name: str) -> bool:
     return event_type == name or (event_type.endswith(":*") and name.startswith(event_type[:-1]))
 
 
-def kinds_of(event_types: Iterable[str]) -> frozenset[ChangeKind]:
+def kinds_of(event_types: Iterable[str], names: Mapping[ChangeKind, str] = EVENTS) -> frozenset[ChangeKind]:
     """The kinds of changes that event types select."""
-    return frozenset(kind for one in event_types for kind, name in EVENTS.items() if selects(one, f"s3:{name}"))
+    return frozenset(kind for one in event_types for kind, name in names.items() if selects(one, f"s3:{name}"))
 
 
 def event_record(change: Change, source: Source, configuration_id: str) -> dict[str, Any]:
     """The record of a change whose kind is in `EVENTS`, as values for JSON."""
     name, origin = EVENTS[change.kind], change.origin
     changed: dict[str, str | int] = {"key": quote_plus(change.key, safe="/")}
-    if change.kind not in _REMOVING:
+    if change.kind not in REMOVING:
         changed |= {"size": change.size, "eTag": change.etag.strip('"')}
     if change.versioned:
         changed["versionId"] = version_id(change.version, change.null)
@@ -84,6 +95,28 @@ def event_record(change: Change, source: Source, configuration_id: str) -> dict[
         },
         **_event_data(change),
     }
+
+
+def minio_record(change: Change, source: Source, configuration_id: str, version: Version | None) -> dict[str, Any]:
+    """As `event_record`, for a receiver that was written for MinIO. `version` is the changed one, if it exists."""
+    record, address = event_record(change, source, configuration_id), change.origin.address
+    changed = record["s3"]["object"]
+    changed["key"] = quote_plus(change.key)
+    if version is not None:
+        own = {_capitalized(f"x-amz-meta-{name}"): value for name, value in version.user_metadata.items()}
+        changed["contentType"] = version.content_type
+        changed["userMetadata"] = own | version.headers | {"content-type": version.content_type}
+    return record | {
+        "eventVersion": "2.0",
+        "eventSource": "minio:s3",
+        "eventName": f"s3:{MINIO_EVENTS[change.kind]}",
+        "requestParameters": record["userIdentity"] | {"region": source.region, "sourceIPAddress": address},
+        "source": {"host": address, "port": "", "userAgent": ""},
+    }
+
+
+def _capitalized(header: str) -> str:
+    return "-".join(word.capitalize() for word in header.split("-"))
 
 
 def _event_data(change: Change) -> dict[str, Any]:

@@ -21,6 +21,8 @@ ALL_ACCOUNTS = "*"
 
 type TargetKind = Literal["webhook", "kafka", "nats", "amqp", "s3"]
 
+type MessageFormat = Literal["aws", "minio"]
+
 LOSSES = ("encryption", "tags", "lock", "headers")
 """What an operator may allow the replicas at a target to lack."""
 
@@ -31,7 +33,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     `url` has no credentials. `user` is a login name or an access key. `sealed` has the secrets and the client's
     certificate. `ca` has the authorities to trust, as PEM text. The buckets of `accounts` may use the target without an
     operator's help. Apply sets `revision` at each change, and `created_ms`. `blocks` is that of the target's
-    subscriptions, and never changes.
+    subscriptions, and never changes. `format` is the format of the messages for notifications.
 
     Only for `s3`: `url` is the endpoint, which has the `bucket` in a `region`. `bytes_per_s` limits the bandwidth,
     unless it is 0. With `virtual_host`, requests name the bucket in the host instead of the path. `losses` are those of
@@ -53,5 +55,6 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     blocks: bool = False
     virtual_host: bool = False
     losses: tuple[str, ...] = ()
+    format: MessageFormat = "aws"
 
-    added: ClassVar = {"virtual_host": 4, "losses": 4}
+    added: ClassVar = {"virtual_host": 4, "losses": 4, "format": 4}

@@ -22,6 +22,7 @@ from api.cli.options import BUCKET, TEXT, operator_client, reaches_operator
 from api.cli.output import print_json, say
 from api.client.http import Client, decode
 from api.client.progress import shown
+from api.events.notifications.rules import is_supported
 from api.events.notifications.schema import RuleEntry, RuleList, TargetEntry
 from cluster.errors import Refused, TrilithError
 
@@ -82,13 +83,17 @@ def notify(
             added = {"target": entry.name, "arn": entry.arn, "signing_secret": entry.signing_secret or None}
             if not as_json:
                 say_signing_secret(entry)
-            _test(client, entry.name)
+            if "*" in prefix + suffix:
+                say("warning: * is no wildcard here, so the rule selects only keys that contain a star")
+            if entry.format != "minio":
+                _test(client, entry.name)
     if as_json:
         print_json({name: value for name, value in added.items() if value} | {"rules": found.rules})
         return
     for one in found.rules:
         keys = f" of {one.prefix}*{one.suffix}" if one.prefix or one.suffix else ""
-        click.echo(shown(f"{one.id}: {', '.join(one.events)}{keys} -> {one.target}"))
+        named = [event if is_supported(event) else f"{event} (never sent)" for event in one.events]
+        click.echo(shown(f"{one.id}: {', '.join(named)}{keys} -> {one.target}"))
     if not found.rules:
         click.echo(f"{shown(bucket)} sends no notifications")
 

@@ -83,6 +83,12 @@ def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
         ),
         click.option("--region", type=TEXT, help="Another store: the region of its bucket."),
         click.option(
+            "--format",
+            "message_format",
+            type=click.Choice(["aws", "minio"]),
+            help="Send events in the format of Amazon S3 (default), or for a receiver that was written for MinIO.",
+        ),
+        click.option(
             "--allow",
             type=TEXT,
             multiple=True,
@@ -101,10 +107,12 @@ def _body(
     allow_loss: str | None,
     session_token_file: str | None,
     addressing: str | None,
+    message_format: str | None,
     **credentials: Any,
 ) -> dict[str, Any]:
     body = {
         "allow": allow or None,
+        "format": message_format,
         "region": region,
         "bytes_per_s": bandwidth,
         "losses": None if allow_loss is None else allow_loss.replace(",", " ").split(),
@@ -180,6 +188,7 @@ def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
     for one in found.targets:
         notes = [f"for {', '.join(one.allow)}", *(["blocks writes at the cap"] if one.blocks else [])]
         notes += [f"at most {human_bytes(one.bytes_per_s)}/s"] if one.bytes_per_s else []
+        notes += ["MinIO's format"] if one.format == "minio" else []
         notes += ["virtual host"] if one.virtual_host else []
         notes += [f"replicas may lack {', '.join(one.losses)}"] if one.losses else []
         click.echo(shown(f"{one.name}  {one.arn}  {one.url}  ({'; '.join(notes)})"))

@@ -91,8 +91,10 @@ class Notifications:
         return {rule.target: known[rule.target] for rule in rules}
 
     async def _test(self, bucket: str, rules: Sequence[Rule], targets: dict[str, Target], call: Call) -> None:
-        """S3 sends no test event to a function. Only root learns the cause of a failure, which names addresses."""
-        arns = {rule.target: rule.arn for rule in rules if rule.target in targets and rule.service != "CloudFunction"}
+        """S3 sends no test event to a function, and MinIO sends none at all. Only root learns the cause of a failure,
+        which names addresses."""
+        tested = [rule for rule in rules if rule.service != "CloudFunction" and not rule.is_for_minio]
+        arns = {one.target: one.arn for one in tested if one.target in targets and targets[one.target].format == "aws"}
         failed: dict[str, str] = {}
 
         async def test(name: str) -> None:

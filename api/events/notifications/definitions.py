@@ -68,7 +68,7 @@ def changed(target: Target, change: TargetChange, sealer: Sealer) -> Target:
         raise _invalid("a session token is printable ASCII without spaces")
     if destination.ca or destination.certificate:
         tls_context(destination.ca, destination.certificate)
-    public = {name: given[name] for name in ("url", "user", "ca", *_OF_STORES) if name in given}
+    public = {name: given[name] for name in ("url", "user", "ca", "format", *_OF_STORES) if name in given}
     sealed = seal_credentials(
         sealer,
         target.name,
@@ -78,13 +78,19 @@ def changed(target: Target, change: TargetChange, sealer: Sealer) -> Target:
         destination.session_token,
     )
     target = msgspec.structs.replace(target, **public, sealed=sealed)
+    _check_options(target)
+    return target
+
+
+def _check_options(target: Target) -> None:
     if not _REGION.fullmatch(target.region) or not 0 <= target.bytes_per_s < 1 << 63:
         raise _invalid("a region has up to 63 letters, digits and hyphens, and a bandwidth is a number of bytes")
+    if target.kind == "s3" and target.format != "aws":
+        raise _invalid("only a target for notifications has a format; this one is another store")
     if not set(target.losses) <= set(LOSSES):
         raise _invalid(f"the losses that a target can allow are {', '.join(LOSSES)}")
     if target.virtual_host and _ADDRESS.fullmatch(urlsplit(target.url).hostname or ""):
         raise _invalid("a virtual host needs a URL with a name instead of an address")
-    return target
 
 
 def _opened(target: Target, sealer: Sealer, *, is_replaced: bool) -> Destination:

@@ -11,17 +11,20 @@ import trio
 
 from api.events.notifications.messages import event_message, gap_message, stream_id
 from api.events.notifications.rules import Selector
-from api.events.records import Source
+from api.events.records import REMOVING, Source, event_record, minio_record
 from api.events.senders import Sender, load
 from api.events.targets import destination_of
 from api.feed.follower import Handler
 from cluster.config import Config
+from cluster.errors import suppress_refused
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.feed import Change, Feed, Gap, Subscription
+from metaraft.protocol.model import Version, Which
+from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.queries.targets import GetTarget
-from metaraft.protocol.targets import Target
+from metaraft.protocol.targets import MessageFormat, Target
 
 PARALLEL = 32
 """Events of one bucket that are on their way to one target (chosen)."""
@@ -64,7 +67,7 @@ class Deliveries:
         (target,) = (await self._meta.read(GetTarget(subscription.name))).targets
         source = Source(feed.bucket, feed.owner, self._config.s3.region or feed.region or "us-east-1")
         async with self._sender(target) as sender:
-            yield _Notifier(self._config.cluster_id, source, subscription, sender)
+            yield _Notifier(self._config.cluster_id, source, subscription, sender, target.format, self._meta)
 
     @asynccontextmanager
     async def _sender(self, target: Target) -> AsyncIterator[Sender]:
@@ -100,11 +103,21 @@ class Deliveries:
 class _Notifier:
     parallel = PARALLEL
 
-    def __init__(self, cluster_id: str, source: Source, subscription: Subscription, sender: Sender) -> None:
+    def __init__(
+        self,
+        cluster_id: str,
+        source: Source,
+        subscription: Subscription,
+        sender: Sender,
+        format_: MessageFormat,
+        meta: MetaCalls,
+    ) -> None:
         self._stream = stream_id(cluster_id, subscription.name)
         self._source = source
         self._generation = subscription.generation
-        self._selector = Selector(subscription.subscriber.config)
+        self._selector = Selector(subscription.subscriber.config, format_)
+        self._format = format_
+        self._meta = meta
         self._sender = sender
 
     def wants(self, change: Change) -> bool:
@@ -113,7 +126,24 @@ class _Notifier:
     async def handle(self, change: Change) -> None:
         rule_id = self._selector.rule_for(change)
         assert rule_id is not None, "only wanted changes are handled"
-        await self._sender.send(event_message(self._stream, self._generation, self._source, change, rule_id))
+        bucket = self._source.bucket
+        if self._format == "minio":
+            record = minio_record(change, self._source, rule_id, await self._version(change))
+            body = {"EventName": record["eventName"], "Key": f"{bucket}/{change.key}", "Records": [record]}
+        else:
+            body = {"Records": [event_record(change, self._source, rule_id)]}
+        await self._sender.send(event_message(self._stream, self._generation, bucket, change, body))
 
     async def handle_gap(self, gap: Gap) -> None:
-        await self._sender.send(gap_message(self._stream, self._source.bucket, self._generation, gap))
+        if self._format == "aws":  # a receiver for MinIO would reject the notice, which would hold back all events
+            await self._sender.send(gap_message(self._stream, self._source.bucket, self._generation, gap))
+
+    async def _version(self, change: Change) -> Version | None:
+        """The changed version, unless it is gone. A feed does not record content types and metadata."""
+        if change.kind not in REMOVING:
+            which = Which(None if change.null else change.version)
+            with suppress_refused("NoSuchBucket", "NoSuchKey", "NoSuchVersion"):
+                found = await self._meta.read(GetObject(self._source.bucket, change.key, False, which))
+                if found.version.revision == change.version:
+                    return found.version
+        return None

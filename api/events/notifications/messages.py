@@ -3,11 +3,11 @@
 import hashlib
 import secrets
 import time
+from typing import Any
 
 import msgspec
 import trio
 
-from api.events.records import Source, event_record
 from api.events.senders import Message, load
 from api.events.targets import destination_of
 from api.http.timestamps import iso_time
@@ -27,11 +27,10 @@ def stream_id(cluster_id: str, target: str) -> str:
     return f"{cluster_id[:8]}_{hashlib.sha256(target.encode()).hexdigest()[:12]}"
 
 
-def event_message(stream: str, generation: int, source: Source, change: Change, rule_id: str) -> Message:
+def event_message(stream: str, generation: int, bucket: str, change: Change, body: dict[str, Any]) -> Message:
     """The event of a change. Its revision identifies it in a cluster, and a restored cluster has another id."""
-    body = _encode({"Records": [event_record(change, source, rule_id)]})
     replayed = generation if change.revision < generation else 0
-    return Message(f"event_{stream}_{change.revision:016x}", f"{source.bucket}/{change.key}", body, replayed)
+    return Message(f"event_{stream}_{change.revision:016x}", f"{bucket}/{change.key}", _encode(body), replayed)
 
 
 def gap_message(stream: str, bucket: str, generation: int, gap: Gap) -> Message:
@@ -51,7 +50,7 @@ def gap_message(stream: str, bucket: str, generation: int, gap: Gap) -> Message:
 
 async def send_test(target: Target, sealer: Sealer, bucket: str, request_id: str) -> None:
     """Send S3's test event on a connection of its own. Raises Refused, Unavailable."""
-    event = {
+    event: dict[str, object] = {
         "Service": "Amazon S3",
         "Event": "s3:TestEvent",
         "Time": iso_time(int(time.time() * 1000)),
@@ -59,6 +58,8 @@ async def send_test(target: Target, sealer: Sealer, bucket: str, request_id: str
         "RequestId": request_id,
         "HostId": "",
     }
+    if target.format == "minio":
+        event |= {"EventName": "s3:TestEvent", "Key": f"{bucket}/", "Records": []}
     kind, destination = await trio.to_thread.run_sync(load, target.kind), destination_of(target, sealer)
     failure: TrilithError | None = Unavailable("TargetFailed", f"the target did not respond within {TEST_S:.0f} s")
     with trio.move_on_after(TEST_S):

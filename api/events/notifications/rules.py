@@ -4,22 +4,27 @@ A bucket has one subscription for each target that its rules name. The subscript
 stores the rules for that target. So rules and cursors change in one command.
 
 S3 refuses rules that overlap, and leaves it to SNS to reach several receivers. Here only the rules for one target must
-not overlap. So a target gets at most one event for each change.
+not overlap. A target gets at most one event for each change.
+
+A rule with an ARN of MinIO follows MinIO: its filters have wildcards and no encoding, it may overlap with other rules,
+and it may also name events that are never sent.
 
 Source: S3 User Guide, 'Configuring event notifications using object key name filtering'.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import combinations, product
 from typing import Literal
+from urllib.parse import unquote_plus
 
 import msgspec
 
-from api.events.records import EVENTS, kinds_of, selects
+from api.access.policies.patterns import Glob, Wildcard
+from api.events.records import EVENTS, MINIO_EVENTS, kinds_of, selects
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX
-from metaraft.protocol.feed import Change, Subscriber
-from metaraft.protocol.targets import Target
+from metaraft.protocol.feed import Change, ChangeKind, Subscriber
+from metaraft.protocol.targets import MessageFormat, Target
 
 RULES_MAX = 100
 """Rules of one bucket, as in S3."""
@@ -37,6 +42,23 @@ _NEVER = (
 _NO_READS = "; reads cause no events, so leave them out, as in `mc event add --event put,delete`"
 
 _TYPES = (*(f"s3:{name}" for name in EVENTS.values()), *_NEVER)
+
+_UNSENT_OF_MINIO = (
+    "s3:ObjectAccessed:",
+    "s3:ObjectCreated:PutLegalHold",
+    "s3:ObjectRemoved:DeleteAllVersions",
+    "s3:ObjectRemoved:NoOP",
+    "s3:ObjectTransition:Failed",
+    "s3:Replication:",
+    "s3:Scanner:",
+)
+"""The beginnings of MinIO's types that are never sent. `mc event add` asks for reads by default."""
+
+_REPEATED = (
+    "An object key name filtering rule defined with overlapping prefixes, overlapping suffixes, or overlapping "
+    "combinations of prefixes and suffixes for the same event types."
+)
+"""`mc event add --ignore-existing` recognizes a repeated rule by these words."""
 
 type Service = Literal["Queue", "Topic", "CloudFunction"]
 
@@ -64,6 +86,10 @@ class Rule(msgspec.Struct, frozen=True, array_like=True):
     def suffix(self) -> str:
         return self._filter("suffix")
 
+    @property
+    def is_for_minio(self) -> bool:
+        return self.arn.startswith("arn:minio:")
+
     def _filter(self, wanted: str) -> str:
         return next((value for name, value in self.filters if name.lower() == wanted), "")
 
@@ -72,17 +98,31 @@ _decode = msgspec.msgpack.Decoder(tuple[Rule, ...]).decode
 
 
 class Selector:
-    """The rules of one subscription, prepared for many changes."""
+    """The rules of one subscription, prepared for many changes.
 
-    def __init__(self, config: bytes) -> None:
-        self._rules = [(rule.id, kinds_of(rule.events), rule.prefix, rule.suffix) for rule in _decode(config)]
+    A filter matches as it is written, and also by its meaning in S3 (form-encoded) or in MinIO (with wildcards). A rule
+    that matches as it is written comes first.
+    """
+
+    def __init__(self, config: bytes, format_: MessageFormat) -> None:
+        self._rules = [
+            (rule.id, _kinds(rule, format_), _key_filter(rule, as_written=as_written))
+            for as_written in (True, False)
+            for rule in _decode(config)
+        ]
 
     def rule_for(self, change: Change) -> str | None:
         """The id of the rule that selects a change, or None."""
-        for rule_id, kinds, prefix, suffix in self._rules:
-            if change.kind in kinds and change.key.startswith(prefix) and change.key.endswith(suffix):
+        for rule_id, kinds, matches in self._rules:
+            if change.kind in kinds and matches(change.key):
                 return rule_id
         return None
+
+
+def wildcard_filter(prefix: str, suffix: str) -> Callable[[str], bool]:
+    """A test of keys for MinIO's filters, in which `*` stands for any text."""
+    start, end = (Glob(Wildcard.MANY if one == "*" else one for one in text) for text in (f"{prefix}*", f"*{suffix}"))
+    return lambda key: start.matches(key) and end.matches(key)
 
 
 def rules_of(stored: Mapping[str, bytes]) -> list[Rule]:
@@ -107,7 +147,10 @@ def check_rules(rules: Sequence[Rule]) -> None:
     for first, second in combinations(rules, 2):
         if first.id == second.id:
             raise invalid("Same ID used for multiple configurations. IDs must be unique.", "Id", first.id)
-        if first.target == second.target and _overlap(first, second):
+        if first.is_for_minio or second.is_for_minio:
+            if len({(one.target, frozenset(one.events), one.prefix, one.suffix) for one in (first, second)}) == 1:
+                raise invalid(_REPEATED, "Id", f"{first.id}, {second.id}")
+        elif first.target == second.target and _overlap(first, second):
             message = (
                 "Configurations overlap. Configurations on the same bucket cannot share a common event type."
                 if not first.filters and not second.filters
@@ -119,7 +162,7 @@ def check_rules(rules: Sequence[Rule]) -> None:
 
 def is_supported(event: str) -> bool:
     """Whether a rule may name a type of event."""
-    return event != "s3:*" and any(selects(event, name) for name in _TYPES)
+    return event != "s3:*" and (any(selects(event, name) for name in _TYPES) or bool(kinds_of([event], MINIO_EVENTS)))
 
 
 def invalid(message: str, name: str, value: str) -> Refused:
@@ -132,8 +175,9 @@ def _check_rule(rule: Rule) -> None:
         raise invalid(f"An ID has 1 to {ID_CHARACTERS_MAX} characters", "Id", rule.id)
     if not 0 < len(rule.events) <= 2 * len(_TYPES):
         raise invalid(f"A configuration has 1 to {2 * len(_TYPES)} events", "Id", rule.id)
+    tolerated = _UNSENT_OF_MINIO if rule.is_for_minio and any(map(is_supported, rule.events)) else ()
     for event in rule.events:
-        if not is_supported(event):
+        if not is_supported(event) and not event.startswith(tolerated):
             reads = _NO_READS if event.startswith("s3:ObjectAccessed") else ""
             raise invalid(f"The event is not supported for notifications: {event[:80]}{reads}", "Event", event)
     names = [name.lower() for name, _ in rule.filters]
@@ -145,6 +189,19 @@ def _check_rule(rule: Rule) -> None:
         if len(value.encode()) > KEY_BYTES_MAX:
             message = f"Size of filter rule value cannot exceed {KEY_BYTES_MAX} bytes in UTF-8 representation"
             raise invalid(message, "FilterRule.Value", value)
+
+
+def _kinds(rule: Rule, format_: MessageFormat) -> frozenset[ChangeKind]:
+    """A type that both stores have, such as `s3:ObjectCreated:*`, has MinIO's meaning only in MinIO's format."""
+    of_minio = [event for event in rule.events if format_ == "minio" or not kinds_of([event])]
+    return kinds_of(rule.events) | kinds_of(of_minio, MINIO_EVENTS)
+
+
+def _key_filter(rule: Rule, *, as_written: bool) -> Callable[[str], bool]:
+    if rule.is_for_minio and not as_written:
+        return wildcard_filter(rule.prefix, rule.suffix)
+    prefixes, suffixes = ((text, text if as_written else unquote_plus(text)) for text in (rule.prefix, rule.suffix))
+    return lambda key: key.startswith(prefixes) and key.endswith(suffixes)
 
 
 def _overlap(first: Rule, second: Rule) -> bool:

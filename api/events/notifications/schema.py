@@ -3,6 +3,8 @@
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from metaraft.protocol.targets import MessageFormat
+
 WITHOUT_VERSIONING = (
     "Without versioning there, each replica overwrites the one before, and deleting an object here deletes its replica"
     " for good, unless the rule leaves out delete markers (`trilith replication add --no-deletes`)"
@@ -15,6 +17,7 @@ class TargetChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
 
     `url` may contain `USER:SECRET@`. `allow` has names of users, or `*`. An empty `signing_secret` is generated.
     `losses` names what the replicas in another store may lack: `encryption`, `tags`, `lock` or `headers`.
+    `format` is the format of the messages for notifications.
     """
 
     url: str | UnsetType = UNSET
@@ -29,6 +32,7 @@ class TargetChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     session_token: str | UnsetType = UNSET
     virtual_host: bool | UnsetType = UNSET
     losses: tuple[str, ...] | UnsetType = UNSET
+    format: MessageFormat | UnsetType = UNSET
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}([hidden])"
@@ -75,6 +79,7 @@ class TargetEntry(msgspec.Struct, kw_only=True):
     bytes_per_s: int | UnsetType = UNSET
     virtual_host: bool | UnsetType = UNSET
     losses: tuple[str, ...] | UnsetType = UNSET
+    format: MessageFormat | UnsetType = UNSET
     buckets: list[Delivery] = []
     signing_secret: str | UnsetType = UNSET
 

@@ -140,6 +140,8 @@ class Targets:
         await self._meta.require_level(3, "a target")
         if change.session_token or change.virtual_host or change.losses:
             await self._meta.require_level(4, "a session token, a virtual host or an allowed loss")
+        if change.format == "minio":
+            await self._meta.require_level(4, "MinIO's format")
         began = trio.current_time()
         target = await trio.to_thread.run_sync(definitions.changed, before, change, self._sealer)
         call.note_answered(began)
@@ -195,4 +197,5 @@ class Targets:
             bytes_per_s=target.bytes_per_s if target.kind == "s3" else UNSET,
             virtual_host=target.virtual_host or UNSET,
             losses=target.losses or UNSET,
+            format=UNSET if target.format == "aws" else target.format,
         )

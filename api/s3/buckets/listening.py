@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from api.access.authorizer import Authorizer
 from api.access.call import Call
 from api.access.principal import Context
+from api.events.notifications.rules import wildcard_filter
 from api.events.records import Source, event_record, kinds_of
 from api.http.messages import Request, Response
 from api.operations.feeds import ORIGIN_ACTION, SWITCH_ACTION, Feeds
@@ -70,12 +71,13 @@ class Listening:
         sender = await self._authentication.authenticate_control(request)  # the query repeats `events`
         pairs = parse_qsl(request.query.decode("latin-1"))
         kinds = kinds_of(value for key, value in pairs if key == "events")
-        prefix, suffix = dict(pairs).get("prefix", ""), dict(pairs).get("suffix", "")
+        start, end = dict(pairs).get("prefix", ""), dict(pairs).get("suffix", "")
+        prefix, matches = start.partition("*")[0], wildcard_filter(start, end)
         call = Call(sender.principal, request.deadline, request.request_id, notes=request.notes)
         facts = partial(request_facts, request, OPERATION, {"prefix": prefix}, sender.signature, self._now())
         context = Context(request.client, facts)
         await self._authorizer.require("s3:ListBucket", name, "", call, context)
-        if not kinds or len(prefix.encode()) > KEY_BYTES_MAX:
+        if not kinds or len(start.encode()) > KEY_BYTES_MAX:
             message = f"`events` must select changes of objects, and a prefix has at most {KEY_BYTES_MAX} bytes"
             raise Refused("InvalidArgument", message)
         bucket, cursor = await self._begin(name, call, context)
@@ -83,7 +85,7 @@ class Listening:
         source = Source(name, bucket.owner, self._regions.of(bucket))
 
         def line(change: Change) -> bytes:
-            if change.kind not in kinds or not change.key.endswith(suffix):
+            if change.kind not in kinds or not matches(change.key):
                 return b""
             record = event_record(change if with_origin else replace(change, origin=Origin()), source, "")
             record["eventName"], record["s3"]["object"]["key"] = f"s3:{record['eventName']}", change.key

@@ -300,7 +300,7 @@ FIELDS_OF_4 = {
     "DropGarbage": ["horizon", "chunks", "epoch"],
     "GarbageChunk": ["scheme", "chunk_id", "holders"],
     "SignOut": ["owner", "session", "expires_s"],
-    "Target": ["virtual_host", "losses"],
+    "Target": ["virtual_host", "losses", "format"],
     "StartBackup": ["destination", "host", "full", "scheduled"],
     "ReportBackup": ["destination", "revision", "progress", "ended", "code", "message"],
     "BackupProgress": ["done_bytes", "total_bytes", "sent_bytes", "lost_chunks"],
@@ -404,7 +404,9 @@ def level_in_bb3c8c7(command: Any) -> int:
 
 def is_of_level_4(value: Any) -> bool:
     """Whether a value has a struct or uses a field that dbe15e1d does not know. All such fields are false by
-    default."""
+    default, except a target's format."""
+    if isinstance(value, Target) and value.format == "aws":
+        value = msgspec.structs.replace(value, format="")
     if not isinstance(value, msgspec.Struct):
         return isinstance(value, tuple) and any(map(is_of_level_4, value))
     added = FIELDS_OF_4.get(type(value).__name__)

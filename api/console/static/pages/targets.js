@@ -42,6 +42,7 @@ function NewTarget({ onAdded, onClose }) {
       <p class="soft">To replicate to another store, give s3+https://host/bucket, with its access key as the user and its secret key as the password.</p>
       <label>User<input name="user" placeholder="Optional" autocomplete="off" spellcheck="false" autocapitalize="off" /></label>
       <label>Password or token<input name="secret" type="password" placeholder="Optional" autocomplete="new-password" /></label>
+      <label><input type="checkbox" name="format" value="minio" /> Send events in MinIO's format</label>
       <label><input type="checkbox" name="allow" /> All users may send the events of their buckets to it</label>
     <//>
   `;
@@ -67,6 +68,7 @@ function Target({ target, onChange }) {
       <h2>${target.name} <${Badge}>${target.kind}<//></h2>
       <${Copied} label="URL" text=${target.url} />
       <${Copied} label="ARN" text=${target.arn} />
+      ${target.format === "minio" && html`<p>It gets events in MinIO's format.</p>`}
       ${target.losses && html`<p>Replicas may lack: ${target.losses.join(", ")}.</p>`}
       ${abilities.map(({ name, works, note }) => html`
         <p key=${name}>${name} <${Badge} kind=${{ true: "good", false: "bad" }[works]}>${{ true: "yes", false: "no" }[works] ?? "unknown"}<//> <small class="soft">${note}</small></p>
