@@ -79,10 +79,14 @@ class WebsiteDialect:
 
     async def _page(self, request: Request, website: Website, bucket: str, key: bytes) -> Response:
         index, is_folder = (website.index or "").encode(), not key or key.endswith(b"/")
-        page = await self._read(request, bucket, key + index if is_folder else key)
+        page_key = key + index if is_folder else key
+        page = described = await self._read(request, bucket, page_key)
+        if page.status in (412, 416):  # a redirect comes before conditions and ranges (RFC 9110 13.2.1)
+            described = await self._read(_unconditional(request, "HEAD"), bucket, page_key)
+        if (target := dict(described.headers).get(REDIRECT)) is not None:
+            return _redirect(301, target)
         if page.status < 400:
-            target = dict(page.headers).get(REDIRECT)
-            return page if target is None else _redirect(301, target)
+            return page
         if page.status in (403, 404) and not is_folder:
             folder = await self._read(_unconditional(request, "HEAD"), bucket, key + b"/" + index)
             if folder.status == 200:
@@ -121,12 +125,17 @@ def _by_rule(request: Request, website: Website, key: bytes, error: int | None) 
 
 
 def _redirected(request: Request, to: Redirect, key: bytes) -> Response:
-    """A redirect to a key. A key of the rule may have a query or a fragment, as single-page applications use."""
+    """A redirect to a key. A key of the rule may have a query or a fragment, as single-page applications use.
+
+    The location is only a path if it can be, because a CDN in front may have another host name than this request.
+    """
     path = quote(key, _IN_URL)
     if (written := to.key or to.prefix) is not None:
         path = quote(written, _IN_URL + "?#%") + quote(key[len(written.encode()) :], _IN_URL)
     if request.query and "?" not in path and "#" not in path:
         path += "?" + quote(request.query, _IN_URL + "?%")
+    if not (to.protocol or to.host):  # a browser would read `//name` as a host
+        return _redirect(to.status or 301, f"/%2F{path[1:]}" if path.startswith("/") else f"/{path}")
     origin = f"{to.protocol or scheme_of(request)}://{to.host or request.headers['host']}"
     return _redirect(to.status or 301, f"{origin}/{path}")
 

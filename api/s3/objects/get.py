@@ -28,7 +28,7 @@ from api.operations.lifecycles import Lifecycles
 from api.operations.object_reads import Need, refuse_archived
 from api.operations.objects import Objects
 from api.operations.values import Unlocked, shown_version
-from api.s3.formats.headers import object_headers, override_headers, version_headers
+from api.s3.formats.headers import REDIRECT, object_headers, override_headers, version_headers
 from api.s3.formats.lifecycle import expiration_headers, restore_headers
 from api.s3.formats.locks import lock_headers
 from api.s3.formats.replication import replication_headers
@@ -40,6 +40,9 @@ from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.queries.objects import ObjectFound
+
+_WITH_304 = frozenset({*WITH_304, REDIRECT})
+"""A website redirects a conditional request too."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +73,7 @@ class DownloadHandlers:
             if verdict == "failed":
                 raise precondition_failed(request.key, decided_by(condition, verdict))
             if verdict == "not_modified":
-                kept = [header for header in _content_headers(found, request, part) if header[0] in WITH_304]
+                kept = [header for header in _content_headers(found, request, part) if header[0] in _WITH_304]
                 return Response(304, (*headers, *kept))
         span = None if part is None else _part_span(found, part)
         if range_applies(given.get("if-range"), version.etag, version.created_ms) and range_header is not None:

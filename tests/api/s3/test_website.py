@@ -10,6 +10,7 @@ from api.s3.settings.website import SETTING
 from api.s3.website import website_bucket
 from cluster.config import S3Config
 from cluster.errors import Refused
+from tests.api.s3.permissions.users import root_of
 from tests.api.s3.published_site import HOST, publish
 from tests.api.whole_cluster import running_cluster
 
@@ -32,7 +33,7 @@ async def test_pages_folders_and_errors():
             page = await visit(path, authorization="Basic YTpi")
             assert (page.status, page.body) == (status, body), path
         folder = await visit("/a%20b?x=1", x_forwarded_proto="https")
-        assert (folder.status, folder.headers["location"]) == (302, f"https://{HOST}/a%20b/?x=1")
+        assert (folder.status, folder.headers["location"]) == (302, "/a%20b/?x=1")
 
         etag = (await visit("/", "HEAD")).headers["etag"]
         assert (await visit("/", if_none_match=etag)).status == 304
@@ -58,16 +59,19 @@ async def test_redirects():
     rules = [
         {"prefix": "docs/", "redirect": {"prefix": "manual/"}},
         {"prefix": "old", "redirect": {"key": "néw page", "host": "example.com", "protocol": "https", "status": 307}},
+        {"prefix": "safe", "redirect": {"protocol": "https"}},
         {"prefix": "app/", "error": 404, "redirect": {"prefix": "#!/"}},
         {"prefix": "a b/", "error": 404, "redirect": {"prefix": ""}},
     ]
     async with running_cluster() as cluster:
         visit = await publish(cluster, index="index.html", rules=rules)
         for path, status, location in (
-            ("/docs/a%3Fb%0D%0A?q=1", 301, f"http://{HOST}/manual/a%3Fb%0D%0A?q=1"),
+            ("/docs/a%3Fb%0D%0A?q=1", 301, "/manual/a%3Fb%0D%0A?q=1"),
             ("/older", 307, "https://example.com/n%C3%A9w%20page"),
-            ("/app/users/7", 301, f"http://{HOST}/#!/users/7"),
-            ("/a%20b//example.com", 301, f"http://{HOST}//example.com"),
+            ("/app/users/7", 301, "/#!/users/7"),
+            ("/a%20b//example.com", 301, "/%2Fexample.com"),
+            ("/a%20b/%5Cexample.com", 301, "/%5Cexample.com"),
+            ("/safe", 301, f"https://{HOST}/safe"),
             ("/a%20b/", 200, None),
             ("/none", 404, None),
         ):
@@ -75,6 +79,17 @@ async def test_redirects():
             assert (page.status, page.headers.get("location")) == (status, location), path
         await cluster.put("/buckets/site/website", b'{"redirect_all": {"host": "example.com"}}')
         assert (await visit("/a%20b/c?d")).headers["location"] == "http://example.com/a%20b/c?d"
+
+
+async def test_a_redirect_comes_before_ranges_and_conditions():
+    async with running_cluster() as cluster:
+        visit = await publish(cluster, index="index.html")
+        await root_of(cluster)("PUT", "/site/moved", b"x", {"x-amz-website-redirect-location": "/new"})
+        for headers in ({}, {"range": "bytes=0-"}, {"range": "bytes=9-"}, {"if_none_match": "*"}, {"if_match": '"x"'}):
+            for path, status, location in (("/moved", 301, "/new"), ("/a%20b", 302, "/a%20b/")):
+                page = await visit(path, **headers)
+                assert (page.status, page.headers.get("location")) == (status, location), headers
+        assert (await visit("/", if_match='"x"')).status == 412
 
 
 async def test_only_the_operator_gives_a_bucket_its_own_host_name():
