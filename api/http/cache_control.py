@@ -62,3 +62,8 @@ def check_cache_control(value: str) -> None:
     for name, argument in parse_directives(value).items():
         if name in _WITH_SECONDS and not argument.isdigit():
             raise Refused("InvalidArgument", f"{name} needs a number of seconds, as in {example!r}")
+
+
+def forbids_storing(headers: Mapping[str, str]) -> bool:
+    """Whether a request says that no cache may store any part of its response (RFC 9111 5.2.1.5)."""
+    return "cache-control" in headers and "no-store" in parse_directives(headers["cache-control"])

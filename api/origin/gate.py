@@ -8,6 +8,7 @@ import ipaddress
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
+from api.http.cache_control import forbids_storing
 from api.http.messages import Handler, Request, Response
 from api.native.errors import status_of
 from api.operations.object_reads import PlainChunks
@@ -58,6 +59,8 @@ class EdgeGate:
         response = await self._handler(replace(request, headers=headers))
         if request.method in _READS:
             await self._registry.check(request.headers[CREDENTIAL], request.deadline, fresh=False)
+        if forbids_storing(request.headers):  # without tags and references, an edge caches nothing
+            return response.with_headers(((BODY, "content"),))
         if request.notes.cache_tags and response.status in (200, 206, 304):
             response = response.with_headers(((TAGS, " ".join(map(str, request.notes.cache_tags))),))
         content, reads_frames = response.stream, request.headers.get(FRAMES) == "zstd"

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import aclosing, asynccontextmanager, closing
 from dataclasses import replace
 from functools import partial
+from urllib.parse import quote
 
 from api.edge.cache.cache import Cache
 from api.edge.upstream.connection import Broken, Reply
@@ -52,6 +53,7 @@ class Forwarder:
 
     def __init__(self, name: str, upstream: Upstream, cache: Cache) -> None:
         self._name = name if re.fullmatch(r"[A-Za-z][\w.-]*", name, re.ASCII) else json.dumps(name)  # RFC 8941 3.3
+        self._via = f"1.1 {quote(name, safe='')}"  # RFC 9110 7.6.3
         self._upstream = upstream
         self._cache = cache
         self.outcomes: Counter[str] = Counter()
@@ -63,7 +65,7 @@ class Forwarder:
     async def ask(self, request: Request) -> Answer:
         """Forward a request. Raises what `Upstream.forward` raises."""
         request.notes.operation = request.method if request.method in _METHODS else ""
-        reply = await self._upstream.forward(request)
+        reply = await self._upstream.forward(request, self._via)
         headers = tuple(one for one in reply.headers if one[0] not in _NOT_PASSED and not one[0].startswith(PREFIX))
         marks = {name: value for name, value in reply.headers if name.startswith(PREFIX)}
         code, request_id = reply.fields.get("x-error-code", ""), reply.fields.get("x-request-id", "")
@@ -91,7 +93,7 @@ class Forwarder:
             response = replace(response, stream=partial(self._cache.open, references, span))
         if span is not None:
             response = replace(response, body=response.body[span.start : span.stop], length=span.stop - span.start)
-        added: Headers = (("cache-status", f"{self._name}; {status or _STATUS[presence]}"),)
+        added: Headers = (("cache-status", f"{self._name}; {status or _STATUS[presence]}"), ("via", self._via))
         return response.with_headers((*added, ("age", str(age_s))) if status or references else added)
 
 

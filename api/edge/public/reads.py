@@ -17,7 +17,7 @@ from api.edge.public.cached import CachedResponse, CachedResponses, memory_of
 from api.edge.public.follower import Follower
 from api.edge.public.warming import WARM_BYTES_MAX, WARM_HEADER
 from api.edge.upstream.hosts import Upstream
-from api.http.cache_control import parse_directives, parse_seconds, shared_lifetime
+from api.http.cache_control import forbids_storing, parse_directives, parse_seconds, shared_lifetime
 from api.http.conditions import CONDITION_HEADERS, decide_read, parse_conditions, parse_date_ms, range_applies
 from api.http.messages import Request, Response
 from api.http.ranges import content_range, parse_range
@@ -173,6 +173,8 @@ def _key_of(request: Request) -> _Key | None:
     """None for a request that is not a plain anonymous read."""
     headers = request.headers
     if request.method not in ("GET", "HEAD") or request.length != 0 or "authorization" in headers:
+        return None
+    if forbids_storing(headers):
         return None
     if any(name.startswith(("x-amz-", "access-control-")) and name != _CHECKSUM_MODE for name in headers):
         return None

@@ -204,8 +204,8 @@ class Upstream:
             self.hosts.append(host)
             self._nursery.start_soon(host.watch)
 
-    async def forward(self, request: Request) -> Reply:
-        """The origin's reply to a client's request, whatever its status.
+    async def forward(self, request: Request, via: str) -> Reply:
+        """The origin's reply to a client's request, whatever its status. `via` is this edge's entry in Via.
 
         Raises Unavailable (OriginUnreachable, EdgeRefused), OutcomeUnknown, and what reading the request's body raises.
         """
@@ -213,6 +213,10 @@ class Upstream:
         for name in _HOP.intersection(headers):
             if name not in _signed_headers(request):
                 del headers[name]
+        if "via" not in headers:
+            headers["via"] = via
+        elif "via" not in _signed_headers(request):
+            headers["via"] += f", {via}"
         headers[CLIENT] = f"{request.client} {request.scheme} {request.tls_version}"
         target = request.path + b"?" + request.query if request.query else request.path
         upload = None if request.length == 0 else request

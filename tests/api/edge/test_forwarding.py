@@ -25,7 +25,7 @@ from tests.clients.brokers.servers import certificate
 from tests.polling import PATIENCE_S
 
 DATA = Random(1).randbytes(300 * KIB + 7)
-PER_REQUEST = {"date", "x-request-id", "x-amz-request-id", "cache-status", "age"}
+PER_REQUEST = {"date", "x-request-id", "x-amz-request-id", "cache-status", "via", "age"}
 
 
 def comparable(response):

@@ -235,3 +235,14 @@ async def test_warm_fetches_objects_and_purge_drops_their_responses(tmp_path):
         await until(lambda: public.reads.cached.memory_bytes == 0)
         operator = cluster.apps.operator
         await until(lambda: cluster.call("GET", "/edges", app=operator), lambda got: got.json["edges"][0]["last_seen"])
+
+
+async def test_no_store_in_a_request_leaves_nothing_at_the_edge_and_each_response_has_via(tmp_path):
+    async with public_edge(tmp_path) as public:
+        for headers, body in (({}, CONTENT), ({"range": "bytes=5-"}, CONTENT[5:])):
+            response = await public.get(cache_control="max-age=9, No-Store", **headers)
+            assert (response.body, response.headers["via"]) == (body, "1.1 near")
+        assert (await public.edge.call("GET", "/objects/a", headers={"cache-control": "no-store"})).body == CONTENT
+        assert (public.reads.cached.memory_bytes, public.edge.parts.cache.counters.fetched_bytes) == (0, 0)
+        assert (await public.until_kept()).headers["via"] == "1.1 near"
+        assert not is_local(await public.get(cache_control="no-store"))
