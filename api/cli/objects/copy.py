@@ -87,7 +87,7 @@ def cp(
         if version is not None or has_source_key:
             raise click.UsageError(f"{source!r} is a file; --version-id and --source-customer-key are for objects")
         options = multipart.UploadOptions(None, parts.JOBS, resume=True)
-        upload(access, source, target, None, options, recursive=recursive, as_json=as_json)
+        upload(access, source, target, None, options, recursive=recursive, as_json=as_json, keeps=not no_encrypt)
     elif direction == "download":
         if storage_class or has_source_key or any("customer" not in header.lower() for header in encryption):
             raise click.UsageError(f"{target!r} is a file; of the options for keys and classes, give --customer-key")

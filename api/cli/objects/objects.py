@@ -80,8 +80,9 @@ def upload(
     *,
     recursive: bool,
     as_json: bool,
+    keeps: bool = True,
 ) -> None:
-    """Do what `trilith put` does."""
+    """Do what `trilith put` does. With `keeps`, a file gets the encryption of the object that it replaces."""
     if recursive and source == "-":
         raise click.UsageError("standard input (-) is no folder; leave out --recursive")
     headers = {"Content-Type": content_type} if content_type else {}
@@ -96,13 +97,14 @@ def upload(
     ):
         kept = KeptEncryption(client, names.parse(target).bucket)
 
-        def put_file(file: Path, name: names.Name, *, replaces: bool = False) -> dict[str, Any]:
-            sent = headers | kept.headers(name if replaces else None)
+        def put_file(file: Path, name: names.Name, *, replaces: bool = True) -> dict[str, Any]:
+            sent = headers | kept.headers(name if replaces and keeps else None)
             return multipart.put_file(access, client, file, name, progress, sent, options, notes.append)
 
         require_encryption(client, names.parse(target).bucket)
         if source == "-":
-            stored.append(objects.put_stream(client, names.with_key(target), progress, headers | kept.headers()))
+            name = names.with_key(target)
+            stored.append(objects.put_stream(client, name, progress, headers | kept.headers(name if keeps else None)))
         elif recursive:
             files, _ = files_below(Path(source), names.parse(target), skipped)
             find_stored = comparison.finder(client, names.parse(target))

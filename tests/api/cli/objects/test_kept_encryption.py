@@ -56,6 +56,11 @@ async def test_a_changed_file_keeps_the_key_of_its_object(monkeypatch, tmp_path)
             (tmp_path / "a").write_text(str(command))
             assert "stored" in (await trilith(*command, str(tmp_path), "s3://photos")).stdout
             assert await encryption("photos/a") == PAYROLL
+        for command, source in (("put", __file__), ("cp", __file__), ("put", "-")):
+            assert "stay encrypted under the key payroll" in (await trilith(command, source, "s3://photos/a")).stderr
+            assert await encryption("photos/a") == PAYROLL
+        await trilith("cp", __file__, "s3://photos/a", "--no-encrypt")
+        assert await encryption("photos/a") is None
 
 
 async def test_a_restore_undoes_a_decryption_and_warns_of_a_weaker_key(monkeypatch):
