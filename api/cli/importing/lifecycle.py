@@ -30,8 +30,6 @@ def copyable(document: bytes, *, transitions: bool = True) -> tuple[bytes, list[
         left_out = _strip_transitions(node, keep=transitions)
         left_out += [why for part in (node, *node.all("Expiration")) for why in _strip(part)]
         node.children = [child for child in node.children if child.name != "ID" and not _is_empty_action(child)]
-        if node.find("Filter") is None and node.find("Prefix") is None:
-            node.children.append(xml.Node("Filter"))
         node.children.append(xml.Node("ID", name))
         if any(node.find(action) for action in _ACTIONS):
             try:

@@ -15,6 +15,7 @@ from blake3 import blake3
 from msgspec.structs import astuple, replace
 
 from api.http.timestamps import iso_time, parse_iso_ms
+from api.operations.lifecycle.minio_rules import in_s3_form
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX, MIB
 from metaraft.protocol.commands.lifecycle import COLDNESS, NEWER_VERSIONS_MAX
@@ -126,8 +127,10 @@ class Configuration(_Element, frozen=True):
 def parse(document: dict[str, object]) -> Configuration:
     """The configuration in the values of a JSON or XML document; numbers and flags may be text. Each rule gets an id.
 
-    Raises Refused (MalformedXML, InvalidArgument, InvalidRequest).
+    Raises Refused (MalformedXML, InvalidArgument, InvalidRequest, NotImplemented).
     """
+    if isinstance(rules := document.get("Rules"), list):
+        document = document | {"Rules": [in_s3_form(rule) if isinstance(rule, dict) else rule for rule in rules]}
     try:
         given = msgspec.convert(document, Configuration, strict=False)
         msgspec.msgpack.encode(given)
@@ -166,8 +169,8 @@ class _Check:
 
     def _check_filter(self) -> None:
         rule, scope = self._rule, self._rule.scope
-        if (rule.prefix is None) == (rule.filter is None):
-            raise self._in_rule("MalformedXML", "It needs either a Filter, which may be empty, or a Prefix")
+        if rule.prefix is not None and rule.filter is not None:
+            raise self._in_rule("MalformedXML", "It has both a Filter and a Prefix; put the prefix into the Filter")
         if rule.filter is not None and sum(one is not None for one in astuple(rule.filter)) > 1:
             raise self._in_rule("MalformedXML", "A Filter has one condition; put several into And")
         if len((scope.prefix or "").encode()) > KEY_BYTES_MAX:

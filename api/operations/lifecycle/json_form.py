@@ -26,8 +26,8 @@ _LIMITING = (
 _GROUPS = ("Filter", "And", "Tag", "Tags")
 """What contains such values. Tools write an empty group for one that is not set."""
 
-_NO_DATE = "0001-01-01T00:00:00Z"
-"""What `mc` writes for a date that is not set."""
+_NOT_SET = (("Date", "0001-01-01T00:00:00Z"), ("DeleteMarker", False), ("NewerNoncurrentVersions", 0))
+"""What `mc` writes for fields that are not set."""
 
 
 def parse_json(raw: bytes) -> Configuration:
@@ -61,19 +61,22 @@ def _without_empty(value: Any) -> Any:
     for name, item in value.items():
         if (name in _LIMITING and item in (None, {}, [])) or (name in _GROUPS and item is None):
             raise ValueError(f"{name} is {json.dumps(item)}; give it a value, or leave it out")
-    fields = {name: _without_empty(item) for name, item in value.items() if (name, item) != ("Date", _NO_DATE)}
+    fields = {name: _without_empty(item) for name, item in value.items() if (name, item) not in _NOT_SET}
     return {name: item for name, item in fields.items() if item not in (None, {}, []) or name == "Rules"}
 
 
 def _completed(rule: dict[str, Any]) -> dict[str, Any]:
-    """`mc` leaves out an empty filter and has a single transition, and the AWS CLI accepts a date in seconds since the
-    epoch."""
+    """`mc` has a single transition, and up to 2022 a shorter name for the expiry of delete markers. The AWS CLI
+    accepts a date in seconds since the epoch."""
+    expiration, markers = rule.get("Expiration"), "ExpiredObjectDeleteMarker"
+    if isinstance(expiration, dict) and "DeleteMarker" in expiration and markers not in expiration:
+        expiration[markers] = expiration.pop("DeleteMarker")
     for name in ("Transition", "NoncurrentVersionTransition"):
         if name in rule and f"{name}s" not in rule:
             rule[f"{name}s"] = [rule.pop(name)]
     transitions = rule.get("Transitions")
-    for action in (rule.get("Expiration"), *(transitions if isinstance(transitions, list) else ())):
+    for action in (expiration, *(transitions if isinstance(transitions, list) else ())):
         if isinstance(action, dict) and isinstance(date := action.get("Date"), int | float):
             # Smaller numbers are more likely a year or digits such as 20300131, and would be a date in the past.
             action["Date"] = iso_time(int(date * 1000)) if 1e9 <= date < 1e11 else f"the number {date}"
-    return rule if "Prefix" in rule else {"Filter": {}} | rule
+    return rule

@@ -1,9 +1,12 @@
 """Lifecycle through S3: configurations are read back as written, invalid ones get S3's errors, and responses name
 the date of an expiry."""
 
+import json
+
 import pytest
 
-from api.s3.formats.lifecycle import MINIMUM_SIZE
+from api.operations.lifecycle.json_form import parse_json
+from api.s3.formats.lifecycle import MINIMUM_SIZE, ROOT, parse_configuration
 from api.s3.protocol import xml
 from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
@@ -16,6 +19,7 @@ DAYS = "<Expiration><Days>30</Days></Expiration>"
 TAG = "<Tag><Key>a</Key><Value>1</Value></Tag>"
 MARKERS = "<Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>"
 ABORT = "<AbortIncompleteMultipartUpload><DaysAfterInitiation>2</DaysAfterInitiation></AbortIncompleteMultipartUpload>"
+ALL_VERSIONS = "<Expiration><Days>30</Days><ExpiredObjectAllVersions>{}</ExpiredObjectAllVersions></Expiration>"
 SIZES = "<ObjectSizeGreaterThan>{}</ObjectSizeGreaterThan><ObjectSizeLessThan>{}</ObjectSizeLessThan>"
 
 
@@ -57,9 +61,9 @@ INVALID = {
         document(),
         document(*(f"<ID>{number}</ID>" + ALL + ON + DAYS for number in range(1001))),
         document(ALL + DAYS),
-        document(ON + DAYS),
+        document("<Filtr><Prefix>a</Prefix></Filtr>" + ON + DAYS),
         document(ALL + "<Status>enabled</Status>" + DAYS),
-        document("<Prefix>a</Prefix>" + ALL + ON + DAYS),
+        document("<Prefix>a</Prefix><Filter><Prefix>b</Prefix></Filter>" + ON + DAYS),
         document("<Filter>logs/</Filter>" + ON + DAYS),
         document("<Filter><Prefx>a</Prefx></Filter>" + ON + DAYS),
         document("<Filter><Prefix>a</Prefix><Prefix>b</Prefix></Filter>" + ON + DAYS),
@@ -100,6 +104,10 @@ INVALID = {
         document(f"<Filter><And>{SIZES.format(1, 2)}</And></Filter>" + ON + ABORT),
         document(f"<Filter><And>{SIZES.format(2, 2)}</And></Filter>" + ON + DAYS),
         document(*[f"<Prefix>{'x' * 1024}</Prefix>" + ON + DAYS] * 1000),
+    ),
+    "NotImplemented": (
+        document(ALL + ON + ALL_VERSIONS.format("true")),
+        document(ALL + ON + "<DelMarkerExpiration><Days>1</Days></DelMarkerExpiration>"),
     ),
     "InvalidStorageClass": (document(ALL + ON + move("DEEP_ARCHIVE")),),
 }
@@ -169,3 +177,24 @@ async def test_responses_name_the_earliest_date_and_its_rule(s3):
     assert sum(isinstance(query, GetLifecycle) for query in s3.do.meta.queries) == 1
     await s3.call("DELETE", "/bucket?lifecycle")
     assert "x-amz-expiration" not in (await s3.get("logs/a")).headers
+
+
+def parsed(rule):
+    return parse_configuration(xml.parse(document(ON + rule), ROOT))
+
+
+def test_the_rules_of_minios_clients_mean_what_they_mean_there():
+    for sent, meant in (
+        (DAYS, ALL + DAYS),
+        ("<Prefix>a</Prefix>" + ALL + DAYS, "<Prefix>a</Prefix>" + DAYS),
+        (ALL + ALL_VERSIONS.format("false"), ALL + DAYS),
+        (ALL + noncurrent("3", "0"), ALL + noncurrent("3")),
+    ):
+        assert parsed(sent) == parsed(meant)
+    unset = {"Expiration": {"DeleteMarker": False}, "NoncurrentVersionExpiration": {"NewerNoncurrentVersions": 0}}
+    for exported, meant in (
+        ({"Expiration": {"Days": 30, "DeleteMarker": False}}, DAYS),
+        ({"Expiration": {"DeleteMarker": True}}, MARKERS),
+        ({"NoncurrentVersionExpiration": {"NoncurrentDays": 3, "NewerNoncurrentVersions": 0}}, noncurrent("3")),
+    ):
+        assert parse_json(json.dumps({"Status": "Enabled"} | unset | exported).encode()) == parsed(ALL + meant)

@@ -1,0 +1,37 @@
+"""Rewrites a lifecycle rule of MinIO's clients as the rule of S3 that has the same effect. Pure."""
+
+from typing import Any
+
+from cluster.errors import Refused
+
+_INSTEAD = {
+    **dict.fromkeys(
+        ("ExpiredObjectAllVersions", "AllVersionsExpiration", "DelMarkerExpiration"), "NoncurrentVersionExpiration"
+    ),
+    **dict.fromkeys(("Compression", "NoncurrentVersionCompression"), "`trilith bucket set --compress`"),
+}
+"""What to use in place of each action that only MinIO has."""
+
+_OFF = ("false", False, "", {})
+
+
+def in_s3_form(rule: dict[str, Any]) -> dict[str, Any]:
+    """The fields of a rule, which are not checked yet. Raises Refused (NotImplemented)."""
+    rule = _without_own_actions(rule)
+    if isinstance(expiration := rule.get("Expiration"), dict):
+        rule["Expiration"] = _without_own_actions(expiration)
+    noncurrent, newer = rule.get("NoncurrentVersionExpiration"), "NewerNoncurrentVersions"
+    if isinstance(noncurrent, dict) and "NoncurrentDays" in noncurrent and noncurrent.get(newer) in (0, "0"):
+        rule["NoncurrentVersionExpiration"] = {name: value for name, value in noncurrent.items() if name != newer}
+    if "Prefix" not in rule:
+        rule.setdefault("Filter", {})
+    elif rule.get("Filter") in ({}, {"Prefix": ""}):
+        del rule["Filter"]
+    return rule
+
+
+def _without_own_actions(fields: dict[str, Any]) -> dict[str, Any]:
+    for name, instead in _INSTEAD.items():
+        if fields.get(name, False) not in _OFF:
+            raise Refused("NotImplemented", f"MinIO's lifecycle action {name} is not implemented; use {instead}")
+    return {name: value for name, value in fields.items() if name not in _INSTEAD}
