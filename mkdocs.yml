@@ -44,6 +44,7 @@ nav:
           - sharing.md
           - administrators.md
           - temporary-credentials.md
+          - ldap.md
           - quotas.md
       - Protect data:
           - undo.md

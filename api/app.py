@@ -20,6 +20,7 @@ from api.console.console import console_blueprint, is_console, port_error
 from api.console.gate import Gate
 from api.console.issuers import IssuerSignIn
 from api.console.links import Links
+from api.console.passwords import PasswordSignIn
 from api.console.roles import Roles
 from api.console.sessions import Sessions
 from api.console.traffic import Traffic, traffic_blueprint
@@ -34,6 +35,7 @@ from api.events.notifications.targets import Targets
 from api.http.counters import RequestCounters
 from api.http.messages import Handler, Request, Response
 from api.iam.composition import compose_iam
+from api.iam.ldap.users import LdapUsers
 from api.key_files import KeyUpdates
 from api.kms.administration import KeyAdministration
 from api.kms.object_keys import ObjectKeys
@@ -112,6 +114,7 @@ class DataPath:
     key_uses: KeyUses
     keys: KeyService
     authorizer: Authorizer
+    ldap: LdapUsers
 
     async def read_revision(self) -> None:
         """Read the newest revision, which uploads store their chunks under."""
@@ -166,7 +169,8 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
     writer = Writer(nodes, meta, buffers, config)
     reader = Reader(nodes, meta, buffers, config)
     sealer, key_uses = Sealer(cluster_key), KeyUses(meta, commit_s)
-    keyring, keys, authorizer = build_access_control(meta, sealer, root, Regions(config.s3.region).of, key_uses)
+    regions, ldap = Regions(config.s3.region), LdapUsers(config, meta, root.access_key)
+    keyring, keys, authorizer = build_access_control(meta, sealer, root, regions.of, ldap.open, key_uses)
     operations = Operations.over(
         meta,
         writer,
@@ -183,7 +187,7 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
         day_s=config.timings.lifecycle_day_s,
         new_bucket_key=config.s3.new_bucket_encryption,
     )
-    return DataPath(meta, nodes, buffers, writer, reader, operations, keyring, sealer, key_uses, keys, authorizer)
+    return DataPath(meta, nodes, buffers, writer, reader, operations, keyring, sealer, key_uses, keys, authorizer, ldap)
 
 
 def _with_object_port(data: DataPath, config: Config, name: str, root: Credentials, cluster_key: bytes) -> ObjectApp:
@@ -199,7 +203,9 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     )
     native = compose_native(config, operations, access, Authenticator(keyring), cursors, signed, jobs.routes())
     s3 = compose_s3(config, name, operations, keyring, access, Notifications(meta, sealer))
-    iam = compose_iam(meta, keyring, sealer, config.issuers(), region=Regions(config.s3.region).of(None))
+    iam = compose_iam(
+        meta, keyring, sealer, config.issuers(), region=Regions(config.s3.region).of(None), ldap=data.ldap
+    )
     website = WebsiteDialect(s3.dialect, operations.buckets, config.s3.websites)
     router = Router(native, s3.dialect, iam, website, config.s3.domains)
     edges = Registry(meta, deadline_s)
@@ -261,7 +267,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
 def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIdentity) -> Apps:
     meta, nodes, keyring, router = parts.meta, parts.nodes, parts.keyring, parts.router
     key_problems = KeyProblems(parts.keys)
-    status = Status(config, meta, nodes, parts.process, key_problems)
+    status = Status(config, meta, nodes, parts.process, key_problems, keyring.root)
     events, traffic = History(status.read), Traffic(parts.counters, nodes)
     ports = {"object": (parts.object.port, parts.connections)}
     siblings = Siblings(config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events))
@@ -295,7 +301,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     )
     roles = Roles(meta, router.iam.handle, parts.sealer, keyring.root)
     issuers = IssuerSignIn(config.issuers(), roles, sessions, parts.sealer)
-    blueprints.append(console_blueprint(sessions, issuers, gate, links))
+    blueprints.append(console_blueprint(sessions, issuers, PasswordSignIn(parts.ldap, sessions), gate, links))
 
     async def is_exempt(request: Request) -> bool:
         return is_console(request.path) or await metrics.has_token(request)

@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from cluster.errors import Refused
+from cluster.ldap import LdapConfig
 from cluster.limits import RENAMED, UNIX_PATH_BYTES_MAX, Limits, Timings, invalid_timings
 from cluster.oidc import OidcConfig, invalid_oidc
 from cluster.outside_proxy import OutboundConfig
@@ -216,6 +217,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     identity: Identity = Identity()
     s3: S3Config = S3Config()
     oidc: tuple[OidcConfig, ...] = ()
+    ldap: LdapConfig = LdapConfig()
     audit: AuditConfig = AuditConfig()
     outbound: OutboundConfig = OutboundConfig()
     metrics: MetricsConfig = MetricsConfig()
@@ -317,6 +319,7 @@ def invalid(config: Config) -> str | None:
         or _invalid_members(config)
         or _invalid_s3(config.s3)
         or invalid_oidc(config.oidc)
+        or config.ldap.invalid()
         or _invalid_audit(config.audit)
         or config.outbound.invalid()
     )
@@ -503,7 +506,8 @@ def dump_section(name: str, values: dict[str, Any], *, is_repeated: bool) -> str
 def toml_value(value: Any) -> str:
     """A value as TOML on one line."""
     if isinstance(value, dict):
-        return "{" + ", ".join(f"{name} = {toml_value(one)}" for name, one in value.items()) + "}"
+        keys = {name: name if re.fullmatch(r"[A-Za-z0-9_-]+", name) else toml_value(name) for name in value}
+        return "{" + ", ".join(f"{keys[name]} = {toml_value(one)}" for name, one in value.items()) + "}"
     if isinstance(value, list | tuple):
         return f"[{', '.join(map(toml_value, value))}]"
     if isinstance(value, float):

@@ -71,8 +71,8 @@ class Authenticator:
         request.notes.access_key = access_key
         if not hmac.compare_digest(secret.encode(), known.secret.encode()):
             raise _refused()
-        if known.principal.session is None or not known.principal.session.role_id:
-            raise Refused("InvalidCredentials", "this API accepts temporary credentials only if they are a role's")
+        if known.principal.session is None or not known.principal.session.has_own_rights:
+            raise Refused("InvalidCredentials", "this API accepts temporary credentials only of a role or an LDAP user")
         return known.principal
 
 

@@ -13,7 +13,7 @@ from api.access.policies.decision import Attached, Bucket, Caller
 from api.access.policies.document import EVERYTHING, Policy, parse
 from api.access.policies.statements import Kind
 from api.access.principal import Principal, account_id
-from api.access.sessions import Session
+from api.access.sessions import LdapUser, Session
 from api.http.timestamps import iso_second
 from cluster.errors import Corrupt, Refused
 from metaraft.protocol.iam.model import (
@@ -156,6 +156,23 @@ def role_session(found: RoleIdentityFound, session: Session) -> Principal:
         incarnation=incarnation_of(role),
     )
     return Principal(role.account, "user", f"{role.name}/{session.name}", identity=caller, session=session)
+
+
+def ldap_session(account: str, session: Session, user: LdapUser, policies: tuple[Attached, ...]) -> Principal:
+    """The principal of a user of the directory. It has no `aws:username`, by which it could pass for an IAM user."""
+    number, name = account_id(account), f"ldap:{user.name}"
+    arn = f"arn:aws:sts::{number}:ldap-user/{user.name}"
+    caller = Caller(
+        "session",
+        account,
+        number,
+        arn,
+        arn,
+        identity_policies=policies,
+        session_policies=tuple(compiled(document, "identity") for document in session.policies),
+        facts={"aws:userid": name, "ldap:username": user.name, "ldap:user": user.dn, **_session_facts(session)},
+    )
+    return Principal(account, "user", name, identity=caller, session=session)
 
 
 def _session_facts(session: Session) -> dict[str, str | tuple[str, ...]]:

@@ -8,13 +8,13 @@ process learns of a change. Whether it still exists, and what it may do, is deci
 
 import re
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field, replace
 
 from api.access.identities import identity_of, principal_of, role_session, user_session
 from api.access.key_uses import KeyUses
 from api.access.principal import Principal
-from api.access.sessions import Session, check_expiry, open_session
+from api.access.sessions import LdapUser, Session, check_expiry, open_session
 from cluster.errors import Corrupt, Refused
 from cluster.identity import Credentials, random_credentials
 from cluster.log import get_logger
@@ -49,6 +49,10 @@ class KnownKey:
     expires_at: float = float("inf")
 
 
+type OpenLdap = Callable[[Session, LdapUser, float], Awaitable[KnownKey]]
+"""Finds the principal of a user of the directory, before a deadline."""
+
+
 class Keyring:
     """Finds keys by name and verifies their secrets."""
 
@@ -60,9 +64,11 @@ class Keyring:
         clock: Callable[[], float],
         now: Callable[[], float] = time.time,
         uses: KeyUses | None = None,
+        ldap: OpenLdap | None = None,
     ) -> None:
         """`clock` is monotonic, `now` the wall clock. `uses` gets the uses of keys."""
         self._uses = uses
+        self._ldap = ldap
         self._meta = meta
         self._sealer = sealer
         self._clock = clock
@@ -154,7 +160,9 @@ class Keyring:
         is_current = known is not None and known.revision != 0 and self._is_current(known)
         if not fresh and known is not None and is_current and self._now() < known.expires_at:
             return known
-        if session.role_id:
+        if session.ldap is not None and self._ldap is not None:
+            known = await self._ldap(session, session.ldap, deadline)
+        elif session.role_id:
             known = await self._role_session(session, deadline, trace_id)
         else:
             parent = await self.marked(session.parent, session.mark, deadline, trace_id, fresh=fresh)

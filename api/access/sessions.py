@@ -22,6 +22,15 @@ _CONTEXT = "session "
 """Before the access key in the associated data. No access key has a space, so no stored secret is a token."""
 
 
+class LdapUser(msgspec.Struct, frozen=True, array_like=True):
+    """A user of the LDAP directory at sign-in. `login` is what the user typed, and `name` what the directory has."""
+
+    login: str
+    dn: str
+    name: str
+    policies: tuple[str, ...]
+
+
 class Session(msgspec.Struct, frozen=True, array_like=True):
     """What a token contains. Times are Unix seconds.
 
@@ -31,6 +40,7 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
     that must allow each request, too. `provider`: who vouched for the user of a role, and `claims` what it said of
     that user. `tags`: session tags; those with a key in `transitive` pass to the sessions that this one requests, and
     so does `source_identity`. New fields go at the end: older programs ignore them, and older tokens lack them.
+    A session with `ldap` has neither a parent nor a role, so older programs refuse it.
     """
 
     secret: str
@@ -46,6 +56,12 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
     tags: tuple[tuple[str, str], ...] = ()
     transitive: tuple[str, ...] = ()
     source_identity: str = ""
+    ldap: LdapUser | None = None
+
+    @property
+    def has_own_rights(self) -> bool:
+        """Whether it acts for a role or a user of the directory, and not for the user of an access key."""
+        return bool(self.role_id) or self.ldap is not None
 
     def __repr__(self) -> str:
         return f"Session(parent={self.parent!r}, role_id={self.role_id!r}, name={self.name!r})"

@@ -155,6 +155,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "user": Lazy(".users.users:user", "List, add and remove users, and give them rights."),
         "group": Lazy(".users.groups:group", "Give several users the same rights."),
         "key": Lazy(".users.keys:key", "Manage the access keys of users and of root."),
+        "ldap": Lazy(".users.ldap:ldap", "Try the LDAP directory by which users sign in."),
         "policy": Lazy(".users.policies:policy", "Attach and set policies; explain who may do what."),
         "kms": Lazy(".users.kms:kms", "Manage the keys that encrypt objects."),
     },

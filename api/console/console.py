@@ -18,6 +18,7 @@ from api.console.files import file_response
 from api.console.gate import Gate
 from api.console.issuers import IssuerSignIn
 from api.console.links import Links
+from api.console.passwords import PasswordSignIn
 from api.console.sessions import Sessions
 from api.http.messages import Headers, Response
 from api.native.errors import error_response
@@ -30,10 +31,12 @@ def is_console(path: bytes) -> bool:
     return path == b"/" or path.startswith(b"/console")
 
 
-def console_blueprint(sessions: Sessions, issuers: IssuerSignIn, gate: Gate, links: Links) -> Blueprint:
+def console_blueprint(
+    sessions: Sessions, issuers: IssuerSignIn, ldap: PasswordSignIn, gate: Gate, links: Links
+) -> Blueprint:
     """All routes of the console. Its pages are public, and its calls are authenticated by sessions."""
     blueprint = Blueprint("console", __name__)
-    blueprint.register_blueprint(_api_blueprint(sessions, issuers, gate, links), url_prefix="/console/api")
+    blueprint.register_blueprint(_api_blueprint(sessions, issuers, ldap, gate, links), url_prefix="/console/api")
 
     @blueprint.route("/", methods=ANY_METHOD)
     @blueprint.route("/console", methods=ANY_METHOD)
@@ -56,7 +59,9 @@ def console_blueprint(sessions: Sessions, issuers: IssuerSignIn, gate: Gate, lin
     return blueprint
 
 
-def _api_blueprint(sessions: Sessions, issuers: IssuerSignIn, gate: Gate, links: Links) -> Blueprint:
+def _api_blueprint(
+    sessions: Sessions, issuers: IssuerSignIn, ldap: PasswordSignIn, gate: Gate, links: Links
+) -> Blueprint:
     """The routes below `/console/api`, which only the console's own pages may call."""
     blueprint = Blueprint("api", __name__)
     blueprint.register_blueprint(_gate_blueprint(sessions, gate, links))
@@ -77,6 +82,14 @@ def _api_blueprint(sessions: Sessions, issuers: IssuerSignIn, gate: Gate, links:
     @blueprint.post("/issuers/finish")
     async def finish_sign_in() -> ResponseReturnValue:
         return to_quart(await issuers.finish(request.message))
+
+    @blueprint.get("/ldap")
+    async def offer_ldap() -> ResponseReturnValue:
+        return {"offered": ldap.users.is_configured}
+
+    @blueprint.post("/ldap")
+    async def sign_in_by_ldap() -> ResponseReturnValue:
+        return to_quart(await ldap.sign_in(request.message))
 
     @blueprint.post("/session<subpath:_ignored>")
     async def sign_in(_ignored: str) -> ResponseReturnValue:

@@ -1,4 +1,4 @@
-"""Sessions of the console: an encrypted cookie that stands for an access key, or for an assumed role.
+"""Sessions of the console: an encrypted cookie that stands for an access key, an assumed role or an LDAP user.
 
 A session has no rights of its own. Each request gets the key of the session and is then decided like any other, so a
 session ends when its key is removed, deactivated or gets another secret, when its role is deleted, and after a limited
@@ -60,9 +60,10 @@ class SignIn(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return f"SignIn({self.access_key!r}, [hidden])"
 
 
-class SessionFacts(msgspec.Struct):
+class SessionFacts(msgspec.Struct, omit_defaults=True):
     """What the console shows of its user. `places`: the buckets, or prefixes in them, that its rights name; None if it
-    can have any. `actions`: what it may do as an administrator. `role`: the role that the user of an issuer has."""
+    can have any. `actions`: what it may do as an administrator. `role`: the role that the user of an issuer has.
+    `dn`: the entry of a user of the LDAP directory."""
 
     name: str
     access_key: str
@@ -72,6 +73,7 @@ class SessionFacts(msgspec.Struct):
     actions: list[str]
     arn: str
     role: str | None
+    dn: str = ""
 
 
 class Sessions:
@@ -171,13 +173,14 @@ class Sessions:
 
     async def _find(self, request: Request, session: Session) -> tuple[SessionKey, Principal]:
         deadline, trace_id = request.deadline, request.request_id
-        if session.role_id:
+        if session.has_own_rights:
             access_key = "ASIA" + self._sealer.mark(session.secret).hex()[:16].upper()
             key = SessionKey(access_key, session.secret, seal_session(self._sealer, access_key, session))
             try:
                 role = await self._keyring.open_session(access_key, key.token, deadline=deadline, trace_id=trace_id)
-            except Refused:
-                raise Refused("Unauthorized", "the role of this session was deleted; sign in again") from None
+            except Refused as error:
+                reason = error.message if session.ldap else "the role of this session was deleted"
+                raise Refused("Unauthorized", f"{reason}; sign in again") from None
             return key, role.principal
 
         def matches(secret: str) -> bool:
@@ -204,6 +207,7 @@ class Sessions:
             actions=self._administrators.actions(principal, context),
             arn=caller.arn,
             role=caller.parent_arn.rpartition("/")[2] if session.role_id else None,
+            dn=session.ldap.dn if session.ldap else "",
         )
 
     def _token(self, cookies: str) -> str:

@@ -7,6 +7,7 @@ from api.access.keyring import Keyring
 from api.iam.dialect import IamDialect
 from api.iam.entities import absent, access_keys, account, identity_policies, instance_profiles, policies, roles, users
 from api.iam.entities.providers import ProviderHandlers
+from api.iam.ldap.users import LdapUsers
 from api.iam.protocol.authorization import Gate
 from api.iam.protocol.request import Services
 from api.iam.sts import credentials
@@ -26,6 +27,7 @@ def compose_iam(
     now: Callable[[], float] = time.time,
     get: Fetch = fetch,
     region: str = "us-east-1",
+    ldap: LdapUsers | None = None,
 ) -> IamDialect:
     """Both APIs. `now` is the wall clock, which signatures and sessions refer to; `get` reads the keys
     of an issuer; `region` is the one that policies see."""
@@ -33,4 +35,5 @@ def compose_iam(
     assumption = RoleHandlers(Accounts(meta, keyring.root), Issuers(issuers, get))
     tables = (users, access_keys, roles, identity_policies, policies, instance_profiles, account, absent, credentials)
     operations = {name: each for table in tables for name, each in table.OPERATIONS.items()}
+    operations |= {} if ldap is None else ldap.table()
     return IamDialect(services, {**operations, **assumption.table(), **ProviderHandlers(issuers).table()})

@@ -112,7 +112,7 @@ class IamDialect:
             known.principal, deadline=request.deadline, trace_id=request.request_id, fresh=True
         )
         session = principal.session
-        if service == "iam" and session is not None and not session.role_id:
+        if service == "iam" and session is not None and not session.has_own_rights:
             raise Refused("InvalidClientTokenId", "session credentials of a user cannot call IAM, those of a role can")
         return principal
 

@@ -6,7 +6,7 @@ import trio
 
 from api.access.authorizer import Authorizer
 from api.access.key_uses import KeyUses
-from api.access.keyring import Keyring
+from api.access.keyring import Keyring, OpenLdap
 from api.kms.names import key_name
 from api.kms.service import KeyService
 from api.operations.names import may_exist
@@ -19,8 +19,13 @@ type RegionOf = Callable[[Bucket | None], str]
 
 
 def build_access_control(
-    meta: AccessMetadata, sealer: Sealer, root: Credentials, region_of: RegionOf, uses: KeyUses | None = None
+    meta: AccessMetadata,
+    sealer: Sealer,
+    root: Credentials,
+    region_of: RegionOf,
+    ldap: OpenLdap,
+    uses: KeyUses | None = None,
 ) -> tuple[Keyring, KeyService, Authorizer]:
-    keyring = Keyring(meta, sealer, root, trio.current_time, uses=uses)
+    keyring = Keyring(meta, sealer, root, trio.current_time, uses=uses, ldap=ldap)
     keys = KeyService(meta, sealer, keyring, region_of(None))
     return keyring, keys, Authorizer(meta, keyring, may_exist, region_of, lambda key_id: keys.arn(key_name(key_id)))

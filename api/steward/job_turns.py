@@ -9,6 +9,7 @@ from contextlib import suppress
 
 from api.access.keyring import Keyring
 from api.data.readability import Readability
+from api.iam.ldap.users import LdapUsers
 from api.kms.object_keys import ObjectKeys
 from api.operations.access_control import build_access_control
 from api.operations.commits import maybe_commit
@@ -108,6 +109,7 @@ class JobTurns:
                 root_key = read_credentials(config.path(config.identity.credentials))
             except Refused:  # a host without an API; only temporary credentials that root has made need its secret
                 root_key = Credentials(root, random_credentials().secret_key)
-            keyring, keys, authorizer = build_access_control(meta, self._sealer, root_key, Regions(config.s3.region).of)
+            regions, ldap = Regions(config.s3.region), LdapUsers(config, meta, root_key.access_key)
+            keyring, keys, authorizer = build_access_control(meta, self._sealer, root_key, regions.of, ldap.open)
             self._deciders[root] = keyring, Batches(meta, authorizer, ObjectKeys(meta, keys), self._readability)
         return self._deciders[root]

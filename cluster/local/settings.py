@@ -16,7 +16,10 @@ from cluster.limits import RENAMED
 from cluster.local.public import CERTIFICATE, KEY
 from cluster.local.sections import Document, edit_config
 
-SHARED = ("copies", "coded", "compress", "s3", "oidc", "audit", "outbound", "metrics", "mirror", "limits", "timings")
+SHARED = (
+    *("copies", "coded", "compress"),
+    *("s3", "oidc", "ldap", "audit", "outbound", "metrics", "mirror", "limits", "timings"),
+)
 """The keys and sections that are the same on all hosts."""
 
 

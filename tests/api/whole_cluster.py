@@ -23,6 +23,7 @@ from api.steward.process import run_steward
 from chunkd.server import ChunkServer
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, MetricsConfig, S3Config, StewardConfig
 from cluster.identity import Credentials, NodeIdentity
+from cluster.ldap import LdapConfig
 from cluster.limits import Limits, Timings
 from cluster.log import redirect
 from cluster.oidc import OidcConfig
@@ -238,6 +239,7 @@ async def running_cluster(
     apis: int = 1,
     restored: bool = False,
     oidc: tuple[OidcConfig, ...] = (),
+    ldap: LdapConfig | None = None,
     **timings: float,
 ) -> AsyncIterator[WholeCluster]:
     """A cluster with the default bucket; sockets and data in a short temporary folder. `members` is the number of real
@@ -256,7 +258,7 @@ async def running_cluster(
         apis=apis,
         **timings,
     )
-    config = msgspec.structs.replace(config, oidc=oidc)
+    config = msgspec.structs.replace(config, oidc=oidc, ldap=ldap or config.ldap)
     try:
         if members > 1:
             skip_idle_time()  # elections

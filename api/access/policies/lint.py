@@ -79,6 +79,8 @@ def _why_missing(key: str, statement: Statement, kind: Kind, providers: Collecti
     if (family := family_of(key)) in SUPPLIED:
         is_idle = statement.actions.isdisjoint(actions_with(family))
         return "no request for these actions has this key" if is_idle else None
+    if key in ("ldap:username", "ldap:user"):
+        return None
     for provider in providers:
         if (claim := key.removeprefix(f"{provider.lower()}:")) != key:
             if kind == "trust" or claim in SESSION_CLAIMS:

@@ -40,6 +40,8 @@ def list_settings(with_defaults: bool, directory: str | None, as_json: bool) -> 
     shown = {key: value for key, value in values.items() if with_defaults or value != setting_value(defaults, key)}
     for key in shown.keys() & {"audit.webhook", "outbound.proxy"}:
         shown[key] = _PASSWORD.sub(r"\1:[hidden]@", shown[key])
+    if shown.get("ldap.bind_password"):
+        shown["ldap.bind_password"] = "[hidden]"  # noqa: S105 - it replaces the password
     if as_json:
         print_json(shown)
         return
@@ -97,7 +99,9 @@ def parse_value(text: str, present: object) -> Any:
     except tomllib.TOMLDecodeError:
         value = text
     if is_list and not isinstance(value, list):
-        return [part.strip() for part in (value if isinstance(value, str) else text).split(",") if part.strip()]
+        text = value if isinstance(value, str) else text
+        separator = ";" if "=" in text else ","  # a DN has commas
+        return [part.strip() for part in text.split(separator) if part.strip()]
     return text if is_text and not isinstance(value, str) else value
 
 

@@ -91,7 +91,7 @@ function Frame({ session, onSignOut }) {
         </ul>
       </nav>
       <div class="account">
-        <span title=${session.role ? `${session.name}, with the role ${session.role}` : `Access key ${session.access_key}`}>${session.name}</span>
+        <span title=${session.role ? `${session.name}, with the role ${session.role}` : (session.dn ?? `Access key ${session.access_key}`)}>${session.name}</span>
         <button class="quiet" aria-label="Sign out" title="Sign out" onClick=${onSignOut}><${Icon} name="out" /></button>
       </div>
       <div class="content" id="content" tabindex="0" ref=${content}>

@@ -38,6 +38,7 @@ from api.operator.status import (
     host_sync,
     hosts,
     jobs,
+    ldap,
     lifecycle,
     members,
     mirrors,
@@ -89,6 +90,7 @@ OF_METADATA = {
     "slices": slices.read,
     "quotas": quotas.read,
     "host_sync": host_sync.read,
+    "ldap": ldap.read,
     "edges": edges.read,
     "backups": backups.read,
     "pause": pause.read,
@@ -134,12 +136,15 @@ def status_blueprint(status: "Status") -> Blueprint:
 class Status:
     """Reads the state of the cluster."""
 
-    def __init__(self, config: Config, meta: MetaClient, nodes: Nodes, process: Process, keys: KeyProblems) -> None:
+    def __init__(
+        self, config: Config, meta: MetaClient, nodes: Nodes, process: Process, keys: KeyProblems, account: str
+    ) -> None:
         self._config = config
         self._meta = meta
         self._nodes = nodes
         self._process = process
         self._keys = keys
+        self._account = account
         self._memory = Memory()
         self._seen: dict[str, dict[Hashable, float]] = {}
 
@@ -206,7 +211,20 @@ class Status:
         facts.hosts = hosts.host_facts(facts, config.base, partial(capacity_of, nodes))
         calls = MetaCalls(meta, until=trio.current_time() + METADATA_SHARE * config.timings.metadata_deadline_s)
         return Survey(
-            config, meta, nodes, self._keys, memory, statuses, daemons, space, facts, reported, calls, pems, address
+            config,
+            meta,
+            nodes,
+            self._keys,
+            memory,
+            statuses,
+            daemons,
+            space,
+            facts,
+            reported,
+            calls,
+            pems,
+            address,
+            self._account,
         )
 
 

@@ -69,6 +69,8 @@ class Memory:
     looking: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))  # for the own address
     quorum_since_s: float = 0.0  # Unix time of the first reading after an outage; infinite during one
     schemes: tuple[float, dict[Scheme, list[str]]] = (-math.inf, {})  # until when they are fresh, and their buckets
+    ldap: tuple[float, list[str], list[str]] = (-math.inf, [], [])  # until when, missing policies, failing servers
+    outside: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(8))  # for LDAP and DNS
 
 
 @dataclass
@@ -89,6 +91,7 @@ class Survey:
     calls: MetaCalls
     certificates: list[Certificate]
     address: OwnAddress = field(default_factory=OwnAddress)
+    account: str = ""  # of the root key
     _shared: dict[object, Any] = field(default_factory=dict)
     _locks: dict[object, trio.Lock] = field(default_factory=dict)
 

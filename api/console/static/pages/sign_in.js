@@ -1,4 +1,4 @@
-// Sign-in with an access key and its secret key, or by an issuer (api/console/issuers.py has the steps).
+// Sign-in with an access key and its secret key, by LDAP, or by an issuer (api/console/issuers.py has the steps).
 
 import { html, useEffect, useRef, useState } from "../vendor/preact.js";
 import { call } from "../parts/api.js";
@@ -42,6 +42,9 @@ function Ended({ ending: { byUser, role } }) {
 export function SignIn({ ending, onSession }) {
   const [state, setState] = useState(() => ({ busy: isReturning() && "return" }));
   const issuers = useLoaded(() => call("GET", "/issuers"), []).data?.issuers ?? [];
+  const hasLdap = useLoaded(() => call("GET", "/ldap"), []).data?.offered;
+  const [prefersKey, setPrefersKey] = useState(false);
+  const byLdap = hasLdap && !prefersKey;
   const first = useRef();
   async function attempt(busy, step) {
     setState({ busy });
@@ -60,7 +63,10 @@ export function SignIn({ ending, onSession }) {
   function submit(event) {
     event.preventDefault();
     const { access_key, secret_key } = Object.fromEntries(new FormData(event.target));
-    attempt("key", async () => onSession(await call("POST", "/session", { access_key: access_key.trim(), secret_key: secret_key.trim() })));
+    const [path, body] = byLdap
+      ? ["/ldap", { name: access_key.trim(), password: secret_key }]
+      : ["/session", { access_key: access_key.trim(), secret_key: secret_key.trim() }];
+    attempt("key", async () => onSession(await call("POST", path, body)));
   }
   if (state.busy === "return") return html`<main class="alone"><p class="empty" aria-busy="true">Signing in…</p></main>`;
   const problem = state.error && html`<p class="problem" role="alert"><${Icon} name="alert" /> <span>${state.error}</span></p>`;
@@ -75,15 +81,18 @@ export function SignIn({ ending, onSession }) {
             Sign in with ${each.label}
           </button>
         `)}
-        ${issuers.length > 0 && html`<p class="or">or with a key</p>`}
-        <label>Access key
+        ${issuers.length > 0 && html`<p class="or">or with a ${byLdap ? "password" : "key"}</p>`}
+        <label>${byLdap ? "User name" : "Access key"}
           <input name="access_key" ref=${first} required autocomplete="username" autocapitalize="off" spellcheck="false" />
         </label>
-        <label>Secret key
+        <label>${byLdap ? "Password" : "Secret key"}
           <input name="secret_key" type="password" required autocomplete="current-password" />
         </label>
         ${state.of === "key" && problem}
         <button type="submit" class=${issuers.length ? "secondary" : ""} aria-busy=${state.busy === "key" ? "true" : "false"} disabled=${state.busy}>Sign in</button>
+        ${hasLdap && html`
+          <button type="reset" class="secondary" onClick=${() => { setPrefersKey(byLdap); setState({}); }}>Use ${byLdap ? "an access key" : "a name and password"}</button>
+        `}
       </form>
     </main>
   `;

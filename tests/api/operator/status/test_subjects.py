@@ -28,6 +28,7 @@ from api.workers import states
 from chunkd import pollers
 from cluster.errors import Unavailable
 from cluster.identity import Credentials
+from cluster.ldap import LdapConfig
 from cluster.limits import Limits
 from cluster.local.public import CERTIFICATE
 from cluster.sealing import Sealer
@@ -413,6 +414,14 @@ async def a_rewrite_outdates_a_backup_of_the_metadata(_patch):
         await record_backup(w, BackupProgress(), full=False, ended=True)
         await w.commit(SetScheme("default", Coded(2, 1)))
         await w.cluster.start("steward-1")
+        yield w
+
+
+@breaks("ldap", "cannot read its ldap.bind_password_file", "ldap test")
+async def a_host_lacks_the_password_for_the_directory(_patch):
+    ldap = LdapConfig(urls=("ldaps://127.0.0.1",), bind_password_file="missing", policies={"cn=a": ("typo",)})
+    async with watched(ldap=ldap) as w:
+        await w.shows("degraded", 0, "names the policy typo, which does not exist")
         yield w
 
 

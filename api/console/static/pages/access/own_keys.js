@@ -76,13 +76,13 @@ function OfUser({ session }) {
   `;
 }
 
-function OfRole({ session }) {
+function Temporary({ session }) {
   const [keys, setKeys] = useState(null);
   return html`
     <header class="title"><h1>My keys</h1></header>
     <section class="card">
       <h2>Temporary credentials</h2>
-      <p class="soft">They give an S3 client the rights of your role <strong>${session.role}</strong> until ${fullTime(session.expires_s * 1000)}, even if you sign out.</p>
+      <p class="soft">They give an S3 client the rights of ${session.role ? "your role" : "the user"} <strong>${session.role ?? session.name}</strong> until ${fullTime(session.expires_s * 1000)}, even if you sign out.</p>
       ${keys ? html`
         <${Copied} label="Access key" text=${keys.access_key} />
         <${Copied} label="Secret key" text=${keys.secret_key} />
@@ -102,4 +102,4 @@ const OfRoot = ({ session }) => html`
   </section>
 `;
 
-export const OwnKeys = ({ session }) => html`<main><${session.root ? OfRoot : session.role ? OfRole : OfUser} session=${session} /></main>`;
+export const OwnKeys = ({ session }) => html`<main><${session.root ? OfRoot : session.role || session.dn ? Temporary : OfUser} session=${session} /></main>`;

@@ -1,0 +1,1 @@
+"""Sign-in by LDAP and Active Directory."""

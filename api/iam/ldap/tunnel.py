@@ -1,0 +1,67 @@
+"""TLS to an LDAP server, behind a port on loopback to which the library connects. Blocking.
+
+bonsai 1.5 holds the interpreter's lock during its own TLS handshake, and ignores its timeout there. So one silent
+server would stop the whole API process. The tunnel also gives LDAP the same authorities and errors as other outside
+services.
+"""
+
+import select
+import socket
+import ssl
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from urllib.parse import urlsplit
+
+_PORTS = {"ldap": 389, "ldaps": 636}
+_START_TLS = b"\x30\x1d\x02\x01\x01\x77\x18\x80\x16" + b"1.3.6.1.4.1.1466.20037"
+"""Message 1, an ExtendedRequest with the name of StartTLS (RFC 4511, 4.14.1)."""
+_SUCCESS = b"\x0a\x01\x00"
+_PIECE_BYTES = 65536  # more than a TLS record, so that no decrypted bytes stay behind
+
+
+@contextmanager
+def tunnel(url: str, context: ssl.SSLContext, timeout_s: float) -> Iterator[str]:
+    """Connect to a server, and yield the URL for one plain connection that leads there. Raises OSError."""
+    parts = urlsplit(url)
+    with socket.create_connection((parts.hostname, parts.port or _PORTS[parts.scheme]), timeout_s) as plain:
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if parts.scheme == "ldap":
+            _start_tls(plain)
+        secure = context.wrap_socket(plain, server_hostname=parts.hostname)
+    with secure, socket.create_server(("127.0.0.1", 0)) as listener:
+        relay = threading.Thread(target=_relay, args=(listener, secure, timeout_s), daemon=True)
+        relay.start()
+        try:
+            yield f"ldap://127.0.0.1:{listener.getsockname()[1]}"
+        finally:
+            for each in (listener, secure):
+                with suppress(OSError):
+                    socket.socket.shutdown(each, socket.SHUT_RDWR)  # ends the relay; that of TLS is not thread-safe
+            relay.join()
+
+
+def _start_tls(plain: socket.socket) -> None:
+    """The response only improves the error. Whatever it says, nothing but the handshake follows."""
+    plain.sendall(_START_TLS)
+    with plain.makefile("rb") as response:
+        length = int.from_bytes(response.read(2)[1:])
+        if length > 0x7F:  # BER's long form, which Active Directory always uses
+            length = int.from_bytes(response.read(length & 0x7F))
+        if _SUCCESS not in response.read(min(length, _PIECE_BYTES)):
+            raise OSError("it does not offer StartTLS")
+
+
+def _relay(listener: socket.socket, secure: ssl.SSLSocket, timeout_s: float) -> None:
+    with suppress(OSError), listener.accept()[0] as local:
+        local.settimeout(timeout_s)
+        secure.setblocking(False)  # readable bytes may be a session ticket; requests are too small to block
+        poll, ways = select.poll(), {local.fileno(): (local, secure), secure.fileno(): (secure, local)}
+        for descriptor in ways:
+            poll.register(descriptor, select.POLLIN)
+        while ready := poll.poll(2000 * timeout_s):
+            source, target = ways[ready[0][0]]
+            with suppress(ssl.SSLWantReadError):
+                if not (piece := source.recv(_PIECE_BYTES)):
+                    return
+                target.sendall(piece)

@@ -1,0 +1,52 @@
+"""The servers of the LDAP directory, and the policies of its groups, in the status."""
+
+import trio
+
+from api.iam.ldap.directory import Directory
+from api.iam.ldap.users import policy_document
+from api.operator.status.report import Report, Survey
+from cluster.errors import Unavailable
+from metaraft.protocol.model import SpaceInfo
+
+FRESH_S = 60.0
+"""How long the result of a check is used (chosen)."""
+
+_WAIT_S = 2.0
+
+
+async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+    """Report what keeps users from signing in at this host."""
+    ldap, memory = survey.config.ldap, survey.memory
+    if not ldap.urls:
+        return
+    if trio.current_time() >= memory.ldap[0]:
+        memory.ldap = trio.current_time() + FRESH_S, await _missing_policies(survey), await _failures(survey)
+    _, missing, failures = memory.ldap
+    for name in missing:
+        report.add("degraded", f"ldap.policies names the policy {name}, which does not exist", "policy", "list")
+    for reason in dict.fromkeys(failures):
+        report.add("degraded" if len(failures) == len({*ldap.urls}) else "advice", reason, "ldap", "test")
+
+
+async def _missing_policies(survey: Survey) -> list[str]:
+    names, deadline = set[str]().union(*survey.config.ldap.policies.values()), survey.calls.deadline()
+    return [one for one in sorted(names) if await policy_document(survey.meta, survey.account, one, deadline) is None]
+
+
+async def _failures(survey: Survey) -> list[str]:
+    """A reason for each server that cannot be used."""
+    directory, urls = Directory(survey.config), {*survey.config.ldap.urls}
+    reasons = {url: f"the LDAP server {url} did not respond within {_WAIT_S:g} s" for url in sorted(urls)}
+
+    async def check(url: str) -> None:
+        try:
+            await trio.to_thread.run_sync(directory.check, url, abandon_on_cancel=True, limiter=survey.memory.outside)
+            del reasons[url]
+        except Unavailable as error:
+            reasons[url] = error.message
+
+    with trio.move_on_after(_WAIT_S):
+        async with trio.open_nursery() as nursery:
+            for url in urls:
+                nursery.start_soon(check, url)
+    return [*reasons.values()]

@@ -1,0 +1,70 @@
+"""The section `[ldap]` of `cluster.toml`."""
+
+import re
+from collections.abc import Iterable
+from urllib.parse import unquote
+
+import msgspec
+
+_URL = r"ldaps?://([A-Za-z0-9.-]+|\[[0-9A-Fa-f:]+\])(:[0-9]{1,5})?/?"
+
+
+class LdapConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
+    """An LDAP directory whose users may sign in. `urls` are its servers; `ldap://` means StartTLS.
+
+    The account `bind_dn` searches below `user_bases` with `user_filter`, and below `group_bases` with `group_filter`.
+    In a filter, `%s` stands for the user's name and `%d` for the user's DN. Without `group_filter`, the attribute
+    `memberOf` has a user's groups. `policies` has the names of policies by the DN of a group or a user.
+    """
+
+    urls: tuple[str, ...] = ()
+    ca_file: str = ""
+    bind_dn: str = ""
+    bind_password: str = ""
+    bind_password_file: str = ""
+    user_bases: tuple[str, ...] = ()
+    user_filter: str = "(uid=%s)"
+    group_bases: tuple[str, ...] = ()
+    group_filter: str = ""
+    policies: dict[str, tuple[str, ...]] = {}
+
+    def __repr__(self) -> str:
+        return f"LdapConfig(urls={self.urls!r})"
+
+    @property
+    def name_attribute(self) -> str:
+        """The first attribute that `user_filter` compares with the name. Empty if there is none."""
+        found = re.search(r"\(([A-Za-z][\w-]*)=[^()*]*%s[^()*]*\)", self.user_filter)
+        return found[1] if found else ""
+
+    def policies_of(self, dns: Iterable[str]) -> tuple[str, ...]:
+        """The names of the policies of these groups and users."""
+        own = set(map(_comparable, dns))
+        return tuple(sorted({name for dn, names in self.policies.items() if _comparable(dn) in own for name in names}))
+
+    def invalid(self) -> str | None:
+        """Why the section is not valid, or None. Without `urls`, sign-in is off and the other keys have no effect."""
+        passwords = bool(self.bind_password) + bool(self.bind_password_file)
+        no_dn = next((dn for dn in (*self.policies, *self.user_bases, *self.group_bases) if "=" not in dn), None)
+        rules = {
+            "ldap.urls must be like ldaps://HOST:636, or ldap://HOST:389 for StartTLS": all(
+                re.fullmatch(_URL, url) for url in self.urls
+            ),
+            'ldap.user_bases is missing; it is like ["ou=people,dc=example,dc=com"]': self.user_bases,
+            "ldap.user_filter must compare an attribute with the name, as (uid=%s) does": self.name_attribute,
+            "ldap.bind_dn goes with one of bind_password and bind_password_file": passwords == bool(self.bind_dn),
+            "ldap.group_bases and group_filter go together": bool(self.group_bases) == bool(self.group_filter),
+            "ldap.group_filter must have %d for the user's DN, or %s for the name": (
+                not self.group_filter or re.search("%[ds]", self.group_filter)
+            ),
+            f"[ldap] has {no_dn!r}, which is no DN such as cn=staff,dc=example,dc=com": no_dn is None,
+        }
+        return next((reason for reason, holds in rules.items() if self.urls and not holds), None)
+
+
+def _comparable(dn: str) -> tuple[str, ...]:
+    """The parts of a DN, without differences of letter case, spaces and escapes (RFC 4514)."""
+    encoded = re.sub(
+        r"\\([0-9A-Fa-f]{2})|\\([ -~])", lambda found: "%" + (found[1] or f"{ord(found[2]):x}"), dn.replace("%", "%25")
+    )
+    return tuple(unquote(part.strip()).lower() for part in re.split("([,=+])", encoded))
