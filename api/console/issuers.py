@@ -3,7 +3,8 @@
 1. The page calls `begin` with its own address. It gets the issuer's URL and an encrypted attempt, which it keeps in the
    storage of its tab. Unlike a cookie, that storage cannot be written by pages from the object port.
 2. The issuer leads the browser back to the page, which calls `finish` with the attempt, the state and the code.
-3. `finish` exchanges the code for an ID token, and calls AssumeRoleWithWebIdentity with it for each configured role.
+3. `finish` exchanges the code for an ID token, asks UserInfo for the claims that the token lacks, and calls
+   AssumeRoleWithWebIdentity for each configured role.
 
 So no process keeps anything between the steps, and none needs to know the address of a proxy. The issuer accepts only
 the addresses that are registered there.
@@ -25,16 +26,27 @@ from urllib.parse import quote_plus, urlencode, urlsplit
 import msgspec
 import trio
 
+from api.access.policies.condition_keys import Claim
 from api.console.roles import Roles
 from api.console.sessions import Sessions
 from api.http.messages import Request, Response
-from api.iam.sts.web_identity import FETCH_S, Discovery, Issuers, discover, exchange, fetch, secure_url
+from api.iam.sts.web_identity import (
+    FETCH_S,
+    TOKEN_CHARACTERS_MAX,
+    Discovery,
+    Issuers,
+    discover,
+    exchange,
+    fetch,
+    secure_url,
+)
 from api.native.bodies import json_response, read_json
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import KIB
 from cluster.log import get_logger
 from cluster.oidc import OidcConfig
 from cluster.sealing import Sealer
+from cluster.text import decode_json
 from cluster.typed_files import read_secret
 
 if TYPE_CHECKING:
@@ -83,6 +95,7 @@ class _Attempt(msgspec.Struct, frozen=True, array_like=True):
 
 class _Tokens(msgspec.Struct, frozen=True):
     id_token: str | None = None
+    access_token: str | None = None
     error: str | None = None
     error_description: str | None = None
 
@@ -136,10 +149,20 @@ class IssuerSignIn:
         attempt = self._attempt(given)
         config = self._config(attempt.issuer)
         found = await self._discovery(config)
-        token = await self._call(config, "get a token from", lambda: _id_token(config, found, attempt, given.code))
+        token, access = await self._call(
+            config, "get a token from", lambda: _tokens(config, found, attempt, given.code)
+        )
         identity = await self._verified(config, token, attempt)
+        failure = ""
+        try:
+            more = await self._call(config, "ask UserInfo of", lambda: _user_info(config, found, access, identity))
+        except Unavailable as error:  # the ID token may suffice
+            more, failure = (), f". Claims may be missing, because {error.message}"
         request = replace(request, deadline=request.deadline + trio.current_time() - began)
-        session = await self._roles.assume(request, config, token, identity, self._sessions.lasts_s)
+        try:
+            session = await self._roles.assume(request, config, token, identity, more, self._sessions.lasts_s)
+        except Refused as error:
+            raise Refused(error.code, error.message + failure) from None
         return await self._sessions.begin(request, session)
 
     def _config(self, issuer: str) -> OidcConfig:
@@ -211,8 +234,8 @@ async def _endpoints(config: OidcConfig) -> Discovery:
     return found
 
 
-async def _id_token(config: OidcConfig, found: Discovery, attempt: _Attempt, code: str) -> str:
-    """Exchange the code. Raises Refused (SignInFailed), and as `fetch`."""
+async def _tokens(config: OidcConfig, found: Discovery, attempt: _Attempt, code: str) -> tuple[str, str]:
+    """Exchange the code for the ID token and the access token. Raises Refused (SignInFailed), and as `fetch`."""
     form = {"grant_type": "authorization_code", "code": code, "redirect_uri": attempt.page}
     form |= {"client_id": config.client_id, "code_verifier": attempt.verifier}
     headers = {"Accept": "application/json", "Content-Type": "application/x-www-form-urlencoded"}
@@ -225,7 +248,7 @@ async def _id_token(config: OidcConfig, found: Discovery, attempt: _Attempt, cod
         except ValueError:
             tokens = _Tokens()
         if status == 200 and tokens.id_token:
-            return tokens.id_token
+            return tokens.id_token, tokens.access_token or ""
         if status == 200:
             raise _failed("the issuer sent no ID token; it must allow the client the scope openid")
         reason = ": ".join(text[:200] for text in (tokens.error, tokens.error_description) if text)
@@ -235,6 +258,30 @@ async def _id_token(config: OidcConfig, found: Discovery, attempt: _Attempt, cod
         if status not in (401, 403) and tokens.error not in ("invalid_client", "unauthorized_client"):
             raise _failed(said)
     raise _failed(f"{said}; check oidc.client_id, and oidc.client_secret_file if the client is confidential")
+
+
+async def _user_info(
+    config: OidcConfig, found: Discovery, access_token: str, identity: "Identity"
+) -> tuple[Claim, ...]:
+    """The claims of UserInfo that the ID token lacks (OpenID Connect Core 1.0, 5.3). Raises as `fetch`."""
+    from api.iam.sts.tokens import testable_claims  # slow to import
+
+    if not found.userinfo_endpoint or not re.fullmatch("[!-~]+", access_token):
+        return ()
+    url = secure_url(config, "userinfo_endpoint", found.userinfo_endpoint)
+    headers = {"Accept": "application/json", "Authorization": f"Bearer {access_token}"}
+    status, body = await exchange(url, config.ca_file, headers)
+    if status != 200:
+        raise ValueError(f"it answered with status {status}")
+    claims, signed = dict(testable_claims(decode_json(body, dict[str, object]))), dict(identity.claims)
+    if claims.get("sub") != identity.subject:
+        raise ValueError("its response is about another user")
+    if "email" in signed and signed["email"] != claims.get("email"):
+        claims.pop("email_verified", None)  # it is about another address
+    more = tuple(claim for claim in claims.items() if claim[0] not in signed)
+    if len(msgspec.json.encode(more)) > TOKEN_CHARACTERS_MAX:
+        raise ValueError(f"its claims have more than {TOKEN_CHARACTERS_MAX} bytes")
+    return more
 
 
 def _client_proofs(config: OidcConfig) -> list[tuple[dict[str, str], dict[str, str]]]:

@@ -8,11 +8,13 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from api.access.policies.condition_keys import Claim
 from api.access.sessions import Session, open_session
 from api.console.signing import WholeBody
 from api.http.messages import Handler, Request
 from api.iam.protocol.arns import arn_of
 from api.iam.protocol.responses import VERSIONS
+from api.iam.sts.claims import USER_INFO, seal_claims
 from api.s3.protocol import xml
 from cluster.errors import Refused, Unavailable, suppress_refused
 from cluster.oidc import OidcConfig
@@ -25,7 +27,7 @@ if TYPE_CHECKING:
     from api.iam.sts.tokens import Identity
 
 _ACTION = "AssumeRoleWithWebIdentity"
-_SHOWN_CLAIMS = ("sub", "email", "groups", "roles")
+_SHOWN_CLAIMS = ("sub", "email", "email_verified", "groups", "roles")
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,17 +40,30 @@ class Roles:
     account: str
 
     async def assume(
-        self, request: Request, config: OidcConfig, token: str, identity: "Identity", lasts_s: int
+        self,
+        request: Request,
+        config: OidcConfig,
+        token: str,
+        identity: "Identity",
+        user_info: tuple[Claim, ...],
+        lasts_s: int,
     ) -> Session:
         """A session of the first configured role that trusts the bearer of a token, of at most `lasts_s`. Raises
         Refused (AccessDenied, SignInFailed), Unavailable."""
+        identity = replace(identity, claims=identity.claims + user_info)
         reasons, name = [], _session_name(identity)
+        given = {
+            "RoleSessionName": name,
+            "WebIdentityToken": token,
+            USER_INFO: seal_claims(self.sealer, token, user_info),
+        }
         for role_name in config.roles:
-            role = await self._find(request, role_name)
-            session = None if role is None else await self._assume(request, role, token, name)
-            if session is not None:
+            if (role := await self._find(request, role_name)) is None:
+                reasons.append(f"{role_name} does not exist")
+            elif (session := await self._assume(request, role, given)) is not None:
                 return msgspec.structs.replace(session, expires_s=min(session.expires_s, session.issued_s + lasts_s))
-            reasons.append(f"{role_name} {'does not exist' if role is None else 'does not trust this user'}")
+            else:
+                reasons.append(f"{role_name} does not trust this user ({request.notes.decision})")
         request.notes.user = name
         shown = "; ".join(
             f"{claim} = {value if isinstance(value, str) else ', '.join(value)}"
@@ -65,9 +80,9 @@ class Roles:
             return (await self.meta.read(query, deadline=request.deadline, trace_id=request.request_id)).role
         return None
 
-    async def _assume(self, request: Request, role: Role, token: str, name: str) -> Session | None:
-        given = {"Action": _ACTION, "Version": VERSIONS["sts"], "RoleArn": arn_of(role), "RoleSessionName": name}
-        form = urlencode(given | {"WebIdentityToken": token, "DurationSeconds": role.session_s_max}).encode()
+    async def _assume(self, request: Request, role: Role, given: dict[str, str]) -> Session | None:
+        action = {"Action": _ACTION, "Version": VERSIONS["sts"], "RoleArn": arn_of(role)}
+        form = urlencode(action | given | {"DurationSeconds": role.session_s_max}).encode()
         request.notes.resource = ""  # the logs name the last role that was tried
         post = replace(request, method="POST", path=b"/", query=b"", body=WholeBody(form), length=len(form))
         response = await self.iam_api(post)

@@ -2,17 +2,20 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 
 from api.access.identities import compiled
 from api.access.policies.condition_keys import SESSION_CLAIMS, Claim, claim_keys, entity_tag_keys
 from api.access.policies.decision import Caller, decide_assume_role
 from api.access.policies.decision import Role as Assumed
+from api.access.policies.document import Policy
 from api.access.principal import Facts, account_id
 from api.iam.protocol.arns import arn_of, invalid, parse_role_arn
 from api.iam.protocol.authorization import refusal
 from api.iam.protocol.request import IamRequest, Operations, operation
 from api.iam.sts.accounts import Accounts
 from api.iam.sts.attributes import Attributes
+from api.iam.sts.claims import USER_INFO, open_claims, why_not_trusted
 from api.iam.sts.credentials import DURATION_S_MIN, credentials, requested_attributes, session_name
 from api.iam.sts.session_policies import session_policies
 from api.iam.sts.web_identity import Issuers
@@ -36,7 +39,8 @@ class RoleHandlers:
 
     def table(self) -> Operations:
         """The operations by action."""
-        web = operation(self.assume_with_web_identity, f"{_COMMON} WebIdentityToken ProviderId", "sts", public=True)
+        parameters = f"{_COMMON} WebIdentityToken ProviderId {USER_INFO}"
+        web = operation(self.assume_with_web_identity, parameters, "sts", public=True)
         return {
             "AssumeRole": operation(self.assume, f"{_COMMON} ExternalId SourceIdentity Tags TransitiveTagKeys", "sts"),
             "AssumeRoleWithWebIdentity": web,
@@ -57,7 +61,10 @@ class RoleHandlers:
     async def assume_with_web_identity(self, request: IamRequest) -> str:
         """AssumeRoleWithWebIdentity: the token of a configured issuer stands for a signature."""
         name = session_name("RoleSessionName", request.text("RoleSessionName"))
-        identity = await self.issuers.verify(request.text("WebIdentityToken"), request.services.now())
+        identity = await self.issuers.verify(token := request.text("WebIdentityToken"), request.services.now())
+        claims = identity.claims
+        if USER_INFO in request.given:
+            claims += open_claims(request.services.sealer, token, request.given[USER_INFO])
         number, _ = parse_role_arn(request.text("RoleArn"))
         provider = f"arn:aws:iam::{number}:oidc-provider/{identity.provider}"
         found = Caller("federated", provider=provider)
@@ -65,21 +72,27 @@ class RoleHandlers:
         async def caller() -> Caller:
             return found
 
-        facts = claim_keys(identity.provider, identity.claims) | {"sts:rolesessionname": name}
-        role = await self._permitted(request, caller, facts, identity.attributes)
+        facts = claim_keys(identity.provider, claims) | {"sts:rolesessionname": name}
+        explain = partial(why_not_trusted, provider=identity.provider, claims=claims)
+        role = await self._permitted(request, caller, facts, identity.attributes, explain)
         described = (
             element("SubjectFromWebIdentityToken", identity.subject)
             + element("Audience", identity.audience)
             + element("Provider", provider)
         )
-        kept = tuple(claim for claim in identity.claims if claim[0] in SESSION_CLAIMS)
+        kept = tuple(claim for claim in claims if claim[0] in SESSION_CLAIMS)
         return await _session(request, role, name, identity.attributes, provider, kept) + described
 
     async def _permitted(
-        self, request: IamRequest, caller: Callable[[], Awaitable[Caller]], facts: Facts, attributes: Attributes
+        self,
+        request: IamRequest,
+        caller: Callable[[], Awaitable[Caller]],
+        facts: Facts,
+        attributes: Attributes,
+        explain: Callable[[Policy], str] | None = None,
     ) -> Role:
-        """The role, if the caller may assume it with these attributes. A missing one is not distinguished. Raises
-        Refused (AccessDenied)."""
+        """The role, if the caller may assume it with these attributes. A missing one is not distinguished, so only
+        the audit log has what `explain` finds in the trust policy. Raises Refused (AccessDenied)."""
         given = request.text("RoleArn")
         number, name = parse_role_arn(given)
         meta, action = request.services.meta, f"sts:{request.action}"
@@ -101,6 +114,8 @@ class RoleHandlers:
         facts = {**request.facts, **facts, **attributes.facts, **entity_tag_keys(role.tags)}
         decision = decide_assume_role(sender, action, trusted, facts)
         request.call.notes.decide(action, given, decision, allowed=decision.allowed)
+        if not decision.allowed and explain is not None and (cause := explain(trusted.trust_policy)):
+            request.call.notes.refuse(cause)
         if not decision.allowed or trusted.arn != given:
             raise refusal(sender, action, given, "there is no such role, or it does not trust the caller")
         for needed in attributes.actions:
@@ -120,7 +135,7 @@ async def _session(
 ) -> str:
     most = min(role.session_s_max, SESSION_S_MAX)
     session = request.call.principal.session
-    if session is not None and session.role_id:
+    if session is not None and session.has_own_rights:
         most = min(most, CHAINED_SESSION_S_MAX)
     duration_s = request.number("DurationSeconds", SESSION_S_MIN, DURATION_S_MIN, SESSION_S_MAX)
     if duration_s > most:

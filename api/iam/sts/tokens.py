@@ -19,7 +19,8 @@ from api.iam.sts.attributes import Attributes, attributes_in
 from cluster.errors import Refused
 from cluster.oidc import OidcConfig
 
-_SIGNATURES = JWSRegistry(algorithms=("RS256", "RS384", "RS512", "ES256", "ES384", "ES512"), strict_check_header=False)
+_ALGORITHMS = tuple(f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512))
+_SIGNATURES = JWSRegistry(algorithms=_ALGORITHMS, strict_check_header=False)
 _SIGNATURES.max_header_length = _SIGNATURES.max_payload_length  # a chain in `x5c` exceeds the library's 512 bytes
 
 _LEEWAY_S = 60
@@ -75,17 +76,21 @@ def _identity(claims: dict[str, object], issuer: OidcConfig) -> Identity:
     candidates = [claims.get("azp"), *(named if isinstance(named, list) else [named])]
     accepted = [each for each in issuer.audiences if each in candidates]
     if not accepted:
-        raise invalid_token("it is for another audience")
+        raise invalid_token(f"it is for another audience, {str(named)[:200]}, which is not among oidc.audiences")
     audience = next((each for each in accepted if each == claims.get("azp")), accepted[0])
     try:
         attributes = attributes_in(claims)
     except Refused as error:
         raise invalid_token(error.message) from None
+    testable = testable_claims(claims | {"aud": audience, "oaud": named})
+    return Identity(provider_of(issuer.issuer), subject, audience, testable, attributes)
+
+
+def testable_claims(claims: dict[str, object]) -> tuple[Claim, ...]:
+    """The claims that conditions can test, by their names in lower case."""
     # A name in lower case wins over another spelling, so that no claim `Email` can stand in for `email`.
     values = {name.lower(): claims.get(name.lower(), value) for name, value in claims.items()}
-    values |= {"aud": audience, "oaud": named}
-    testable = tuple((name, value) for name, each in values.items() if (value := _value(each)) is not None)
-    return Identity(provider_of(issuer.issuer), subject, audience, testable, attributes)
+    return tuple((name, value) for name, each in values.items() if (value := _value(each)) is not None)
 
 
 def _value(claim: object) -> str | tuple[str, ...] | None:

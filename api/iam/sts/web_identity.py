@@ -26,8 +26,8 @@ from cluster.typed_files import read_text
 if TYPE_CHECKING:
     from api.iam.sts.tokens import Identity
 
-TOKEN_CHARACTERS_MAX = 20_000
-"""STS: WebIdentityToken."""
+TOKEN_CHARACTERS_MAX = 100_000
+"""AWS allows 20,000, which is too little for the ids of 400 groups. This has room for as many DNs (chosen)."""
 
 KEYS_S = 3600.0
 """How long an issuer's keys are used before they are read again (chosen)."""
@@ -77,6 +77,7 @@ class Discovery(msgspec.Struct, frozen=True):
     authorization_endpoint: str = ""
     token_endpoint: str = ""
     end_session_endpoint: str | None = None
+    userinfo_endpoint: str | None = None
 
 
 async def discover(get: Fetch, config: OidcConfig) -> Discovery:
@@ -123,9 +124,10 @@ class Issuers:
     async def verify(self, token: str, now: float) -> "Identity":
         """Whom a token is about. Raises Refused (InvalidIdentityToken, ExpiredTokenException,
         IDPCommunicationError)."""
-        issuer = self._issuers.get(_named_issuer(token))
+        issuer = self._issuers.get(named := _named_issuer(token))
         if issuer is None:
-            raise Refused("InvalidIdentityToken", "the issuer of the web identity token is not configured")
+            message = f"the issuer of the web identity token is not configured: no oidc.issuer is {named[:200]!r}"
+            raise Refused("InvalidIdentityToken", message)
         from api.iam.sts.tokens import UnknownKeyError, invalid_token, verify_token  # slow to import
 
         for age_s in (KEYS_S, NEW_KEYS_S):
@@ -157,11 +159,13 @@ class Issuers:
 
 
 def _named_issuer(token: str) -> str:
-    """The issuer that a token names, before anything of it is verified. '' if it is no signed JWT."""
-    parts = token.split(".")
-    if len(token) > TOKEN_CHARACTERS_MAX or len(parts) != 3:
-        return ""
+    """The issuer that a token names, before anything of it is verified. Raises Refused (InvalidIdentityToken)."""
+    if len(token) > TOKEN_CHARACTERS_MAX:
+        message = f"the web identity token has {len(token)} characters; at most {TOKEN_CHARACTERS_MAX} are possible"
+        raise Refused("InvalidIdentityToken", message)
     try:
-        return decode_json(base64.urlsafe_b64decode(parts[1] + "=" * (-len(parts[1]) % 4)), _Claims).iss
+        _, claims, _ = token.split(".")
+        return decode_json(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)), _Claims).iss
     except ValueError:
-        return ""
+        message = "the web identity token is no signed JWT; opaque and encrypted tokens are not supported"
+        raise Refused("InvalidIdentityToken", message) from None

@@ -5,7 +5,7 @@ import os
 import time
 from itertools import cycle
 from types import SimpleNamespace
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 import msgspec
 import pytest
@@ -13,9 +13,12 @@ import trio
 
 from api.app import compose
 from api.console import issuers, sessions
+from api.iam.sts.claims import open_claims, seal_claims
 from api.server.audit_log import AuditLog
+from cluster.errors import Refused
 from cluster.identity import Credentials, NodeIdentity
 from cluster.oidc import OidcConfig, invalid_oidc
+from cluster.sealing import Sealer
 from tests.api.console.issuer_sign_in import PAGE, cluster_with, come_back, sign_in
 from tests.api.iam.issuer import running_issuer
 from tests.api.operator.administrators import BUILT_IN, Person, root_of
@@ -73,6 +76,49 @@ async def test_a_user_gets_the_first_role_that_trusts_him_and_its_rights_in_all_
         message = refused(await sign_in(Person(cluster), issuer), 403, "AccessDenied")["message"]
         assert "gone does not exist, admins does not trust this user" in message
         assert "sub = eve; groups = guests" in message
+
+
+async def test_400_groups_may_come_from_the_token_or_from_user_info(issuer) -> None:
+    groups = [f"cn=team {number},ou=groups,ou=headquarters,dc=example,dc=com" for number in range(399)]
+    async with cluster_with(issuer) as cluster:
+        ann = Person(cluster)
+        issuer.user_info = {"sub": "17", "email": "ann@example.com", "groups": [*groups, "admins"]}
+        for claims, role in (({"groups": [*groups, "staff"]}, "staff"), ({}, "admins")):
+            issuer.claims = {"sub": "17"} | claims
+            facts = (await sign_in(ann, issuer)).json
+            assert (facts["name"], facts["role"]) == ("ann@example.com", role)
+        issuer.user_info["sub"] = "18"
+        message = refused(await sign_in(ann, issuer), 403, "AccessDenied")["message"]
+        assert "the claim groups is missing" in message
+        assert message.endswith("its response is about another user")
+        issuer.claims["groups"] = groups * 4
+        assert "at most 100000 are possible" in failure(await sign_in(ann, issuer))
+
+
+async def test_a_refusal_names_the_claim_that_a_role_lacks(issuer) -> None:
+    async with cluster_with(issuer) as cluster:
+        root, ann, provider = await root_of(cluster), Person(cluster), issuer.url.removeprefix("http://")
+        trust = json.loads(unquote((await root.done("GetRole", RoleName="staff"))["Role"]["AssumeRolePolicyDocument"]))
+        trust["Statement"]["Condition"]["StringEquals"] = {f"{provider}:email_verified": "true"}
+        await root.done("UpdateAssumeRolePolicy", RoleName="staff", PolicyDocument=json.dumps(trust))
+        issuer.claims["groups"] = ["staff"]
+        issuer.user_info = {"sub": "17", "email": "other@example.com", "email_verified": True}
+        message = refused(await sign_in(ann, issuer), 403, "AccessDenied")["message"]
+        assert "admins does not trust this user (denied: the claim groups has no accepted value)" in message
+        assert "staff does not trust this user (denied: the claim email_verified is missing)" in message
+        issuer.user_info["email"] = issuer.claims["email"]
+        assert (await sign_in(ann, issuer)).json["role"] == "staff"
+        issuer.claims["https://aws.amazon.com/tags"] = {"principal_tags": {"a": "b"}}
+        assert "sts:TagSession" in refused(await sign_in(ann, issuer), 403, "AccessDenied")["message"]
+
+
+def test_the_claims_of_user_info_are_bound_to_their_token() -> None:
+    sealer, claims = Sealer(CLUSTER_KEY), (("groups", ("admins",)),)
+    sealed = seal_claims(sealer, "token", claims)
+    assert open_claims(sealer, "token", sealed) == claims
+    for token, given in (("other", sealed), ("token", ""), ("token", "ä")):
+        with pytest.raises(Refused, match="only the console"):
+            open_claims(sealer, token, given)
 
 
 async def test_each_request_may_go_to_another_process(issuer) -> None:

@@ -43,6 +43,8 @@ class Issuer(ThreadingHTTPServer):
         self.bearer = self.secret = ""
         self.secret_in_form = False
         self.claims: dict[str, object] = {"sub": "ann"}
+        self.user_info: dict[str, object] | None = None
+        self.discovery["userinfo_endpoint"] = f"{origin}/userinfo"
         self._codes: dict[str, dict[str, str]] = {}
 
     def authorize(self, url: str) -> dict[str, str]:
@@ -67,7 +69,10 @@ class Issuer(ThreadingHTTPServer):
         challenge = base64.urlsafe_b64encode(hashlib.sha256(form["code_verifier"].encode()).digest()).decode()
         if (asked.get("code_challenge"), asked.get("redirect_uri")) != (challenge.rstrip("="), form["redirect_uri"]):
             return 400, {"error": "invalid_grant"}
-        return 200, {"id_token": token_of(self.url, **{"nonce": asked["nonce"]} | self.claims)}
+        return 200, {
+            "access_token": "access",
+            "id_token": token_of(self.url, **{"nonce": asked["nonce"]} | self.claims),
+        }
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -78,6 +83,8 @@ class _Handler(BaseHTTPRequestHandler):
             "/staff/.well-known/openid-configuration": self.server.discovery,
             "/keys": {"keys": [KEY.as_dict(private=False)]},
         }
+        if self.headers["authorization"] == "Bearer access" and self.server.user_info is not None:
+            documents["/userinfo"] = self.server.user_info
         if self.server.bearer and self.headers["authorization"] != f"Bearer {self.server.bearer}":
             self.send_error(401)
         elif self.path.startswith("/authorization?"):

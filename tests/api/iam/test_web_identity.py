@@ -61,7 +61,7 @@ async def assume(iam: LocalIam, role: str, text: str) -> HttpResponse:
 async def test_a_token_of_the_issuer_is_exchanged_for_the_role() -> None:
     get = Provider(RSA, EC)
     iam, role = await account(get)
-    for text in (token(), token(EC, "ES256", "2"), token(aud=["x", "photos"])):
+    for text in (token(), token(RSA, "PS256"), token(EC, "ES256", "2"), token(aud=["x", "photos"])):
         answer = await assume(iam, role, text)
         assert answer.status == 200, answer.tree
         result = "AssumeRoleWithWebIdentityResult"
@@ -78,7 +78,7 @@ async def test_a_token_of_the_issuer_is_exchanged_for_the_role() -> None:
         (lambda: forged("none"), "InvalidIdentityToken"),
         (lambda: token(STRANGER), "InvalidIdentityToken"),
         (lambda: forged("HS256", RSA.as_pem(private=False)), "InvalidIdentityToken"),
-        (lambda: token(RSA, "PS256"), "InvalidIdentityToken"),
+        (lambda: token(STRANGER, "PS256"), "InvalidIdentityToken"),
         (lambda: token(kid="3"), "InvalidIdentityToken"),
         (lambda: token(iss="https://evil.example.com"), "InvalidIdentityToken"),
         (lambda: token(aud="theirs"), "InvalidIdentityToken"),
