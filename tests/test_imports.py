@@ -63,6 +63,7 @@ api.native, api.server < api.operator < api.operator.status < api.operator.metri
 api.s3.protocol < api.s3.auth, api.s3.formats < api.s3.permissions < api.s3.buckets, api.s3.objects < api.s3
 api.s3.formats < api.s3.settings < api.s3.buckets
 api.operations, api.s3.auth < api.iam.protocol < api.iam.entities < api.iam.sts < api.iam
+api.iam.sts < api.iam.ldap < api.iam, api.operator.status, api.steward
 api.data < api.steward.repair < api.steward
 api.operations, api.steward.repair < api.steward.rewrites < api.steward
 api.native, api.outbound, api.s3.auth, api.s3.formats < api.client
