@@ -44,8 +44,10 @@ from api.kms.service import KeyService
 from api.native.cursors import Cursors
 from api.native.dialect import compose_native
 from api.native.errors import error_response
+from api.native.inventory import InventoryHandlers
 from api.native.jobs import JobHandlers
 from api.operations.access_control import build_access_control
+from api.operations.inventory.inventories import Inventories
 from api.operations.jobs.jobs import Jobs
 from api.operations.operations import Operations
 from api.operations.permissions.accounts import Accounts
@@ -201,7 +203,8 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     jobs = JobHandlers(
         Jobs(meta, access, keyring, ObjectKeys(meta, data.keys), data.reader.readability), operations.snapshots, cursors
     )
-    native = compose_native(config, operations, access, Authenticator(keyring), cursors, signed, jobs.routes())
+    routes = {**jobs.routes(), **InventoryHandlers(Inventories(meta, data.authorizer, keyring)).routes()}
+    native = compose_native(config, operations, access, Authenticator(keyring), cursors, signed, routes)
     s3 = compose_s3(config, name, operations, keyring, access, Notifications(meta, sealer))
     iam = compose_iam(
         meta, keyring, sealer, config.issuers(), region=Regions(config.s3.region).of(None), ldap=data.ldap

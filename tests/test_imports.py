@@ -76,6 +76,7 @@ api.cli < api.cli.local, api.cli.metadata, api.cli.monitoring, api.cli.objects, 
 api.cli < api.cli.bucket_snapshots < api.cli.objects, api.cli.jobs
 api.operations.permissions < api.operations.jobs < api.native, api.steward
 api.operations.jobs < api.operator.status
+api.operations.jobs < api.operations.inventory < api.native, api.s3.protocol, api.steward
 api.cli.local < api.cli.settings
 api.steward < api.admin < api.admin.check < api.admin.disks < api.admin.hosts < api.cli
 api.admin.check < api.backup, api.recovery < api.cli

@@ -133,7 +133,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "sync": Lazy(".objects.sync:sync", "Transfer what changed between a folder and a bucket."),
         "share": Lazy(".users.share:share", "Print a link to an object that works without a key."),
         "stat": Lazy(".objects.objects:stat", "Show the metadata of an object."),
-        "find": Lazy(".objects.search:find", "Find objects by name, size and age."),
+        "find": Lazy(".objects.search:find", "Find objects by name, size, age, tags or metadata."),
         "du": Lazy(".objects.search:du", "Show the number and the total size of objects."),
         "tag": Lazy(".objects.settings:tag", "Show, set and remove the tags of objects and buckets."),
         "transact": Lazy(".transact:transact", "Change several objects together or not at all."),
@@ -143,6 +143,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
     },
     "What a bucket does": {
         "lifecycle": Lazy(".objects.lifecycle:lifecycle", "Delete or move objects and old versions after some days."),
+        "inventory": Lazy(".objects.inventory:inventory", "Write lists of a bucket's objects as CSV."),
         "lock": Lazy(".objects.locks:lock", "Protect objects from deletion."),
         "website": Lazy(".objects.website:website", "Publish a folder as a website."),
         "cors": Lazy(".objects.settings:cors", "Let web pages of other sites use a bucket."),

@@ -10,8 +10,7 @@ import msgspec
 
 from api.access.policies.condition_keys import Claim
 from api.access.sessions import Session, open_session
-from api.console.signing import WholeBody
-from api.http.messages import Handler, Request
+from api.http.messages import Handler, Request, WholeBody
 from api.iam.protocol.arns import arn_of
 from api.iam.protocol.responses import VERSIONS
 from api.iam.sts.claims import USER_INFO, seal_claims

@@ -2,11 +2,10 @@
 
 import base64
 import hashlib
-from collections.abc import AsyncIterator
 from dataclasses import dataclass, field, replace
 
 from api.access.bearer import SESSION_HEADER
-from api.http.messages import Request
+from api.http.messages import Request, WholeBody
 from api.s3.auth.canonical_request import as_sent, canonical_paths
 from api.s3.auth.payload import HEADER
 from api.s3.auth.signer import sign_headers
@@ -34,14 +33,3 @@ def signed(request: Request, key: SessionKey, service: str, body: bytes, now: fl
     headers |= sign_headers(key, request.method, target, headers, now, service)
     agent = {name: value for name, value in request.headers.items() if name == "user-agent"}
     return replace(request, headers=agent | headers, body=WholeBody(body), length=len(body))
-
-
-class WholeBody:
-    """A body that is known already."""
-
-    def __init__(self, body: bytes) -> None:
-        self._body = body
-
-    async def __aiter__(self) -> AsyncIterator[bytes]:
-        if self._body:
-            yield self._body

@@ -59,6 +59,17 @@ class RequestBody(Protocol):
         ...
 
 
+class WholeBody:
+    """A body that is known already."""
+
+    def __init__(self, body: bytes) -> None:
+        self._body = body
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        if self._body:
+            yield self._body
+
+
 class _NoBody:
     def __aiter__(self) -> "_NoBody":
         return self

@@ -74,6 +74,9 @@ _OF_LOCKS = ("s3:PutObjectRetention", "s3:PutObjectLegalHold")
 _OF_JOBS = ("jobs", "jobs_plan", "job")
 """Paths whose handlers authorize them, when they know the job."""
 
+_OF_INVENTORY = ("inventory", "PUT")
+"""The request that its handler authorizes, when it knows the fields of the reports."""
+
 _KEY_IN_QUERY = frozenset(
     {"s3:PutObject", "s3:ListMultipartUploadParts", "s3:AbortMultipartUpload", "s3:RestoreObject", *_OF_LOCKS}
 )
@@ -221,7 +224,7 @@ class NativeDialect:
         require, headers, call, context = self._authorizer.require, request.headers, request.call, request.context
         bucket, key = request.bucket, request.key
         try:
-            if action in _OF_LOCKS or target in _OF_JOBS:
+            if action in _OF_LOCKS or target in _OF_JOBS or (target, request.http.method) == _OF_INVENTORY:
                 await self._authorizer.require_any((action,), bucket, call)
             else:
                 await require(action, bucket, key, call, context, version, upload=maybe_upload_id(request.upload))

@@ -41,6 +41,9 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/jobs                          list its restores, clones and renames, start one
     /buckets/{bucket}/jobs/plan                     what such a job would do
     /buckets/{bucket}/jobs/{job}                    a job
+    /buckets/{bucket}/inventories                   list its inventories
+    /buckets/{bucket}/inventories/{name}            an inventory
+    /buckets/{bucket}/inventories/{name}/reports    starts a report
     /buckets/{bucket}/feed                          whether its change feed is on
     /buckets/{bucket}/changes                       the changes in that feed
     /buckets/{bucket}/uploads                       list its multipart uploads, create one
@@ -71,6 +74,9 @@ type Target = Literal[
     "encryption",
     "history",
     "hold",
+    "inventories",
+    "inventory",
+    "reports",
     "job",
     "jobs",
     "jobs_plan",
@@ -139,6 +145,7 @@ _IN_BUCKET: dict[bytes, Target] = {
     b"alias": "alias",
     b"diff": "diff",
     b"erase": "erase",
+    b"inventories": "inventories",
     b"jobs": "jobs",
     b"jobs/plan": "jobs_plan",
     b"uploads": "uploads",
@@ -181,6 +188,8 @@ def path_of(target: Target) -> str:
     in_bucket |= {
         "bucket": "",
         "object": "/objects/{key}",
+        "inventory": "/inventories/{name}",
+        "reports": "/inventories/{name}/reports",
         "job": "/jobs/{job}",
         "snapshot": "/snapshots/{label}",
         "upload": "/uploads/{upload}",
@@ -195,6 +204,10 @@ def _in_bucket(bucket: bytes, rest: bytes) -> Route | None:
     match rest.split(b"/"):
         case [b"snapshots", label]:
             return Route("snapshot", bucket, label=label)
+        case [b"inventories", name]:
+            return Route("inventory", bucket, label=name)
+        case [b"inventories", name, b"reports"]:
+            return Route("reports", bucket, label=name)
         case [b"jobs", job]:
             return Route("job", bucket, label=job)
         case [b"uploads", upload]:

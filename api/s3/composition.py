@@ -8,6 +8,7 @@ from blake3 import blake3
 
 from api.access.keyring import Keyring
 from api.events.notifications.buckets import Notifications
+from api.operations.inventory.inventories import Inventories
 from api.operations.operations import Operations
 from api.operations.permissions.bucket_access import BucketAccess
 from api.operations.transactions.transactions import Transactions
@@ -15,6 +16,7 @@ from api.s3.auth.authentication import SignatureAuthentication
 from api.s3.buckets.buckets import BucketHandlers
 from api.s3.buckets.configurations import ConfigurationHandlers
 from api.s3.buckets.encryption import EncryptionHandlers
+from api.s3.buckets.inventory import InventoryHandlers
 from api.s3.buckets.lifecycle import LifecycleHandlers
 from api.s3.buckets.listening import Listening
 from api.s3.buckets.listings import ListingHandlers
@@ -114,6 +116,7 @@ def s3_components(
             **NotificationHandlers(notifications).table(),
             **EncryptionHandlers(buckets, operations.rewrites).table(),
             **LifecycleHandlers(operations.lifecycles).table(),
+            **InventoryHandlers(Inventories(operations.meta, authorizer, keyring)).table(),
             **ReplicationHandlers(operations.replications).table(),
             **object_handlers(operations, acls, config.limits, long_responses, section.domains),
         },

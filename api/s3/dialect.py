@@ -53,9 +53,10 @@ _DECIDED_BY_BODY = {
     "PutObjectTagging": ("s3:PutObjectTagging", "s3:PutObjectVersionTagging"),
     "PutObjectRetention": ("s3:PutObjectRetention",),
     "PutObjectLegalHold": ("s3:PutObjectLegalHold",),
+    "PutBucketInventoryConfiguration": ("s3:PutInventoryConfiguration",),
     "RenameObject": ("s3:DeleteObject",),
 }
-"""Operations on an object that their handlers authorize by the body or the source, with actions they may need."""
+"""Operations that their handlers authorize by the body or the source, with actions they may need."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,16 +9,13 @@ from contextlib import suppress
 
 from api.access.keyring import Keyring
 from api.data.readability import Readability
-from api.iam.ldap.users import LdapUsers
 from api.kms.object_keys import ObjectKeys
-from api.operations.access_control import build_access_control
 from api.operations.commits import maybe_commit
 from api.operations.jobs.actors import Acting, act_as, decode_actor
 from api.operations.jobs.batches import Batch, Batches
-from api.s3.formats.regions import Regions
+from api.steward.access_control import access_control
 from cluster.config import Config
-from cluster.errors import Refused, TrilithError
-from cluster.identity import Credentials, random_credentials, read_credentials
+from cluster.errors import TrilithError
 from cluster.log import get_logger
 from cluster.sealing import Sealer
 from cluster.tasks import open_tasks
@@ -102,14 +99,8 @@ class JobTurns:
             self._ahead[job.job_id, after] = await self._decide(job, after)
 
     def _decider(self, root: str) -> tuple[Keyring, Batches]:
-        """The access control of an API process, for the root account with this id."""
         if root not in self._deciders:
-            config, meta = self._config, self._meta.client
-            try:
-                root_key = read_credentials(config.path(config.identity.credentials))
-            except Refused:  # a host without an API; only temporary credentials that root has made need its secret
-                root_key = Credentials(root, random_credentials().secret_key)
-            regions, ldap = Regions(config.s3.region), LdapUsers(config, meta, root_key.access_key)
-            keyring, keys, authorizer = build_access_control(meta, self._sealer, root_key, regions.of, ldap.open)
+            meta = self._meta.client
+            keyring, keys, authorizer = access_control(self._config, meta, self._sealer, root)
             self._deciders[root] = keyring, Batches(meta, authorizer, ObjectKeys(meta, keys), self._readability)
         return self._deciders[root]

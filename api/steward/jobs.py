@@ -1,29 +1,38 @@
 """Runs the restores, clones and renames that clients have started. They take turns, one batch each."""
 
+from collections.abc import Callable
 from functools import partial
 
 import trio
 
 from api.data.readability import Readability
-from api.operations.jobs.running import running_jobs
 from api.workers.worker import Worker
 from cluster.config import Config
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.queries.jobs import JobsFound, ListJobs
 
 POLL_S = 1.0
 """How often the steward looks for new jobs, and tries those that wait (chosen: a person waits for the job)."""
 
-
-def jobs_worker(config: Config, meta: AccessMetadata, sealer: Sealer, readability: Readability, epoch: int) -> Worker:
-    return Worker("bucket_jobs", partial(_step, config, meta, sealer, readability, epoch), POLL_S)
+type NoteDue = Callable[[int | None], None]
 
 
-async def _step(config: Config, meta: AccessMetadata, sealer: Sealer, readability: Readability, epoch: int) -> float:
+def jobs_worker(
+    config: Config, meta: AccessMetadata, sealer: Sealer, readability: Readability, note_inventory: NoteDue, epoch: int
+) -> Worker:
+    """`note_inventory` gets the date from which an inventory is due, which the same query returns."""
+    return Worker("bucket_jobs", partial(_step, config, meta, sealer, readability, note_inventory, epoch), POLL_S)
+
+
+async def _step(
+    config: Config, meta: AccessMetadata, sealer: Sealer, readability: Readability, note_inventory: NoteDue, epoch: int
+) -> float:
     until = trio.current_time() + POLL_S
-    jobs = [*await running_jobs(MetaCalls(meta, config.timings))]
-    if jobs:
+    found = await MetaCalls(meta, config.timings).read_or(ListJobs(), JobsFound(()))
+    note_inventory(found.inventory_due_ms)
+    if jobs := [*found.jobs]:
         from api.steward.job_turns import JobTurns  # imported late: most stewards never need access control
 
         turns = JobTurns(config, meta, sealer, readability)

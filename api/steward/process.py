@@ -28,6 +28,7 @@ from api.steward.feed_trimming import FeedTrimming
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon, full_s, period_s
 from api.steward.host_zones import merging_worker
+from api.steward.inventory import InventoryReports
 from api.steward.jobs import jobs_worker
 from api.steward.lease import StewardLease
 from api.steward.lifecycle import Expiration
@@ -97,7 +98,11 @@ async def run_steward(
     replication = partial(replication_worker, config, meta, Reads(meta, reader, object_keys), keys.sealer)
     content = StoredContent(reader, writer, buffers, object_keys, config.timings)
     rewriting = partial(rewriting_worker, meta, nodes, content, config)
-    for_lease = [partial(jobs_worker, config, meta, keys.sealer, reader.readability)]
+    reports = InventoryReports(config, meta, keys.sealer, writer, reader)
+    for_lease: list[Callable[[int], Worker]] = [
+        partial(jobs_worker, config, meta, keys.sealer, reader.readability, reports.note_due),
+        lambda epoch: _pausable(reports.worker(epoch), nodes),
+    ]
     for_share: list[Callable[[Share], Worker]] = [
         lambda share: _pausable(replication(share), nodes),
         lambda share: _pausable(rewriting(share), nodes),

@@ -19,6 +19,7 @@ from metaraft.check.bucket_snapshots import wrong_snapshot_rows
 from metaraft.check.classes import wrong_classes
 from metaraft.check.feeds import wrong_feed_rows
 from metaraft.check.iam import wrong_access_rows
+from metaraft.check.inventory import wrong_inventory_rows
 from metaraft.check.named_keys import compare_key_uses
 from metaraft.check.replication import wrong_backlogs
 from metaraft.check.rewrites import wrong_rewrites
@@ -81,6 +82,7 @@ def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
     found.classes += wrong_classes(rows, space)
     found.rewrites += wrong_rewrites(rows, space)
     found.backups += wrong_backups(rows, space)
+    found.inventory += wrong_inventory_rows(rows, space)
     found.slices += wrong_shares(rows)
     found.past += wrong_snapshot_rows(rows, space)
     for groups in batched(wrong, max(1, _AT_ONCE_MAX * len(sums) // max(1, chunks)), strict=False):

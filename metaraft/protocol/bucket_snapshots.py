@@ -27,7 +27,7 @@ LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 """A label has no colon, so no time of day is a label."""
 
 SCHEDULED = "auto-"
-"""The labels of scheduled snapshots start with this, and no others do."""
+"""The labels of the snapshots that schedules and inventories take start with this, and no others do."""
 
 
 class Point(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -55,7 +55,7 @@ class WrongCounters(msgspec.Struct):
     wrong rows of change feeds, `replication` wrong backlogs, `rewrites` wrong rows of rewrites, `classes` wrong counts
     of storage classes, `past` wrong rows of snapshots and histories, and `lifecycle` buckets whose rows of lifecycle
     rules are missing or left over. `backups` describes wrong records of backups, and `savings` wrong counts of what
-    compression saves. `slices` describes overlapping shares of stewards."""
+    compression saves. `slices` describes overlapping shares of stewards, and `inventory` wrong rows of inventories."""
 
     wrong_chunks: int = 0
     chunks: list[ChunkCount] = []
@@ -72,3 +72,4 @@ class WrongCounters(msgspec.Struct):
     backups: list[str] = []
     savings: list[str] = []
     slices: list[str] = []
+    inventory: list[str] = []

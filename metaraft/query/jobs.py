@@ -11,6 +11,7 @@ from metaraft.protocol.queries.jobs import JobsFound, ListJobs, ListPairs, Pairs
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.bucket_snapshots import view_at
 from metaraft.rows.bucket_snapshots.view import View
+from metaraft.rows.inventory import first_due_ms
 from metaraft.rows.job_forecast import Forecast
 from metaraft.rows.jobs import find_job, jobs_of, page_of
 from metaraft.rows.lookups import find_bucket, state_of
@@ -23,7 +24,7 @@ _OWNER_CHARACTERS_MAX = 255  # more than an account has, and less than the key o
 def list_jobs(rows: Reader, space: int, query: ListJobs, _rows_max: int) -> JobsFound | Failed:
     """The jobs of a bucket, or all running ones."""
     if not query.bucket:
-        return JobsFound(tuple(jobs_of(rows, space)))
+        return JobsFound(tuple(jobs_of(rows, space)), first_due_ms(rows, space))
     bucket = find_bucket(rows, query.bucket)
     if isinstance(bucket, Failed):
         return bucket

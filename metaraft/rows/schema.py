@@ -50,6 +50,9 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | LIFECYCLE_RULES | space, bucket id | the lifecycle rules of a bucket, as encoded by the API |
 | LIFECYCLE_SCAN | space, bucket id | `LifecycleScan` of a bucket with such rules |
 | LIFECYCLE_TOTALS | space | `LifecycleTotals`, from the first scan on |
+| INVENTORY | space, bucket id, name | `Inventory` |
+| INVENTORY_DUE | space, date, bucket id, name | empty: the inventories in the order in which they are due |
+| REPORT_FILE | space, revision, number | a `ReportFile` of a running report |
 | CLASS | name | `DefinedClass` |
 | TARGET | name | `Target` |
 | TRUST | `r`, `s`, or `h` and a public key | the `Registry`; the `SharedFiles`; a `HostState` |
@@ -178,6 +181,9 @@ class Kind(enum.IntEnum):
     SIGN_OUT = 0x7D
     SLICE_SCAN = 0x7E
     SAVING = 0x80
+    INVENTORY = 0x88
+    INVENTORY_DUE = 0x89
+    REPORT_FILE = 0x8A
 
 
 class State(msgspec.Struct, array_like=True):

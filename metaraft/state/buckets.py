@@ -27,6 +27,7 @@ from metaraft.state.conversion import convert_bucket
 from metaraft.state.counters import Counters
 from metaraft.state.edges import purge_responses
 from metaraft.state.feed.subscriptions import end_feed
+from metaraft.state.inventory import drop_inventories, stop_reports
 from metaraft.state.lifecycle import drop_lifecycle
 from metaraft.state.locks import fixed_versioning, invalid_default
 from metaraft.state.parts import open_uploads
@@ -120,6 +121,7 @@ def delete_bucket(counters: Counters, space: int, command: DeleteBucket) -> Resu
             return refused("BucketNotEmpty", f"the bucket {command.name!r} has {what} in it")
     if bucket.busy or timeline_of(counters.rows, bucket).pins:
         return refused("BucketNotEmpty", f"a job is running in the bucket {command.name!r}; wait for it or cancel it")
+    bucket = stop_reports(counters, bucket)
     if (failed := still_preserved(counters, bucket)) is not None:
         return failed
     uploads = open_uploads(counters, bucket, UPLOADS_ENDED_MAX + 1) if command.with_uploads else []
@@ -131,6 +133,7 @@ def delete_bucket(counters: Counters, space: int, command: DeleteBucket) -> Resu
     for row_key in _settings(counters, bucket):
         counters.rows.delete(row_key)
     drop_preserved(counters, bucket)
+    drop_inventories(counters, bucket)
     drop_lifecycle(counters, bucket)
     drop_replication(counters, bucket)
     purge_responses(counters, bucket)

@@ -91,6 +91,7 @@ _SUPPLIED = {
     s3:object-lock-legal-hold s3:object-lock-mode s3:object-lock-remaining-retention-days
     s3:object-lock-retain-until-date
     """: "s3:PutObject* s3:BypassGovernanceRetention",
+    "s3:InventoryAccessibleOptionalFields": "s3:PutInventoryConfiguration",
     "s3:LocationConstraint s3:x-amz-bucket-namespace s3:x-amz-object-ownership": "s3:CreateBucket",
     "kms:CallerAccount kms:EncryptionContext: kms:EncryptionContextKeys kms:ViaService": "kms:*",
     "iam:PermissionsBoundary": "iam:*User* iam:*Role* iam:*AccessKey*",

@@ -234,6 +234,7 @@ def _summary(report: Report) -> str:
         (len(report.counters.backups), "wrong record of backups", "wrong records of backups"),
         (len(report.counters.savings), "wrong count of saved bytes", "wrong counts of saved bytes"),
         (len(report.counters.slices), "overlap between stewards", "overlaps between stewards"),
+        (len(report.counters.inventory), "wrong row of inventories", "wrong rows of inventories"),
         (len(report.counters.classes), "wrong count of a class", "wrong counts of classes"),
         (len(report.counters.past), "fault in snapshots", "faults in snapshots"),
         (len(report.mirrors), "faulty mirror", "faulty mirrors"),
@@ -319,6 +320,7 @@ def _counters(counters: WrongCounters) -> Iterator[str]:
     yield from counters.backups[:SHOWN_MAX]
     yield from counters.savings[:SHOWN_MAX]
     yield from counters.slices[:SHOWN_MAX]
+    yield from counters.inventory[:SHOWN_MAX]
     yield from counters.classes
     yield from counters.past[:SHOWN_MAX]
 

@@ -18,6 +18,8 @@ from metaraft.protocol.jobs import Starter
 _FACTS = ("aws:sourceip", "aws:securetransport", "aws:viaawsservice", "aws:useragent", "aws:referer", "s3:tlsversion")
 """The condition keys of the request that starts a job which also hold for its steps."""
 
+_NEVER_S = 1 << 40
+
 
 class Actor(msgspec.Struct, frozen=True, array_like=True):
     """`root` is the id of root's account. The caller is root if it has neither a `session` nor an `access_key`, whose
@@ -41,11 +43,14 @@ class Acting(NamedTuple):
 decode_actor = msgspec.msgpack.Decoder(Actor).decode
 
 
-def starter_of(keyring: Keyring, acting: Acting) -> Starter:
-    """The caller of a request, for a new job."""
+def starter_of(keyring: Keyring, acting: Acting, *, is_lasting: bool = False) -> Starter:
+    """The caller of a request, for a new job. With `is_lasting`, which is for a setting, temporary credentials do not
+    expire. They still end with their role or their access key."""
     principal, facts = acting.call.principal, acting.context.facts()
     access_key, mark = keyring.mark(principal) if principal.access_key and principal.session is None else ("", b"")
     session = None if principal.session is None else msgspec.structs.replace(principal.session, secret="")
+    if session is not None and is_lasting:
+        session = msgspec.structs.replace(session, expires_s=_NEVER_S)
     kept = {name: facts[name] for name in _FACTS if name in facts}
     actor = Actor(keyring.root, access_key, mark, session, acting.context.client, kept)
     return Starter(principal.display_name or principal.name, identity_of(principal), msgspec.msgpack.encode(actor))

@@ -1,4 +1,4 @@
-"""The running jobs, for the steward and the status."""
+"""The running jobs, for the status."""
 
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.jobs import BucketJob

@@ -100,6 +100,7 @@ STATUS: dict[str, int] = {
     "SignatureDoesNotMatch": 403,
     "SlowDown": 503,
     "TooManyBuckets": 400,
+    "TooManyConfigurations": 400,
     "UnexpectedContent": 400,
     "UnresolvableGrantByEmailAddress": 400,
     "UserKeyMustBeSpecified": 400,

@@ -198,6 +198,17 @@ OPERATIONS: tuple[Operation, ...] = (
         errors=("InvalidArgument", "InvalidRequest", "NotImplemented", *_DOCUMENT_ERRORS),
     ),
     _bucket("DeleteBucketReplication", "DELETE", "replication"),
+    _bucket("GetBucketInventoryConfiguration", "GET", "inventory", "id", errors=("NoSuchConfiguration",)),
+    _bucket(
+        "PutBucketInventoryConfiguration",
+        "PUT",
+        "inventory",
+        parameters=("id",),
+        understood=_DIGESTS,
+        errors=("InvalidArgument", "TooManyConfigurations", "NotImplemented", *_DOCUMENT_ERRORS),
+    ),
+    _bucket("DeleteBucketInventoryConfiguration", "DELETE", "inventory", parameters=("id",)),
+    _bucket("ListBucketInventoryConfigurations", "GET", "inventory", parameters=("continuation-token",)),
     _bucket("GetBucketNotificationConfiguration", "GET", "notification"),
     _bucket(
         "PutBucketNotificationConfiguration",

@@ -58,12 +58,6 @@ UNIMPLEMENTED: tuple[Operation, ...] = (
         listed="ListBucketIntelligentTieringConfigurationsOutput",
     ),
     *_unconfigured(
-        "BucketInventoryConfiguration",
-        "inventory",
-        error="NoSuchConfiguration",
-        listed="ListInventoryConfigurationsResult",
-    ),
-    *_unconfigured(
         "BucketMetricsConfiguration", "metrics", error="NoSuchConfiguration", listed="ListMetricsConfigurationsResult"
     ),
     _unsupported("GetBucketDefaultStorageClass", "GET", "bucket", "default-storage-class"),

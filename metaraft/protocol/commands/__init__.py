@@ -21,6 +21,7 @@ from metaraft.protocol.commands.classes import ClassCommand
 from metaraft.protocol.commands.disks import DiskCommand
 from metaraft.protocol.commands.edges import EdgeCommand
 from metaraft.protocol.commands.feeds import FeedCommand
+from metaraft.protocol.commands.inventory import InventoryCommand
 from metaraft.protocol.commands.jobs import JobCommand
 from metaraft.protocol.commands.lifecycle import LifecycleCommand
 from metaraft.protocol.commands.locks import LockCommand
@@ -54,6 +55,7 @@ type AnyCommand = (
     | LockCommand
     | SnapshotCommand
     | JobCommand
+    | InventoryCommand
     | ReplicationCommand
     | NamedKeyCommand
     | RewriteCommand

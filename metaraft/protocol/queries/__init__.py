@@ -13,6 +13,7 @@ from metaraft.protocol.queries.buckets import BucketQuery, BucketResult
 from metaraft.protocol.queries.chunks import ChunkQuery, ChunkResult
 from metaraft.protocol.queries.edges import EdgeQuery, EdgeResult
 from metaraft.protocol.queries.feeds import FeedQuery, FeedResult
+from metaraft.protocol.queries.inventory import InventoryQuery, InventoryResult
 from metaraft.protocol.queries.jobs import JobQuery, JobResult
 from metaraft.protocol.queries.lifecycle import LifecycleQuery, LifecycleResult
 from metaraft.protocol.queries.named_keys import NamedKeyQuery, NamedKeyResult
@@ -46,6 +47,7 @@ type AnyQuery = (
     | GetNodeKeys
     | SnapshotQuery
     | JobQuery
+    | InventoryQuery
     | QuotaQuery
     | GetSignOuts
     | ListShares
@@ -72,6 +74,7 @@ type QueryResult = (
     | NodeKeysFound
     | SnapshotResult
     | JobResult
+    | InventoryResult
     | QuotasFound
     | SignOuts
     | SharesFound

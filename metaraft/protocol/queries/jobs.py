@@ -9,9 +9,11 @@ from metaraft.protocol.model import Bucket, Version
 
 
 class JobsFound(msgspec.Struct, frozen=True, tag="jobs_found"):
-    """Jobs, the oldest first."""
+    """Jobs, the oldest first. The list of all running jobs also has the date from which an inventory is due, if any is,
+    which saves the steward a second poll."""
 
     jobs: tuple[BucketJob, ...]
+    inventory_due_ms: int | None = None
 
 
 class ListJobs(Query[JobsFound], frozen=True, tag="list_jobs"):

@@ -42,7 +42,12 @@ def add_snapshot(counters: Counters, bucket: Bucket, command: AddSnapshot) -> Sn
         return refused("InvalidLabel", f"only the labels of scheduled snapshots start with {SCHEDULED!r}")
     if rows.get(label_key(bucket, label)) is not None:
         return refused("SnapshotExists", f"the bucket {bucket.name!r} has a snapshot {label!r} already")
-    schedules = [one.schedule for one in timeline_of(rows, bucket).schedules]
+    return take_snapshot(counters, bucket, label)
+
+
+def take_snapshot(counters: Counters, bucket: Bucket, label: str) -> SnapshotAdded | Failed:
+    """Take a snapshot under a label that is valid and free. Refused: TooManySnapshots."""
+    schedules = [one.schedule for one in timeline_of(counters.rows, bucket).schedules]
     return _too_many(counters, bucket, schedules, 1) or SnapshotAdded(_take(counters, bucket, label, 0))
 
 
@@ -152,11 +157,11 @@ def follow_schedules(counters: Counters, bucket: Bucket) -> Bucket:
     due = [one.schedule for one in schedules if one.is_due(date_ms)]
     for schedule in due:
         _take(counters, bucket, _label(counters, bucket, schedule), schedule.every_ms)
-        bucket = _reread(counters, bucket)
+        bucket = reread(counters, bucket)
         for snapshot in _surplus(snapshots_of(rows, bucket), schedule)[:REMOVALS_MAX]:
             if not _is_pinned(counters, bucket, snapshot):
                 _remove(counters, bucket, snapshot)
-                bucket = _reread(counters, bucket)
+                bucket = reread(counters, bucket)
     if due:
         schedules = tuple(replace(one, taken_ms=date_ms) if one.schedule in due else one for one in schedules)
         put_timeline(counters, bucket, replace(timeline_of(rows, bucket), schedules=schedules))
@@ -176,7 +181,8 @@ def _label(counters: Counters, bucket: Bucket, schedule: Schedule) -> str:
     return label if is_free else f"{label}-{counters.revision(bucket.space) + 1}"
 
 
-def _reread(counters: Counters, bucket: Bucket) -> Bucket:
+def reread(counters: Counters, bucket: Bucket) -> Bucket:
+    """The row of a bucket after a command has changed it."""
     found = counters.bucket(bucket.name)
     assert found is not None, "the command has not deleted it"
     return found

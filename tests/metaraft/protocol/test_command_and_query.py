@@ -57,6 +57,11 @@ StartJob              3  heavy  always     all
 AdvanceJob            3  heavy  always     all
 SetJobState           3  heavy  never      all
 RenamePrefix          3  heavy  always     all
+SetInventory          4  heavy  sometimes  all
+StartReport           4  heavy  always     all
+AdvanceReport         4  light  always     none
+FinishReport          4  heavy  never      all
+FailReport            4  heavy  never      all
 AddSnapshot           3  heavy  always     all
 RemoveSnapshot        3  heavy  never      all
 SetHistory            3  light  never      all
@@ -149,6 +154,7 @@ GROWS_IF = {
     ),
     "SetBucketSetting": lambda command: command.value is not None,
     "SetSubscriptions": lambda command: bool(command.subscribers),
+    "SetInventory": lambda command: command.definition is not None,
     "SetLifecycle": lambda command: command.rules is not None,
     "NoteVerified": lambda command: bool(command.repairs),
     "SetReplication": lambda command: command.rules is not None,

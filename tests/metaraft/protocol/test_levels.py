@@ -257,6 +257,13 @@ FIELDS_OF_3 = {
 
 FIELDS_OF_4 = {
     "Route": ["withholds"],
+    "SetInventory": ["bucket", "name", "definition"],
+    "Definition": ["configuration", "starter", "every_days"],
+    "StartReport": ["bucket", "name", "if_due", "epoch"],
+    "AdvanceReport": ["bucket", "name", "revision", "after", "until", "file", "epoch"],
+    "ReportFile": ["md5", "size", "objects"],
+    "FinishReport": ["bucket", "name", "revision", "manifest", "epoch"],
+    "FailReport": ["bucket", "name", "revision", "error", "is_final", "epoch"],
     "SetCompression": ["bucket", "compression"],
     "Compression": ["plain", "encrypted", "existing"],
     "Frames": ["content_bytes", "ends"],

@@ -47,7 +47,7 @@ async def test_an_operation_that_is_not_implemented_is_refused_by_name(operation
     assert operation.name in (refused.tree.value("Message") or "")
 
 
-@pytest.mark.parametrize("query", ["analytics", "inventory", "metrics", "intelligent-tiering"])
+@pytest.mark.parametrize("query", ["analytics", "metrics", "intelligent-tiering"])
 async def test_without_an_id_an_empty_list_is_returned(query: str) -> None:
     s3 = MemoryDialect()
     s3.bucket()

@@ -1,0 +1,44 @@
+"""Reads the inventories of a bucket, and waits for a report."""
+
+import time
+from collections.abc import Callable
+from urllib.parse import quote
+
+from api.client.http import Client, decode
+from api.client.paths import bucket_path
+from api.native.inventory_schema import InventoryEntry, InventoryList, ReportEntry, ReportStarted
+from cluster.errors import Refused, suppress_refused
+
+POLL_S = 0.25
+
+
+def inventory_path(bucket: str, name: str) -> str:
+    return f"{bucket_path(bucket)}/inventories/{quote(name, safe='')}"
+
+
+def inventories(client: Client, bucket: str) -> list[InventoryEntry]:
+    """All inventories of a bucket."""
+    return decode(client.call("GET", f"{bucket_path(bucket)}/inventories"), InventoryList).inventories
+
+
+def find_inventory(client: Client, bucket: str, name: str) -> InventoryEntry:
+    """Raises Refused (NoSuchConfiguration)."""
+    return decode(client.call("GET", inventory_path(bucket, name)), InventoryEntry)
+
+
+def make_report(client: Client, bucket: str, name: str, note: Callable[[InventoryEntry], None]) -> ReportEntry:
+    """Start a report, and wait for it. A report that is running already has an older state, so this waits for its end
+    first. `note` gets each state. Raises Refused (ReportFailed)."""
+    started: ReportStarted | None = None
+    while True:
+        entry = find_inventory(client, bucket, name)
+        if started is not None and entry.last is not None and entry.last.id >= started.id:
+            return entry.last
+        if entry.running is not None:
+            note(entry)
+            time.sleep(POLL_S)
+        elif started is not None:
+            raise Refused("ReportFailed", entry.error or "the inventory was changed before the report was complete")
+        else:
+            with suppress_refused("ReportRunning"):
+                started = decode(client.call("POST", f"{inventory_path(bucket, name)}/reports"), ReportStarted)

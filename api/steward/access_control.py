@@ -1,0 +1,25 @@
+"""The access control of a steward that acts with the rights of a client."""
+
+from api.access.authorizer import Authorizer
+from api.access.keyring import Keyring
+from api.iam.ldap.users import LdapUsers
+from api.kms.service import KeyService
+from api.operations.access_control import build_access_control
+from api.s3.formats.regions import Regions
+from cluster.config import Config
+from cluster.errors import Refused
+from cluster.identity import Credentials, random_credentials, read_credentials
+from cluster.sealing import Sealer
+from metaraft.protocol.client import AccessMetadata
+
+
+def access_control(
+    config: Config, meta: AccessMetadata, sealer: Sealer, root: str
+) -> tuple[Keyring, KeyService, Authorizer]:
+    """The access control of an API process, for the root account with this id."""
+    try:
+        root_key = read_credentials(config.path(config.identity.credentials))
+    except Refused:  # a host without an API; only temporary credentials that root has made need its secret
+        root_key = Credentials(root, random_credentials().secret_key)
+    regions, ldap = Regions(config.s3.region), LdapUsers(config, meta, root_key.access_key)
+    return build_access_control(meta, sealer, root_key, regions.of, ldap.open)

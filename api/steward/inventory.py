@@ -1,0 +1,63 @@
+"""Makes the reports of inventories when they are due. They take turns, one file each.
+
+The worker does not poll: the query for running jobs says when an inventory is due.
+"""
+
+import time
+from functools import partial
+
+import trio
+
+from api.data.reader import Reader
+from api.data.writer import Writer
+from api.workers.worker import Worker, note_progress
+from cluster.config import Config
+from cluster.sealing import Sealer
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.queries.inventory import ListInventories
+
+_WAIT_S = 600.0
+"""An idle step ends after this time, so that the status can tell it from a step that hangs."""
+
+_BACKOFF_S_MAX = 10.0
+
+
+class InventoryReports:
+    """The worker, and the signal that wakes it."""
+
+    def __init__(self, config: Config, meta: AccessMetadata, sealer: Sealer, writer: Writer, reader: Reader) -> None:
+        self._meta = MetaCalls(meta, config.timings)
+        self._parts = config, meta, sealer, writer, reader
+        self._due = trio.Event()
+
+    def note_due(self, due_ms: int | None) -> None:
+        """Wake the worker if this date has come."""
+        if due_ms is not None and due_ms <= time.time() * 1000:
+            self._due.set()
+
+    def worker(self, epoch: int) -> Worker:
+        self._due.set()  # so the status has the result of a first step
+        return Worker("inventory", partial(self._step, epoch), _BACKOFF_S_MAX)
+
+    async def _step(self, epoch: int) -> float:
+        note_progress(_WAIT_S)
+        with trio.move_on_after(_WAIT_S):
+            await self._due.wait()
+        if self._due.is_set() and not await self.take_turns(epoch):
+            self._due = trio.Event()
+        return 0.0
+
+    async def take_turns(self, epoch: int) -> bool:
+        """One step of each inventory that is due. Returns whether any has advanced."""
+        pages, now_ms = await self._meta.all_pages(ListInventories()), int(time.time() * 1000)
+        due = [(bucket, one) for page in pages for bucket, one in page.inventories if one.is_due(now_ms)]
+        if not due:
+            return False
+        from api.steward.report_steps import ReportSteps  # imported late: most stewards never need access control
+
+        steps, has_advanced = ReportSteps(*self._parts, epoch), False
+        for bucket, inventory in due:
+            has_advanced |= await steps.take(bucket, inventory)
+            note_progress()
+        return has_advanced

@@ -1,0 +1,180 @@
+"""Takes the steps of inventory reports: the start, one file of CSV at a time, and the manifests.
+
+A file and the cursor behind it are one command, so another steward repeats one file at most. Each file is authorized
+anew, with the rights of the caller who stored the inventory.
+"""
+
+import gzip
+import io
+import time
+from dataclasses import dataclass
+
+import trio
+
+from api.data.reader import Reader
+from api.data.writer import Writer
+from api.http.conditions import NO_CONDITION
+from api.http.digests import ExpectedDigests
+from api.http.messages import WholeBody
+from api.kms.object_keys import ObjectKeys
+from api.operations.buckets import Buckets
+from api.operations.commits import Commits
+from api.operations.inventory.configuration import decode_configuration
+from api.operations.inventory.files import Lines, data_name, manifest_name, manifests, md5_of
+from api.operations.inventory.rights import encryption_of, require_report
+from api.operations.jobs.actors import Acting, act_as, decode_actor
+from api.operations.objects import Objects
+from api.operations.values import Description, NewObject
+from api.s3.protocol.checksums import HEADERS
+from api.steward.access_control import access_control
+from api.workers.throttle import throttled
+from cluster.config import Config
+from cluster.errors import Refused, TrilithError, suppress_refused
+from cluster.limits import LIST_LIMIT_MAX, MIB
+from cluster.log import get_logger
+from cluster.sealing import Sealer
+from cluster.tasks import open_tasks
+from metaraft.protocol.bucket_snapshots import Point, alias_of
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.commands.inventory import AdvanceReport, FailReport, FinishReport, StartReport
+from metaraft.protocol.inventory import Inventory, Position, Report, ReportFile
+from metaraft.protocol.model import Bucket, Version
+from metaraft.protocol.queries.inventory import GetReportFiles
+from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ListObjects, ListVersions
+
+FILE_BYTES = 16 * MIB
+FILE_PAGES_MAX = 500
+"""A file ends at this compressed size, which bounds the memory of a report, or after this many pages of a listing,
+which bounds the wait of other reports (chosen)."""
+
+_SLEEP_PER_PAGE = 1.0
+"""The listing works half of the time (chosen: a large bucket must be done before its next report is due)."""
+
+_OVERTAKEN = ("ReportChanged", "ReportRunning", "NoSuchConfiguration")
+"""Refusals which mean that a client has changed the inventory during the step."""
+
+_log = get_logger("steward")
+
+
+@dataclass(frozen=True, slots=True)
+class ReportSteps:
+    """Takes steps under one epoch of the lease."""
+
+    config: Config
+    meta: AccessMetadata
+    sealer: Sealer
+    writer: Writer
+    reader: Reader
+    epoch: int
+
+    async def take(self, bucket: Bucket, inventory: Inventory) -> bool:
+        """Take the next step, and return whether it has succeeded. A fault of one inventory must not stop the
+        others."""
+        meta, report = MetaCalls(self.meta, self.config.timings), inventory.running
+        try:
+            if report is None:
+                await meta.commit(StartReport(bucket.name, inventory.name, if_due=True, epoch=self.epoch))
+            else:
+                await _Step(self, bucket, inventory, report).take()
+        except TrilithError as error:
+            if error.code == "StaleSteward":
+                raise
+            if error.code not in _OVERTAKEN:
+                revision, reason = 0 if report is None else report.revision, f"{error.code}: {error.message}"
+                with suppress_refused("NoSuchBucket", *_OVERTAKEN):
+                    is_final = isinstance(error, Refused)
+                    await meta.commit(FailReport(bucket.name, inventory.name, revision, reason, is_final, self.epoch))
+                    _log.warning(
+                        "report_failed", bucket=bucket.name, id=inventory.name, code=error.code, reason=error.message
+                    )
+            return False
+        return True
+
+
+class _Step:
+    """One step of a running report."""
+
+    def __init__(self, steps: ReportSteps, bucket: Bucket, inventory: Inventory, report: Report) -> None:
+        config, meta = steps.config, steps.meta
+        self._meta, self._epoch = MetaCalls(meta, config.timings), steps.epoch
+        self._bucket, self._report = bucket, report
+        self._names = bucket.name, inventory.name, report.revision
+        self._given = decode_configuration(inventory.definition.configuration)
+        self._actor = decode_actor(inventory.definition.starter.actor)
+        self._keyring, self._keys, self._authorizer = access_control(config, meta, steps.sealer, self._actor.root)
+        commits = Commits(meta, trio.current_time, config.timings.metadata_deadline_s)
+        buckets = Buckets(meta, bucket.scheme, trio.current_time)
+        self._objects = Objects(meta, buckets, steps.writer, steps.reader, commits, ObjectKeys(meta, self._keys))
+
+    async def take(self) -> None:
+        async with open_tasks() as nursery:
+            await nursery.start(self._keys.run)
+            await (self._finish() if self._report.after is None else self._add_file(self._report.after))
+            nursery.cancel_scope.cancel()
+
+    async def _add_file(self, after: Position) -> None:
+        acting = await self._acting()
+        await require_report(self._authorizer, self._bucket.name, self._given, acting)  # before the work is done
+        rules = await self._authorizer.check(self._bucket.name, acting.call, lambda _: None)
+        lines = Lines(self._given, self._bucket, rules, self._authorizer.owner_of, _algorithm_of)
+        content, objects, until = await self._listed(lines, after)
+        file = ReportFile(md5_of(content), len(content), objects) if objects else None
+        if file is not None:
+            await self._store(data_name(self._report, file), "application/gzip", content)
+        await self._meta.commit(AdvanceReport(*self._names, after, until, file, self._epoch))
+
+    async def _listed(self, lines: Lines, after: Position) -> tuple[bytes, int, Position | None]:
+        """The content of the next file, its number of lines, and the position behind it."""
+        buffer, objects = io.BytesIO(), 0
+        with gzip.GzipFile(fileobj=buffer, mode="wb", compresslevel=3, mtime=0) as file:
+            for _ in range(FILE_PAGES_MAX):
+                async with throttled(_SLEEP_PER_PAGE):
+                    entries, until = await self._page(after)
+                    file.write("".join(map(lines.line, entries)).encode())
+                objects += len(entries)
+                if until is None or buffer.tell() >= FILE_BYTES:
+                    break
+                after = until
+        return buffer.getvalue(), objects, until
+
+    async def _page(self, after: Position) -> tuple[tuple[ListedObject | ListedVersion, ...], Position | None]:
+        alias, prefix = alias_of(self._bucket, Point(revision=self._report.revision)), self._given.prefix
+        if self._given.has_versions:
+            query = ListVersions(alias, prefix, "", *after, limit=LIST_LIMIT_MAX, with_attributes=True)
+            versions = await self._meta.read(query)
+            return versions.versions, versions.next_after
+        found = await self._meta.read(ListObjects(alias, prefix, "", after[0], LIST_LIMIT_MAX, with_attributes=True))
+        return found.objects, None if found.next_after is None else (found.next_after, None)
+
+    async def _finish(self) -> None:
+        bucket, given, report = self._bucket.name, self._given, self._report
+        files = (await self._meta.read(GetReportFiles(*self._names))).files
+        for name, content_type, content in manifests(bucket, given, report, files):
+            await self._store(name, content_type, content)
+        manifest = f"{given.target.name}/{given.folder(bucket)}{manifest_name(report)}"
+        await self._meta.commit(FinishReport(*self._names, manifest, self._epoch))
+        _log.info("report_made", bucket=bucket, id=given.id, objects=report.objects, files=report.files)
+
+    async def _store(self, name: str, content_type: str, content: bytes) -> None:
+        given, acting = self._given, await self._acting()
+        await require_report(self._authorizer, self._bucket.name, given, acting, name)
+        await self._objects.put(
+            given.target.name,
+            given.folder(self._bucket.name) + name,
+            NewObject(Description(content_type, {}, {}), encryption=encryption_of(given)),
+            WholeBody(content),
+            size=len(content),
+            expected=ExpectedDigests(),
+            condition=NO_CONDITION,
+            call=acting.call,
+        )
+
+    async def _acting(self) -> Acting:
+        return await act_as(
+            self._actor, self._keyring, time.time(), self._meta.deadline(), f"{self._report.revision:016x}"
+        )
+
+
+def _algorithm_of(version: Version) -> str | None:
+    return next((name for name in version.checksums if name in HEADERS), None)

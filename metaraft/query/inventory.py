@@ -1,0 +1,50 @@
+"""Lists inventories, and the files of a running report. Pure reads."""
+
+from itertools import islice
+
+import msgspec
+
+from metaraft.protocol.inventory import INVENTORIES_MAX, ReportFile
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.queries.inventory import (
+    GetInventories,
+    GetReportFiles,
+    InventoriesFound,
+    ListInventories,
+    ReportFilesFound,
+)
+from metaraft.protocol.results import Failed
+from metaraft.query.key_ranges import scan_after
+from metaraft.rows.inventory import decode_inventory, file_key, find_report, inventories_of
+from metaraft.rows.lookups import decode_bucket
+from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, Reader, prefix, space_key
+
+_CURSOR_BYTES_MAX = 255  # more than a cursor has, and less than the key of a row
+
+_decode_file = msgspec.msgpack.Decoder(ReportFile).decode
+
+
+def get_inventories(rows: Reader, bucket: Bucket, _query: GetInventories, _rows_max: int) -> InventoriesFound:
+    """`INVENTORIES_MAX` limits the rows that this reads."""
+    return InventoriesFound(tuple((bucket, one) for one in inventories_of(rows, bucket)))
+
+
+def list_inventories(rows: Reader, space: int, query: ListInventories, _rows_max: int) -> InventoriesFound:
+    """One page."""
+    start, found = space_key(space, Kind.INVENTORY), []
+    page = [*islice(scan_after(rows, start, query.cursor[:_CURSOR_BYTES_MAX]), INVENTORIES_MAX)]
+    for key, value in page:
+        row = rows.get(prefix(Kind.BUCKET) + key[1:VERSION_HEAD_BYTES])
+        assert row is not None, "an inventory is deleted with its bucket"
+        found.append((decode_bucket(row), decode_inventory(value)))
+    return InventoriesFound(tuple(found), page[-1][0][len(start) :] if len(page) == INVENTORIES_MAX else None)
+
+
+def get_report_files(rows: Reader, bucket: Bucket, query: GetReportFiles, _rows_max: int) -> ReportFilesFound | Failed:
+    """`FILES_MAX` limits the rows that this reads."""
+    found = find_report(rows, bucket, query.name, query.revision)
+    if isinstance(found, Failed):
+        return found
+    _, report = found
+    files = rows.scan(file_key(bucket, report, 0), file_key(bucket, report, report.files))
+    return ReportFilesFound(tuple(_decode_file(value) for _, value in files))

@@ -1,0 +1,64 @@
+"""Keys and lookups of inventories. Pure reads."""
+
+import msgspec
+
+from metaraft.protocol.inventory import AHEAD_MS_MAX, NAME, Inventory, Report
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.results import Failed, refused
+from metaraft.rows.lookups import rows_below, state_of
+from metaraft.rows.schema import Kind, Reader, bucket_key, space_key, successor
+
+_NUMBER_BYTES = 8
+
+decode_inventory = msgspec.msgpack.Decoder(Inventory).decode
+
+
+def inventory_key(bucket: Bucket, name: str = "") -> bytes:
+    """Key of an INVENTORY row; without a name, the prefix of a bucket's rows."""
+    return bucket_key(bucket.space, bucket.bucket_id, Kind.INVENTORY) + name.encode()
+
+
+def due_key(bucket: Bucket, name: str, due_ms: int) -> bytes:
+    """Key of an INVENTORY_DUE row."""
+    numbers = due_ms.to_bytes(_NUMBER_BYTES) + bucket.bucket_id.to_bytes(_NUMBER_BYTES)
+    return space_key(bucket.space, Kind.INVENTORY_DUE) + numbers + name.encode()
+
+
+def file_key(bucket: Bucket, report: Report, number: int) -> bytes:
+    """Key of a REPORT_FILE row."""
+    numbers = report.revision.to_bytes(_NUMBER_BYTES) + number.to_bytes(_NUMBER_BYTES)
+    return space_key(bucket.space, Kind.REPORT_FILE) + numbers
+
+
+def inventories_of(rows: Reader, bucket: Bucket) -> list[Inventory]:
+    """All inventories of a bucket, by name."""
+    return [decode_inventory(value) for _, value in rows_below(rows, inventory_key(bucket))]
+
+
+def find_inventory(rows: Reader, bucket: Bucket, name: str) -> Inventory | Failed:
+    """Refused: NoSuchConfiguration."""
+    row = rows.get(inventory_key(bucket, name)) if NAME.fullmatch(name) else None
+    if row is None:
+        return refused("NoSuchConfiguration", f"the bucket {bucket.name!r} has no inventory {name[:100]!r}")
+    return decode_inventory(row)
+
+
+def find_report(rows: Reader, bucket: Bucket, name: str, revision: int) -> tuple[Inventory, Report] | Failed:
+    """A running report with its inventory. Refused: NoSuchConfiguration, ReportChanged."""
+    found = find_inventory(rows, bucket, name)
+    if isinstance(found, Failed):
+        return found
+    return (found, found.running) if found.running and found.running.revision == revision else report_changed()
+
+
+def report_changed() -> Failed:
+    return refused("ReportChanged", "the inventory or its report has changed since it was read")
+
+
+def first_due_ms(rows: Reader, space: int) -> int | None:
+    """The date from which any inventory is due, or None."""
+    start = space_key(space, Kind.INVENTORY_DUE)
+    if (first := rows.first(start, successor(start))) is None:
+        return None
+    too_late = start + (state_of(rows).date_ms + AHEAD_MS_MAX + 1).to_bytes(_NUMBER_BYTES)
+    return 0 if rows.first(too_late, successor(start)) else int.from_bytes(first[0][len(start) :][:_NUMBER_BYTES])

@@ -1,0 +1,169 @@
+"""Stores inventories, and follows their reports. Pure.
+
+A report reads a snapshot. The command that starts the report takes that snapshot, and each command that ends the report
+removes it. So a steward that dies leaves no snapshot behind.
+"""
+
+from msgspec.structs import replace
+
+from cluster.limits import KIB
+from metaraft.protocol.bucket_snapshots import SCHEDULED
+from metaraft.protocol.command_and_query import Done
+from metaraft.protocol.commands.bucket_snapshots import RemoveSnapshot
+from metaraft.protocol.commands.inventory import AdvanceReport, FailReport, FinishReport, SetInventory, StartReport
+from metaraft.protocol.inventory import FILES_MAX, INVENTORIES_MAX, NAME, Definition, Inventory, Report
+from metaraft.protocol.locks import DAY_MS
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.results import Failed, Result, refused
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.inventory import (
+    due_key,
+    file_key,
+    find_inventory,
+    find_report,
+    inventories_of,
+    inventory_key,
+    report_changed,
+)
+from metaraft.state.bucket_snapshots.snapshots import remove_snapshot, reread, take_snapshot
+from metaraft.state.counters import Counters
+
+RETRY_STEP_MS = 10_000
+"""The backoff after a step has failed (chosen)."""
+
+RETRY_REPORT_MS = 3_600_000
+"""How long the steps of a report may fail before it ends and frees its snapshot, and the backoff after that
+(chosen)."""
+
+_DEFINITION_BYTES_MAX = 32 * KIB  # all inventories of a bucket fit in one response
+_TEXT_CHARACTERS_MAX = 2000
+_FILE_OBJECTS = range(1 << 32)
+_FIRST_SUNDAY_MS = 3 * DAY_MS
+
+
+def set_inventory(counters: Counters, bucket: Bucket, command: SetInventory) -> Result:
+    """Store or remove an inventory."""
+    found, new = find_inventory(counters.rows, bucket, command.name), command.definition
+    old = None if isinstance(found, Failed) else found
+    if new is None:
+        return Done(counters.revision(bucket.space)) if old is None else _change(counters, bucket, old, None)
+    if (
+        not NAME.fullmatch(command.name)
+        or new.every_days not in (0, 1, 7)
+        or len(encode_row(new)) > _DEFINITION_BYTES_MAX
+    ):
+        return refused("InvalidArgument", "the inventory has an invalid id or period, or is too large")
+    if old is None and len(inventories_of(counters.rows, bucket)) >= INVENTORIES_MAX:
+        return refused("TooManyConfigurations", f"a bucket has at most {INVENTORIES_MAX} inventories")
+    if old is not None and not old.error and replace(old.definition, starter=new.starter) == new:
+        return _change(counters, bucket, old, replace(old, definition=new))
+    last = None if old is None else old.last
+    return _change(counters, bucket, old, Inventory(command.name, new, 0 if new.every_days else None, last=last))
+
+
+def start_report(counters: Counters, bucket: Bucket, command: StartReport) -> Result:
+    """Take the snapshot of a report."""
+    old, date_ms = find_inventory(counters.rows, bucket, command.name), counters.state.date_ms
+    if isinstance(old, Failed):
+        return old
+    if old.running is not None:
+        return refused("ReportRunning", f"a report of the inventory {old.name!r} is being made; wait for its end")
+    if command.if_due and not old.is_due(date_ms):
+        return report_changed()
+    taken = take_snapshot(counters, bucket, _label(counters.revision(bucket.space) + 1))
+    if isinstance(taken, Failed):
+        return taken
+    report = Report(taken.snapshot.revision, date_ms, date_ms)
+    _change(counters, bucket, old, Inventory(old.name, old.definition, 0, report, old.last))
+    return Done(report.revision)
+
+
+def advance_report(counters: Counters, bucket: Bucket, command: AdvanceReport) -> Result:
+    """Add a file to a report, and move its cursor."""
+    found = find_report(counters.rows, bucket, command.name, command.revision)
+    if isinstance(found, Failed):
+        return found
+    old, report = found
+    if report.after != command.after:
+        return report_changed()
+    if (file := command.file) is not None:
+        if report.files == FILES_MAX or file.objects not in _FILE_OBJECTS:
+            return refused("ReportTooLarge", f"a report has at most {FILES_MAX} files; use one inventory per prefix")
+        counters.rows.insert(file_key(bucket, report, report.files), encode_row(file))
+        report = replace(report, files=report.files + 1, objects=report.objects + file.objects)
+    report = replace(report, after=command.until, changed_ms=counters.state.date_ms)
+    return _change(counters, bucket, old, Inventory(old.name, old.definition, 0, report, old.last))
+
+
+def finish_report(counters: Counters, bucket: Bucket, command: FinishReport) -> Result:
+    """End a report whose manifest is stored."""
+    found = find_report(counters.rows, bucket, command.name, command.revision)
+    if isinstance(found, Failed):
+        return found
+    old, report = found
+    last = replace(report, manifest=command.manifest[:_TEXT_CHARACTERS_MAX], changed_ms=counters.state.date_ms)
+    due_ms = _next_period_ms(old.definition, report.created_ms)
+    return _change(counters, bucket, old, Inventory(old.name, old.definition, due_ms, last=last))
+
+
+def fail_report(counters: Counters, bucket: Bucket, command: FailReport) -> Result:
+    """Note an error, and plan the next attempt."""
+    old, date_ms = find_inventory(counters.rows, bucket, command.name), counters.state.date_ms
+    if isinstance(old, Failed):
+        return old
+    report = old.running
+    if command.revision != (0 if report is None else report.revision) or old.due_ms is None:
+        return report_changed()
+    new = replace(old, error=command.error[:_TEXT_CHARACTERS_MAX], error_ms=old.error_ms or date_ms)
+    if not command.is_final and date_ms < new.error_ms + RETRY_REPORT_MS:
+        return _change(counters, bucket, old, replace(new, due_ms=date_ms + RETRY_STEP_MS))
+    due_ms = _next_period_ms(old.definition, date_ms)
+    if due_ms is not None and (report is None or not report.files):  # hourly attempts must not fill the destination
+        due_ms = min(due_ms, date_ms + RETRY_REPORT_MS)
+    return _change(counters, bucket, old, replace(new, due_ms=due_ms, running=None))
+
+
+def stop_reports(counters: Counters, bucket: Bucket) -> Bucket:
+    """End the running reports of an empty bucket, whose snapshots would prevent its deletion. They stay due, in case
+    the bucket stays. Returns the bucket as it is then."""
+    for old in inventories_of(counters.rows, bucket):
+        if old.running is not None:
+            _change(counters, bucket, old, replace(old, running=None))
+    return reread(counters, bucket)
+
+
+def drop_inventories(counters: Counters, bucket: Bucket) -> None:
+    """Delete the inventories of a bucket that is being deleted."""
+    for old in inventories_of(counters.rows, bucket):
+        _change(counters, bucket, old, None)
+
+
+def _change(counters: Counters, bucket: Bucket, old: Inventory | None, new: Inventory | None) -> Done:
+    """Replace the rows of an inventory. If that ends its report, delete the snapshot and the rows of the files."""
+    rows = counters.rows
+    if old is not None:
+        rows.delete(inventory_key(bucket, old.name))
+        if old.due_ms is not None:
+            rows.delete(due_key(bucket, old.name, old.due_ms))
+        if old.running is not None and (new is None or new.running is None):
+            for number in range(old.running.files):
+                rows.delete(file_key(bucket, old.running, number))
+            # This is refused if a user has removed the snapshot, or has started a job that reads it.
+            remove_snapshot(
+                counters, reread(counters, bucket), RemoveSnapshot(bucket.name, _label(old.running.revision))
+            )
+    if new is not None:
+        rows.insert(inventory_key(bucket, new.name), encode_row(new))
+        if new.due_ms is not None:
+            rows.insert(due_key(bucket, new.name, new.due_ms), b"")
+    return Done(counters.revise(bucket.space))
+
+
+def _label(revision: int) -> str:
+    return f"{SCHEDULED}inventory-{revision}"
+
+
+def _next_period_ms(definition: Definition, date_ms: int) -> int | None:
+    """The next midnight in UTC; for weekly reports the start of the next Sunday, as in S3."""
+    period_ms = definition.every_days * DAY_MS
+    return date_ms - (date_ms - _FIRST_SUNDAY_MS) % period_ms + period_ms if period_ms else None
