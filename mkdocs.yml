@@ -54,6 +54,8 @@ nav:
           - replication.md
           - backup-schedules.md
       - Work with objects:
+          - search.md
+          - inventory.md
           - jobs.md
           - transactions.md
           - lifecycle.md

@@ -22,7 +22,7 @@ def inventories(client: Client, bucket: str) -> list[InventoryEntry]:
 
 
 def find_inventory(client: Client, bucket: str, name: str) -> InventoryEntry:
-    """Raises Refused (NoSuchConfiguration)."""
+    """Raises Refused (NoSuchInventory)."""
     return decode(client.call("GET", inventory_path(bucket, name)), InventoryEntry)
 
 

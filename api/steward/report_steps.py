@@ -51,7 +51,7 @@ which bounds the wait of other reports (chosen)."""
 _SLEEP_PER_PAGE = 1.0
 """The listing works half of the time (chosen: a large bucket must be done before its next report is due)."""
 
-_OVERTAKEN = ("ReportChanged", "ReportRunning", "NoSuchConfiguration")
+_OVERTAKEN = ("ReportChanged", "ReportRunning", "NoSuchInventory")
 """Refusals which mean that a client has changed the inventory during the step."""
 
 _log = get_logger("steward")
@@ -127,6 +127,7 @@ class _Step:
     async def _listed(self, lines: Lines, after: Position) -> tuple[bytes, int, Position | None]:
         """The content of the next file, its number of lines, and the position behind it."""
         buffer, objects = io.BytesIO(), 0
+        until: Position | None = after
         with gzip.GzipFile(fileobj=buffer, mode="wb", compresslevel=3, mtime=0) as file:
             for _ in range(FILE_PAGES_MAX):
                 async with throttled(_SLEEP_PER_PAGE):

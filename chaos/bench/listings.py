@@ -5,7 +5,7 @@ clients. Both buckets are measured in turn, so that the ratio stays valid when t
 """
 
 import statistics
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from urllib.parse import quote
 
@@ -42,17 +42,19 @@ async def load(config: Config, bucket: str, keys: int, folders: int = _FOLDERS) 
         await write_objects(client, found.bucket, (key_of(number, keys, folders) for number in range(keys)))
 
 
-async def write_objects(client: MetaClient, bucket: Bucket, keys: Iterator[str]) -> None:
+async def write_objects(client: MetaClient, bucket: Bucket, keys: Iterator[str], tags: Mapping[str, str] = {}) -> None:
     """Write empty objects directly to the metadata, many at once."""
     async with trio.open_nursery() as loaders:
         for _ in range(_LOADERS):
-            loaders.start_soon(_write_objects, client, bucket, keys)
+            loaders.start_soon(_write_objects, client, bucket, keys, dict(tags))
 
 
-async def _write_objects(client: MetaClient, bucket: Bucket, keys: Iterator[str]) -> None:
+async def _write_objects(client: MetaClient, bucket: Bucket, keys: Iterator[str], tags: dict[str, str]) -> None:
     for key in keys:
         content_type, body = "binary/octet-stream", Inline(b"")
-        command = PutObject(bucket.name, bucket.bucket_id, key, 0, _EMPTY_ETAG, content_type, body, owner="root")
+        command = PutObject(
+            bucket.name, bucket.bucket_id, key, 0, _EMPTY_ETAG, content_type, body, owner="root", tags=tags
+        )
         await client.commit(command, deadline=trio.current_time() + 60)
 
 

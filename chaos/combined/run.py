@@ -27,6 +27,7 @@ from chaos.combined.nodes import change_nodes
 from chaos.combined.notified_objects import NotifiedObjects
 from chaos.combined.permanent_objects import PermanentObjects
 from chaos.combined.replicated_objects import ReplicatedObjects
+from chaos.combined.reported_objects import ReportedObjects
 from chaos.combined.rewritten_objects import RewrittenObjects
 from chaos.combined.shared_contents import SharedContents
 from chaos.combined.site import APIS, Site
@@ -92,7 +93,8 @@ async def run(
         context = site.context
         permanent, shared = PermanentObjects(site), SharedContents(site)
         expiring, locked = ExpiringObjects(site), LockedObjects(site)
-        watched = WatchedObjects(site)
+        watched, reported = WatchedObjects(site), ReportedObjects(site)
+        await reported.store()
         await watched.switch_on()
         encrypted, replicated = EncryptedObjects(site), ReplicatedObjects(site)
         await replicated.set_rule()
@@ -118,6 +120,7 @@ async def run(
                 loading.start_soon(encrypted.run)
                 loading.start_soon(notified.write, 0, max(interval_s, NOTIFIED_S))
                 loading.start_soon(watched.run)
+                loading.start_soon(reported.run)
                 loading.start_soon(replicated.run)
                 loading.start_soon(backups.run)
                 loading.start_soon(bank.run, BANK_CLIENTS, max(interval_s, BANK_INTERVAL_S))
@@ -125,6 +128,7 @@ async def run(
                 loading.cancel_scope.cancel()
             context.say("waiting for recovery")
             await wait_recovered(site)
+            await reported.check()  # a running report would change the usage
             await compare_usage(site)
             for objects in (permanent, shared, expiring, locked, *large, encrypted, backups):
                 await objects.check()

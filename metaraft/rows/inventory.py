@@ -36,15 +36,15 @@ def inventories_of(rows: Reader, bucket: Bucket) -> list[Inventory]:
 
 
 def find_inventory(rows: Reader, bucket: Bucket, name: str) -> Inventory | Failed:
-    """Refused: NoSuchConfiguration."""
+    """Refused: NoSuchInventory."""
     row = rows.get(inventory_key(bucket, name)) if NAME.fullmatch(name) else None
     if row is None:
-        return refused("NoSuchConfiguration", f"the bucket {bucket.name!r} has no inventory {name[:100]!r}")
+        return refused("NoSuchInventory", f"the bucket {bucket.name!r} has no inventory {name[:100]!r}")
     return decode_inventory(row)
 
 
 def find_report(rows: Reader, bucket: Bucket, name: str, revision: int) -> tuple[Inventory, Report] | Failed:
-    """A running report with its inventory. Refused: NoSuchConfiguration, ReportChanged."""
+    """A running report with its inventory. Refused: NoSuchInventory, ReportChanged."""
     found = find_inventory(rows, bucket, name)
     if isinstance(found, Failed):
         return found

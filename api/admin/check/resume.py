@@ -20,6 +20,7 @@ from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries
 from metaraft.protocol.queries.buckets import ListBuckets
 from metaraft.protocol.queries.chunks import FindOrphans
+from metaraft.protocol.queries.inventory import ListInventories
 from metaraft.protocol.queries.rewrites import ListRewrites, RewritesFound
 from metaraft.protocol.queries.targets import ListTargets, TargetsFound
 
@@ -94,12 +95,14 @@ def _server(url: str) -> str:
 
 
 async def _inside(admin: Admin) -> list[PausedWork]:
-    """The work that deletes data."""
+    """The work that deletes data or takes space."""
     meta = admin.meta
     buckets, summaries = await meta.all_pages(ListBuckets()), await meta.all_pages(ListSnapshotSummaries(0))
+    inventories = await meta.all_pages(ListInventories())
     by_kind = {
         "lifecycle rules": [one.name for page in buckets for one in page.buckets if one.lifecycle],
         "schedules and expiry of snapshots": [one.bucket.name for page in summaries for one in page.pasts],
+        "inventory reports": sorted({bucket.name for page in inventories for bucket, _ in page.inventories}),
         "rewrites": sorted((await meta.read_or(ListRewrites(), RewritesFound({}))).buckets),
     }
     work = [PausedWork(kind, tuple(names)) for kind, names in by_kind.items() if names]

@@ -107,6 +107,7 @@ class Import:
                     raise
                 self.source.close()  # a response may be unread
                 self.report.add_failed(name, f"{error.code}: {error.message}")
+        self.report.settings += self._settings.finish_pass()
         self.finished += 1
 
     def _copy(self, inventory: Inventory) -> None:

@@ -18,6 +18,7 @@ from urllib.parse import quote
 from api.access.policies.document import parse as parse_policy
 from api.access.policies.public_access import is_public
 from api.cli.importing import lifecycle
+from api.cli.importing.inventory_configurations import copy_inventories
 from api.cli.importing.record import CopiedSetting, Record
 from api.cli.importing.source_settings import (
     BLOCK,
@@ -82,6 +83,7 @@ class Settings:
         self._target = target
         self._record = record
         self._refused: dict[tuple[str, str], tuple[bytes, str]] = {}
+        self._inventories: dict[str, bytes] = {}
 
     def unsupported(self, bucket: str) -> Iterator[str]:
         """What the bucket has at the source, and an import cannot copy."""
@@ -125,6 +127,8 @@ class Settings:
         """
         foreign_key = cache(foreign_key)
         found = read_settings(self._source, bucket)
+        if "inventory" in found.documents:
+            self._inventories[bucket] = found.documents.pop("inventory")
         for name, setting in SETTINGS.items():
             try:
                 if name in found.documents:
@@ -142,6 +146,11 @@ class Settings:
         if "the quota" not in found.unreadable and (why := self._copy_quota(bucket, found.quota_bytes)):
             yield f"{bucket}: the quota of {human_bytes(found.quota_bytes)}: {why}"
         yield from _left_out(bucket, found)
+
+    def finish_pass(self) -> Iterator[str]:
+        """Copy the inventory configurations that `copy` has found. They name other buckets, which must exist first."""
+        for bucket in [*self._inventories]:
+            yield from copy_inventories(self._target, self._record, bucket, self._inventories.pop(bucket))
 
     def _copy_quota(self, bucket: str, bytes_max: int) -> str:
         """Set the limit of bytes, or remove one that an import has set (0). Returns why that was not done."""

@@ -8,6 +8,7 @@ from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster
 from api.cli.output import print_json, say
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import names
+from api.client.http import Client
 from api.client.inventory import find_inventory, inventories, inventory_path, make_report
 from api.client.progress import shown
 from api.native.inventory_schema import InventoryEntry
@@ -23,6 +24,8 @@ from api.operations.inventory.configuration import (
 from cluster.text import plural
 
 _DEFAULT_FIELDS = ("Size", "LastModifiedDate", "ETag", "StorageClass")
+_FREQUENCY = click.Choice(["daily", "weekly", "never"])
+_FREQUENCY_HELP = "With never, only `trilith inventory run` makes reports."
 
 _bucket = click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 _name = click.argument("name", metavar="[ID]", type=TEXT, default="default")
@@ -59,13 +62,7 @@ def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool
 @click.argument("source", metavar="BUCKET[/PREFIX]", type=TEXT, shell_complete=complete_name)
 @click.argument("destination", metavar="DESTINATION[/PREFIX]", type=TEXT, shell_complete=complete_name)
 @_name
-@click.option(
-    "--frequency",
-    type=click.Choice(["daily", "weekly", "never"]),
-    default="daily",
-    show_default=True,
-    help="With never, only `run` makes reports.",
-)
+@click.option("--frequency", type=_FREQUENCY, default="daily", show_default=True, help=_FREQUENCY_HELP)
 @click.option("--versions", is_flag=True, help="List all versions and delete markers.")
 @click.option(
     "--field",
@@ -90,24 +87,33 @@ def add(
 ) -> None:
     """Add or replace an inventory of BUCKET, whose reports go to the bucket DESTINATION.
 
-    The first report starts at once. Reports are made with your rights.
+    With a schedule, the first report starts at once. Reports are made with your rights.
     """
     listed, target = names.parse(source), names.parse(destination)
     given = InventoryConfiguration(
         id=name,
-        is_enabled=frequency != "never",
+        is_enabled=True,
         destination=InventoryDestination(BucketDestination(BUCKET_ARN + target.bucket, "CSV", prefix=target.key)),
-        schedule=InventorySchedule("Weekly" if frequency == "weekly" else "Daily"),
+        schedule=InventorySchedule("Daily"),
         included_object_versions="All" if versions else "Current",
         filter=InventoryFilter(listed.key) if listed.key else None,
         optional_fields=fields,
     )
     with client_of(directory, endpoint) as client:
-        client.send_json("PUT", inventory_path(listed.bucket, name), given).body()
-    if as_json:
-        print_json({"bucket": listed.bucket, "configuration": given})
-    else:
-        click.echo(shown(_summary(listed.bucket, given)))
+        _store(client, listed.bucket, given, frequency, as_json=as_json)
+
+
+@inventory.command("set", short_help="Change the schedule of an inventory, or give it your rights.")
+@_bucket
+@_name
+@click.option("--frequency", type=_FREQUENCY, help=_FREQUENCY_HELP)
+@reaches_cluster
+def change(
+    bucket: str, name: str, frequency: str | None, directory: str | None, endpoint: str | None, as_json: bool
+) -> None:
+    """Store an inventory again, so that its reports are made with your rights, and change its schedule."""
+    with client_of(directory, endpoint) as client:
+        _store(client, bucket, find_inventory(client, bucket, name).configuration, frequency, as_json=as_json)
 
 
 @inventory.command()
@@ -134,11 +140,12 @@ def run(bucket: str, name: str, directory: str | None, endpoint: str | None, as_
 
     The cluster makes the report, so it continues if this command is interrupted.
     """
-    said = [""]
+    said = ""
 
     def note(entry: InventoryEntry) -> None:
-        if (progress := _progress(entry)) != said[0]:
-            said[0] = progress
+        nonlocal said
+        if (progress := _progress(entry)) != said:
+            said = progress
             say(shown(progress))
 
     with client_of(directory, endpoint) as client:
@@ -148,6 +155,14 @@ def run(bucket: str, name: str, directory: str | None, endpoint: str | None, as_
     else:
         say(f"listed {plural(report.objects, 'object')} in {plural(report.files, 'file')}")
         click.echo(shown(report.manifest or ""))
+
+
+def _store(client: Client, bucket: str, given: InventoryConfiguration, frequency: str | None, *, as_json: bool) -> None:
+    if frequency is not None:
+        schedule = InventorySchedule("Weekly" if frequency == "weekly" else "Daily")
+        given = msgspec.structs.replace(given, is_enabled=frequency != "never", schedule=schedule)
+    client.send_json("PUT", inventory_path(bucket, given.id), given).body()
+    print_json({"bucket": bucket, "configuration": given}) if as_json else click.echo(shown(_summary(bucket, given)))
 
 
 def _summary(bucket: str, given: InventoryConfiguration) -> str:

@@ -7,6 +7,7 @@ import { Cluster } from "./pages/cluster/cluster.js";
 import { Edges } from "./pages/edges.js";
 import { Keys } from "./pages/encryption.js";
 import { Objects } from "./pages/objects/objects.js";
+import { Search } from "./pages/objects/search.js";
 import { Overview } from "./pages/cluster/overview.js";
 import { Groups } from "./pages/access/groups.js";
 import { OwnKeys } from "./pages/access/own_keys.js";
@@ -32,6 +33,7 @@ const PAGES = {
   overview: { title: "Overview", icon: "overview", view: Overview, needs: "ReadStatus" },
   buckets: { title: "Buckets", icon: "bucket", view: (given) => (given.route.name ? html`<${Objects} ...${given} />` : html`<${Buckets} ...${given} />`) },
   changes: { title: "Changes", view: Changes },
+  search: { title: "Search", view: Search },
   settings: { title: "Settings", view: Settings },
   timeline: { title: "Timeline", view: Timeline },
   past: { title: "Earlier state", view: Browse },
@@ -72,7 +74,7 @@ function Frame({ session, onSignOut }) {
 
   const shown = Object.entries(PAGES).filter(([, { icon, needs }]) => icon && (!needs || may(session, needs)));
   const View = page && (!page.needs || may(session, page.needs)) ? page.view : NoPage;
-  const isCurrent = (name) => name === current || (name === "buckets" && ["settings", "changes", "timeline", "past", "diff"].includes(current));
+  const isCurrent = (name) => name === current || (name === "buckets" && ["search", "settings", "changes", "timeline", "past", "diff"].includes(current));
   return html`
     <div class="frame">
       <a class="skip" href="#content" onClick=${(event) => { event.preventDefault(); content.current.focus(); }}>Skip to the content</a>

@@ -17,6 +17,7 @@ from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.inventory import SetInventory, StartReport
 from metaraft.protocol.inventory import Definition, Inventory
 from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.inventory import GetInventories
 
 
@@ -36,12 +37,11 @@ class Inventories:
         return []
 
     async def find(self, bucket: str, name: str, call: Call) -> Inventory:
-        """Raises Refused (NoSuchConfiguration)."""
+        """Raises Refused (NoSuchInventory)."""
         for one in await self.all(bucket, call):
             if one.name == name:
                 return one
-        message = f"the bucket {bucket!r} has no inventory {name[:100]!r}"
-        raise Refused("NoSuchConfiguration", message, detail={"bucket": bucket})
+        raise Refused("NoSuchInventory", f"the bucket {bucket!r} has no inventory {name[:100]!r}")
 
     async def put(self, bucket: str, name: str, given: InventoryConfiguration, acting: Acting) -> None:
         """Authorize the caller, and store an inventory whose reports get the caller's rights.
@@ -67,7 +67,10 @@ class Inventories:
             await commit(self.meta, command, call, call.commit_key("SetInventory", bucket, name, None))
 
     async def start(self, bucket: str, name: str, call: Call) -> int:
-        """Start a report of the present state, and return its revision. Raises as `StartReport`."""
+        """Start a report of the present state, and return its revision. Raises as `StartReport`, and Refused
+        (InvalidRequest) in a paused cluster."""
         await self.find(bucket, name, call)
+        if (await read(self.meta, GetSpace(), call)).space.paused:
+            raise Refused("InvalidRequest", "this cluster was restored, and makes no report before `trilith resume`")
         key = call.commit_key("StartReport", bucket, name, None)
         return (await commit(self.meta, StartReport(bucket, name), call, key)).revision

@@ -11,6 +11,7 @@ from api.s3.protocol import xml
 from api.s3.protocol.documents import read_document
 from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.responses import no_content, xml_response
+from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.inventory import Inventory
 
 
@@ -30,8 +31,12 @@ class InventoryHandlers:
         }
 
     async def _get(self, request: S3Request) -> Response:
-        found = await self.inventories.find(request.bucket, request.query["id"], request.call)
-        return xml_response(xml.document(ROOT, _elements(found)))
+        with suppress_refused("NoSuchInventory"):
+            found = await self.inventories.find(request.bucket, request.query["id"], request.call)
+            return xml_response(xml.document(ROOT, _elements(found)))
+        raise Refused(
+            "NoSuchConfiguration", "The bucket has no inventory of this id", detail={"bucket": request.bucket}
+        )
 
     async def _put(self, request: S3Request) -> Response:
         given, acting = parse_configuration(await read_document(request, ROOT)), Acting(request.call, request.context)

@@ -1,4 +1,4 @@
-"""Commands on inventories and their reports. Each may be refused with NoSuchBucket and NoSuchConfiguration.
+"""Commands on inventories and their reports. Each may be refused with NoSuchBucket and NoSuchInventory.
 
 A command that names a report by its `revision` is refused (ReportChanged) unless that report is running.
 """

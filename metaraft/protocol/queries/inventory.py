@@ -31,7 +31,7 @@ class ReportFilesFound(msgspec.Struct, frozen=True, tag="report_files_found"):
 
 
 class GetReportFiles(Query[ReportFilesFound], frozen=True, tag="get_report_files"):
-    """The files of a running report, in order. Refused: NoSuchBucket, NoSuchConfiguration, ReportChanged."""
+    """The files of a running report, in order. Refused: NoSuchBucket, NoSuchInventory, ReportChanged."""
 
     bucket: str
     name: str

@@ -77,6 +77,7 @@ MEANINGS = """
 --to                  | the state that objects are brought to           | bucket lifecycle
 --transport           | how the processes of a host talk                | backup init up
 --version-id          | a version of an object                          | cat cp get lock rm share stat tag thaw
+--versions            | also former versions and delete markers         | inventory ls
 --yes                 | do not ask for confirmation                     | *
 --zone                | a failure zone                                  | disk join
 -r                    | --recursive                                     | *

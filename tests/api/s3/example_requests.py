@@ -28,6 +28,12 @@ REPLICATION = (
     "<ReplicationConfiguration><Role/><Rule><Prefix>far/</Prefix><Status>Enabled</Status>"
     "<Destination><Bucket>arn:aws:s3:::far</Bucket></Destination></Rule></ReplicationConfiguration>"
 )
+INVENTORY = (
+    "<InventoryConfiguration><Id>1</Id><IsEnabled>true</IsEnabled><Destination><S3BucketDestination>"
+    "<Bucket>arn:aws:s3:::bucket</Bucket><Format>CSV</Format></S3BucketDestination></Destination>"
+    "<Schedule><Frequency>Daily</Frequency></Schedule><IncludedObjectVersions>Current</IncludedObjectVersions>"
+    "</InventoryConfiguration>"
+)
 DELETE = "<Delete><Object><Key>key</Key></Object></Delete>"
 PART = "/bucket/key?partNumber=1&uploadId=UPLOAD"
 WHOLE = "/bucket/key?uploadId=UPLOAD"
@@ -79,12 +85,13 @@ async def prepare(s3: Caller) -> dict[str, str]:
 
 
 async def configure(s3: Caller) -> None:
-    """Set tags, CORS rules, lifecycle and replication rules, a website, a policy and the encryption of the bucket."""
+    """Give the bucket each setting that has no default."""
     for name in (
         "PutBucketTagging",
         "PutBucketCors",
         "PutBucketLifecycleConfiguration",
         "PutBucketReplication",
+        "PutBucketInventoryConfiguration",
         "PutBucketWebsite",
         "PutBucketPolicy",
         "PutBucketEncryption",
@@ -130,6 +137,7 @@ _MORE: dict[str, Example] = {
     "PutBucketLifecycleConfiguration": Example("PUT", "/bucket?lifecycle", LIFECYCLE),
     "PutBucketReplication": Example("PUT", "/bucket?replication", REPLICATION),
     "PutBucketNotificationConfiguration": Example("PUT", "/bucket?notification", "<NotificationConfiguration/>"),
+    "PutBucketInventoryConfiguration": Example("PUT", "/bucket?inventory&id=1", INVENTORY),
     "PutBucketEncryption": Example("PUT", "/bucket?encryption", ENCRYPTION),
     "PutBucketCors": Example("PUT", "/bucket?cors", CORS),
     "PutBucketWebsite": Example("PUT", "/bucket?website", WEBSITE),

@@ -17,6 +17,7 @@ from random import Random
 
 from browser import Visitor, chromium, written
 from edges import add_an_edge
+from finding import make_an_inventory, search_a_bucket
 from objects import change_objects, drop_files, look_at_encrypted, resume_upload, upload_and_look
 from organizing import download_zip, rename_objects, sort_large_folder, sort_objects
 from overview import lose_a_host, read_scrubs, read_time_axis, watch_cluster
@@ -382,6 +383,8 @@ def main(url: str, large: str, count: str) -> None:
             ("targets", lambda: notify_a_target(root)),
             ("edges", lambda: add_an_edge(root)),
             ("replication", lambda: replicate_a_bucket(root)),
+            ("search", lambda: search_a_bucket(root)),
+            ("inventory", lambda: make_an_inventory(root)),
             ("encrypted objects", lambda: look_at_encrypted(root)),
             ("coding", lambda: code_a_bucket(root)),
             ("compression", lambda: compress_a_bucket(root)),

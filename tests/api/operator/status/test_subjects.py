@@ -50,6 +50,7 @@ from metaraft.protocol.queries.edges import ListEdges
 from metaraft.protocol.queries.replication import ListLinks
 from tests.api.console.signed_in import Browser
 from tests.api.host_sync.hosts import settle, three_hosts
+from tests.api.inventory.site import configuration
 from tests.api.operator.scraping import scrape, value
 from tests.api.operator.status.watched import disk_id, parse_command, spread, watched, watching
 from tests.api.replication.sites import document, rule, two_sites
@@ -326,6 +327,24 @@ async def no_steward_restores(patch):
     async with watched(stewards=1) as w:
         await send(w, "POST", "/buckets/default/snapshots", {"label": "good"})
         await send(w, "POST", "/buckets/default/jobs", {"kind": "restore", "to": "good"})
+        yield w
+
+
+@breaks("inventory", "1 inventory report: 0 objects listed; the work does not advance", "process restart steward-1")
+async def no_steward_makes_a_report(patch):
+    patch.setattr(report, "STALLED_S", 0.0)
+    async with watched(stewards=1) as w:
+        await send(w, "PUT", "/buckets/default/inventories/one", configuration({"Bucket": "arn:aws:s3:::default"}))
+        yield w
+
+
+@breaks("inventory", "one of the bucket default has failed", "inventory list default", "advice", is_dated=True)
+async def the_destination_of_an_inventory_is_gone(_patch):
+    async with watched(stewards=1) as w:
+        await w.cluster.put("/buckets/reports")
+        await send(w, "PUT", "/buckets/default/inventories/one", configuration())
+        await w.cluster.call("DELETE", "/buckets/reports")
+        await w.cluster.start("steward-1")
         yield w
 
 

@@ -17,6 +17,7 @@ import { Copies } from "./copies.js";
 import { OtherSites } from "./cors.js";
 import { Safeguards } from "./safeguards.js";
 import { Quota } from "./quota.js";
+import { Inventories } from "./inventory.js";
 import { Lifecycle } from "./lifecycle.js";
 import { Website } from "./website.js";
 import { Replication } from "./replication.js";
@@ -178,6 +179,7 @@ export function Settings({ route, session, status }) {
       <//>
       <${Group} name="More">
         ${may(session, "ReadTargets") && html`<${Notifications} bucket=${bucket} />`}
+        <${Inventories} bucket=${bucket} />
         <${Section} title="Tags"><${Tags} bucket=${bucket} /><//>
         <${Section} title="Delete the bucket">
           <div class="inline"><span>It must be empty, also of former versions and snapshots.</span>

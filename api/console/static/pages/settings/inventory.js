@@ -1,0 +1,79 @@
+// The inventories of a bucket: where their reports go, the newest report, and the one that is being made.
+
+import { html, useState } from "../../vendor/preact.js";
+import { bucketPath, call } from "../../parts/api.js";
+import { Confirm, FormDialog } from "../../parts/dialog.js";
+import { Section, Waiting, useLoaded } from "../../parts/fields.js";
+import { fullTime, plural } from "../../parts/format.js";
+import { Icon } from "../../parts/icons.js";
+import { failed, notify } from "../../parts/notices.js";
+import { to } from "../../parts/route.js";
+
+const ARN = "arn:aws:s3:::";
+
+function summary({ IncludedObjectVersions, Filter, IsEnabled, Schedule, Destination }) {
+  const what = `${IncludedObjectVersions === "All" ? "all versions" : "the objects"}${Filter?.Prefix ? ` in ${Filter.Prefix}` : ""}`;
+  return `${what}, ${IsEnabled ? Schedule.Frequency.toLowerCase() : "on request"}, to the bucket ${Destination.S3BucketDestination.Bucket.slice(ARN.length)}`;
+}
+
+function configurationOf(form) {
+  const [target, ...folders] = form.get("destination").trim().split("/");
+  return {
+    Id: form.get("id"),
+    IsEnabled: Boolean(form.get("frequency")),
+    Schedule: { Frequency: form.get("frequency") || "Daily" },
+    Destination: { S3BucketDestination: { Bucket: ARN + target, Prefix: folders.join("/"), Format: "CSV" } },
+    IncludedObjectVersions: form.has("versions") ? "All" : "Current",
+    OptionalFields: ["Size", "LastModifiedDate", "ETag", "StorageClass"],
+    ...(form.get("prefix") && { Filter: { Prefix: form.get("prefix") } }),
+  };
+}
+
+export function Inventories({ bucket }) {
+  const path = bucketPath(bucket, "/inventories");
+  const found = useLoaded((signal) => call("GET", path, undefined, { signal }), [path], 5000);
+  const [isAdding, setAdding] = useState(false);
+  const [removing, setRemoving] = useState(null);
+  const change = (method, id, rest, body) => call(method, `${path}/${encodeURIComponent(id)}${rest}`, body).finally(found.reload);
+  async function add(form) {
+    if (found.data.inventories.some((one) => one.configuration.Id === form.get("id"))) throw new Error("Another inventory has this name.");
+    await change("PUT", form.get("id"), "", configurationOf(form));
+    notify("The inventory is saved.");
+  }
+  return html`
+    <${Section} title="Inventory">
+      <${Waiting} loaded=${found}>${({ inventories }) => html`
+        ${inventories.map(({ configuration, configuration: { Id }, user, running, last, next, error }) => html`
+          <div key=${Id}>
+            <div class="inline">
+              <span><strong>${Id}</strong>: ${summary(configuration)}, with the rights of ${user}</span>
+              <button class="secondary" disabled=${Boolean(running)} onClick=${() => change("POST", Id, "/reports").catch(failed)}>Make a report now</button>
+              <button class="quiet" aria-label=${`Remove the inventory ${Id}`} onClick=${() => setRemoving(Id)}><${Icon} name="trash" /></button>
+            </div>
+            <p class="soft">
+              ${last ? html`The <a href=${to(["buckets", last.manifest.replace(/[^/]*$/, "")])}>report of ${fullTime(last.created)}</a> has ${plural(last.objects, "object")}.` : "There is no report yet."}
+              ${running && ` A report is being made: ${plural(running.objects, "object")} so far.`}
+              ${next && ` The next one starts on ${fullTime(next)}.`}
+            </p>
+            ${error && html`<p class="problem"><${Icon} name="alert" /> ${running ? "The report waits" : "The latest report has failed"}: ${error}</p>`}
+          </div>
+        `)}
+        <div class="inline"><span>${inventories.length === 0 && "No inventory. Its reports list all objects as CSV, as they were at one moment."}</span>
+          <button class="secondary" onClick=${() => setAdding(true)}><${Icon} name="plus" /> Add an inventory</button></div>
+      `}<//>
+      ${isAdding && html`
+        <${FormDialog} title="Add an inventory" action="Add" onSubmit=${add} onClose=${() => setAdding(false)}>
+          <label>Bucket for the reports<input name="destination" required placeholder="reports, or reports/folder" spellcheck="false" autocapitalize="off" /></label>
+          <div class="pair">
+            <label>Name<input name="id" required defaultValue="default" maxlength="64" spellcheck="false" autocapitalize="off" /></label>
+            <label>Reports<select name="frequency"><option>Daily</option><option>Weekly</option><option value="">On request</option></select></label>
+          </div>
+          <label>Keys that begin with<input name="prefix" placeholder="All keys" spellcheck="false" autocapitalize="off" /></label>
+          <label><input type="checkbox" name="versions" /> Also former versions and delete markers</label>
+        <//>
+      `}
+      ${removing && html`<${Confirm} title="Remove the inventory" action="Remove" onSubmit=${() => change("DELETE", removing, "")} onClose=${() => setRemoving(null)}>
+        The inventory ${removing} will make no further reports. Its existing reports stay.<//>`}
+    <//>
+  `;
+}

@@ -1,0 +1,101 @@
+"""Objects in a bucket whose inventory makes one report after the other. A report must have each object that was
+acknowledged before its start once, and none that was sent after its start."""
+
+import csv
+import gzip
+import itertools
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+import trio
+
+from api.client.inventory import inventory_path
+from api.client.names import Name, parse
+from api.client.paths import bucket_path, object_path
+from chaos.combined.checks import RECOVERED_S_MAX
+from chaos.combined.site import Site
+from chaos.harness.http_client import Connection, ConnectionFailed, Response
+
+_BUCKET = "reported"
+_INVENTORY = inventory_path(_BUCKET, "all")
+_CONFIGURATION = {
+    "Id": "all",
+    "IsEnabled": False,
+    "Destination": {"S3BucketDestination": {"Bucket": f"arn:aws:s3:::{_BUCKET}", "Format": "CSV"}},
+    "Schedule": {"Frequency": "Daily"},
+    "IncludedObjectVersions": "Current",
+    "Filter": {"Prefix": "in/"},
+}
+_PAUSE_S = 0.5
+
+
+class ReportedObjects:
+    """The objects of one site. Their keys are in the order in which they were sent."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._connection = Connection(site.roles.access())
+        self._keys = (f"in/{number:08d}" for number in itertools.count())
+        self._acknowledged: set[str] = set()
+
+    async def store(self) -> None:
+        """Create the bucket with its inventory."""
+        for path, body in ((bucket_path(_BUCKET), b""), (_INVENTORY, msgspec.json.encode(_CONFIGURATION))):
+            response = await self._connection.request("PUT", path, body=body)
+            assert response.status < 300, response.body
+
+    async def run(self) -> None:
+        """Write and compare reports until cancelled."""
+        while True:
+            await self._compare_report()
+
+    async def check(self) -> None:
+        """A last report must be complete in time."""
+        self._connection.close_nowait()
+        with trio.move_on_after(RECOVERED_S_MAX) as waited:
+            await self._compare_report()
+        self._connection.close_nowait()
+        if waited.cancelled_caught:
+            self._site.violation(f"after {RECOVERED_S_MAX:.0f} s the bucket {_BUCKET} has no new report")
+
+    async def _compare_report(self) -> None:
+        while (started := await self._send("POST", f"{_INVENTORY}/reports")).status != 202:
+            await self._write()
+        needed, first_later = set(self._acknowledged), next(self._keys)
+        while (state := await self._json(_INVENTORY))["running"]:
+            await self._write()
+        if state["error"]:
+            self._site.violation(f"a report of the bucket {_BUCKET} has failed: {state['error']}")
+        elif state["last"]["id"] == msgspec.json.decode(started.body)["id"]:  # a late request may start another
+            listed = await self._keys_in(state["last"]["manifest"])
+            if listed != sorted(set(listed)) or not needed <= set(listed) or max(listed, default="") > first_later:
+                self._site.violation(f"the report {state['last']['manifest']} does not show the state of its start")
+            self._site.context.run.count("inventory reports")
+
+    async def _keys_in(self, manifest: str) -> list[str]:
+        keys: list[str] = []
+        for file in (await self._json(object_path(parse(manifest))))["files"]:
+            content = await self._get(object_path(Name(_BUCKET, file["key"])))
+            keys += [key for _, key in csv.reader(gzip.decompress(content).decode().splitlines())]
+        return keys
+
+    async def _write(self) -> None:
+        key = next(self._keys)
+        if (await self._send("PUT", object_path(Name(_BUCKET, key)))).status in (200, 201):
+            self._acknowledged.add(key)
+        await trio.sleep(_PAUSE_S)
+
+    async def _json(self, path: str) -> Any:
+        return msgspec.json.decode(await self._get(path))
+
+    async def _get(self, path: str) -> bytes:
+        while (response := await self._send("GET", path)).status != 200:  # noqa: ASYNC110 - the cluster
+            await trio.sleep(_PAUSE_S)
+        return response.body
+
+    async def _send(self, method: str, path: str) -> Response:
+        """The response; its status is 0 if there was none."""
+        with suppress(ConnectionFailed):
+            return await self._connection.request(method, path)
+        return Response()
