@@ -32,7 +32,7 @@ INVENTORY = (
     "<InventoryConfiguration><Id>1</Id><IsEnabled>true</IsEnabled><Destination><S3BucketDestination>"
     "<Bucket>arn:aws:s3:::bucket</Bucket><Format>CSV</Format></S3BucketDestination></Destination>"
     "<Schedule><Frequency>Daily</Frequency></Schedule><IncludedObjectVersions>Current</IncludedObjectVersions>"
-    "</InventoryConfiguration>"
+    "<OptionalFields><Field>Size</Field></OptionalFields></InventoryConfiguration>"
 )
 DELETE = "<Delete><Object><Key>key</Key></Object></Delete>"
 PART = "/bucket/key?partNumber=1&uploadId=UPLOAD"

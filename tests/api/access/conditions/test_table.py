@@ -177,6 +177,11 @@ TABLE: dict[str, Row] = {
         query="prefix=a%2F&delimiter=%2F&max-keys=7",
         without="HeadBucket",
     ),
+    "inventory": Row(
+        {"s3:InventoryAccessibleOptionalFields": ("ForAnyValue:StringEquals", "Size")},
+        named("s3:PutInventoryConfiguration"),
+        without="DeleteBucketInventoryConfiguration",
+    ),
     "object tags": Row(
         {"s3:ExistingObjectTag/Team": "blue"}, named("s3:GetObject* s3:PutObject?* s3:DeleteObject*Tagging")
     ),

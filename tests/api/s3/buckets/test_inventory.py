@@ -8,10 +8,7 @@ from tests.api.s3.example_requests import INVENTORY
 FULL = (
     INVENTORY.replace(">1<", ">2<")
     .replace("</Format>", "</Format><Prefix> a&amp;b</Prefix><Encryption><SSE-S3/></Encryption>")
-    .replace(
-        "</InventoryC",
-        "<Filter><Prefix>x</Prefix></Filter><OptionalFields><Field>Size</Field></OptionalFields></InventoryC",
-    )
+    .replace("<OptionalFields>", "<Filter><Prefix>x</Prefix></Filter><OptionalFields>")
 )
 
 
