@@ -156,6 +156,7 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     * `new_buckets` is `acls` if new buckets accept ACLs, also public ones. With `policies`, only policies grant access.
     * `new_bucket_encryption` names the key that encrypts the objects of new buckets; `default` means SSE-S3.
     * `like_minio` chooses the behaviour of MinIO where it differs from AWS.
+    * `cors_origins` are the origins that a bucket without CORS rules allows: by default none, or all with `like_minio`.
     """
 
     domains: tuple[str, ...] = ("s3.localhost",)
@@ -168,6 +169,7 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     new_bucket_encryption: str = ""
     public_listen: str = ""
     like_minio: bool = False
+    cors_origins: tuple[str, ...] = ()
 
 
 class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):

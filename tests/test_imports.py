@@ -62,6 +62,7 @@ api.operations < api.operations.permissions, api.operations.settings < api.nativ
 api.native, api.server < api.operator < api.operator.status < api.operator.metrics < api
 api.s3.protocol < api.s3.auth, api.s3.formats < api.s3.permissions < api.s3.buckets, api.s3.objects < api.s3
 api.s3.formats < api.s3.settings < api.s3.buckets
+api.s3.objects < api.s3.minio < api.s3
 api.operations, api.s3.auth < api.iam.protocol < api.iam.entities < api.iam.sts < api.iam
 api.iam.sts < api.iam.ldap < api.iam, api.operator.status, api.steward
 api.data < api.steward.repair < api.steward

@@ -280,6 +280,10 @@ class Buckets:
         found = await read(self._meta, GetSpace(), call)
         return sum(disk.state == "active" and disk.weight > 0 for disk in found.space.disks)
 
+    async def has_class(self, name: str, call: Call) -> bool:
+        """Whether the cluster defines a storage class."""
+        return name in (await read(self._meta, GetSpace(), call)).space.classes
+
     async def setting(self, name: str, setting: str, call: Call) -> BucketSettingFound:
         """A bucket with one of its settings, as the bytes that were set. Raises Refused (NoSuchBucket)."""
         _check_may_exist(name)

@@ -8,6 +8,7 @@ from blake3 import blake3
 
 from api.access.keyring import Keyring
 from api.events.notifications.buckets import Notifications
+from api.http.messages import Response
 from api.operations.inventory.inventories import Inventories
 from api.operations.operations import Operations
 from api.operations.permissions.bucket_access import BucketAccess
@@ -22,9 +23,11 @@ from api.s3.buckets.listening import Listening
 from api.s3.buckets.listings import ListingHandlers
 from api.s3.buckets.notifications import NotificationHandlers
 from api.s3.buckets.replication import ReplicationHandlers
-from api.s3.cross_origin import CorsHandlers
+from api.s3.cross_origin import CorsHandlers, default_rules
 from api.s3.dialect import Components, S3Dialect
 from api.s3.formats.regions import Regions
+from api.s3.minio.extension import Extension
+from api.s3.minio.forced_deletes import ForcedDeletes
 from api.s3.objects.attributes import AttributesHandler
 from api.s3.objects.copy import CopyHandler
 from api.s3.objects.delete_many import DeleteObjectsHandler
@@ -44,7 +47,7 @@ from api.s3.permissions.new_buckets import NewBuckets
 from api.s3.permissions.new_objects import NewObjects
 from api.s3.permissions.object_acls import ObjectAclHandlers
 from api.s3.protocol.long_responses import LongResponses
-from api.s3.protocol.request import Handler
+from api.s3.protocol.request import Handler, S3Request
 from cluster.config import Config
 from cluster.limits import Limits
 
@@ -87,6 +90,7 @@ def s3_components(
 ) -> Components:
     """The components of the dialect. `long_responses` must be running."""
     buckets, section, authorizer, acls = operations.buckets, config.s3, access.authorizer, Acls(access)
+    new_objects = NewObjects(acls, section.like_minio)
     regions = Regions(section.region)
     posts = FormPosts(
         keyring,
@@ -94,48 +98,64 @@ def s3_components(
         buckets,
         operations.objects,
         operations.lifecycles,
-        NewObjects(acls),
+        new_objects,
         config.limits,
         section.sigv2,
         section.domains,
         now,
+        section.like_minio,
     )
     authentication = SignatureAuthentication(keyring, v2=section.sigv2, now=now)
     return Components(
         authentication=authentication,
         authorizer=authorizer,
         buckets=buckets,
-        cors=CorsHandlers(buckets),
+        cors=CorsHandlers(buckets, default_rules(section)),
         posts=posts,
         listening=Listening(authentication, authorizer, operations.feeds, regions, now),
         handlers={
             **BucketHandlers(buckets, NewBuckets(acls), regions).table(),
             **BucketRuleHandlers(acls).table(),
-            **ListingHandlers(buckets, operations.listing, regions).table(),
+            **ListingHandlers(buckets, operations.listing, regions, authorizer).table(),
             **ConfigurationHandlers(buckets).table(),
             **NotificationHandlers(notifications).table(),
             **EncryptionHandlers(buckets, operations.rewrites).table(),
             **LifecycleHandlers(operations.lifecycles).table(),
             **InventoryHandlers(Inventories(operations.meta, authorizer, keyring)).table(),
             **ReplicationHandlers(operations.replications).table(),
-            **object_handlers(operations, acls, config.limits, long_responses, section.domains),
+            **object_handlers(operations, new_objects, config.limits, long_responses, section.domains),
         },
         domains=section.domains,
         host_id=host_id,
         regions=regions,
         now=now,
+        extensions=_extensions(operations, new_objects, config.limits),
+        like_minio=section.like_minio,
     )
+
+
+def _extensions(operations: Operations, new_objects: NewObjects, limits: Limits) -> Mapping[str, Extension]:
+    authorizer = new_objects.acls.access.authorizer
+    objects = ObjectHandlers(operations.objects, authorizer, new_objects, limits, operations.lifecycles)
+    deletes = ForcedDeletes(operations, authorizer)
+
+    async def put(request: S3Request, ordinary: Handler) -> Response:
+        from api.s3.minio.snowball import put_archive
+
+        return await put_archive(objects, request, ordinary)
+
+    return {"PutObject": put, "DeleteObject": deletes.of_object, "DeleteBucket": deletes.of_bucket}
 
 
 def object_handlers(
     operations: Operations,
-    acls: Acls,
+    new_objects: NewObjects,
     limits: Limits,
     long_responses: LongResponses,
     domains: tuple[str, ...],
 ) -> Mapping[str, Handler]:
     """The handlers for objects and uploads by operation. `domains` are those of virtual-hosted-style requests."""
-    authorizer, new_objects = acls.access.authorizer, NewObjects(acls)
+    acls, authorizer = new_objects.acls, new_objects.acls.access.authorizer
     lifecycles = operations.lifecycles
     objects = ObjectHandlers(operations.objects, authorizer, new_objects, limits, lifecycles)
     downloads = DownloadHandlers(operations.objects, lifecycles, authorizer)

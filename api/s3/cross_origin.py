@@ -19,6 +19,7 @@ from api.operations.buckets import Buckets
 from api.operations.settings.cors import CORS, CorsRule, CorsRules
 from api.s3.protocol.responses import empty_response
 from api.s3.settings.cors import HEADER_NAME, METHODS
+from cluster.config import S3Config
 from cluster.errors import Refused, suppress_refused
 
 REQUESTED_HEADERS_MAX = 100
@@ -37,9 +38,10 @@ _NOT_ALLOWED = (
 
 @dataclass(frozen=True, slots=True)
 class CorsHandlers:
-    """Applies the stored rules to requests that have an Origin."""
+    """Applies the stored rules to requests that have an Origin. `default` applies where there are none."""
 
     buckets: Buckets
+    default: CorsRules = ()
 
     async def preflight(self, request: Request, bucket: str, call: Call) -> Response:
         """The response to an OPTIONS request; `bucket` can be ''. Raises Refused (BadRequest, AccessForbidden)."""
@@ -68,12 +70,19 @@ class CorsHandlers:
         method = request.headers.get(_METHOD, request.method)  # as in S3; browsers do not send it here
         return cors_headers(rules, CorsRequest(request.headers["origin"], method)) or (VARY,)
 
-    async def _rules(self, bucket: str, call: Call) -> CorsRules | None:
+    async def _rules(self, bucket: str, call: Call) -> CorsRules:
         if not bucket:
-            return None
+            return self.default
         with suppress_refused("NoSuchBucket"):
-            return await CORS.get(self.buckets, bucket, call)
-        return None
+            return await CORS.get(self.buckets, bucket, call) or self.default
+        return self.default
+
+
+def default_rules(section: S3Config) -> CorsRules:
+    """The rules for buckets that have none. With credentials, a browser takes no star for the exposed headers."""
+    origins = section.cors_origins or (("*",) if section.like_minio else ())
+    exposed = ("ETag", "Accept-Ranges", "Content-Disposition", "Content-Range", "x-amz-version-id", "*")
+    return (CorsRule(tuple(METHODS), origins, ("*",), exposed),) if origins else ()
 
 
 # ---- matching rules

@@ -8,7 +8,7 @@ handler runs.
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from api.access.authorizer import Authorizer
@@ -31,6 +31,8 @@ from api.s3.formats.multipart_form import is_form
 from api.s3.formats.owners import EXPECTED_OWNER, require_owner
 from api.s3.formats.regions import Regions
 from api.s3.formats.replication import REPLICA
+from api.s3.minio.extension import Extension
+from api.s3.minio.spellings import as_in_minio
 from api.s3.minio_admin import is_admin_call, no_admin_api
 from api.s3.objects.post import FormPosts
 from api.s3.permissions.condition_keys import request_facts
@@ -40,7 +42,7 @@ from api.s3.protocol.errors import error_response
 from api.s3.protocol.operation import Operation, Target
 from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.routing import methods, route, unknown_parameter
-from api.s3.protocol.unsupported_headers import not_implemented, refuse_unsupported
+from api.s3.protocol.unsupported_headers import FORCE_DELETE, SNOWBALL, not_implemented, refuse_unsupported
 from cluster.errors import Refused, TrilithError
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Which
@@ -61,7 +63,7 @@ _DECIDED_BY_BODY = {
 
 @dataclass(frozen=True, slots=True)
 class Components:
-    """The components of the dialect. `handlers` are by operation."""
+    """The components of the dialect. `handlers` and `extensions` are by operation."""
 
     authentication: SignatureAuthentication
     authorizer: Authorizer
@@ -74,6 +76,8 @@ class Components:
     host_id: str
     regions: Regions
     now: Callable[[], float] = time.time
+    extensions: Mapping[str, Extension] = field(default_factory=dict)
+    like_minio: bool = False
 
 
 class S3Dialect:
@@ -142,9 +146,12 @@ class S3Dialect:
         if "" in request.headers.values():
             request = replace(request, headers=without_empty(request.headers, request.method))
         query = parse_query(request.query) if request.query else {}
+        raw_key, like_minio = address.key, self._components.like_minio
+        if like_minio:
+            request, raw_key, query = as_in_minio(request, raw_key, query)
         operation = _operation(target, request, query)
         request.notes.operation = operation.name
-        key = "" if address.key is None else decode_key(address.key)
+        key = "" if raw_key is None else decode_key(raw_key)
         facts = partial(request_facts, request, operation.name, query, sender.signature, self._components.now())
         context, invocation = Context(request.client, facts), invocation_id(request.headers)
         call = Call(
@@ -159,8 +166,9 @@ class S3Dialect:
         if EXPECTED_OWNER in request.headers and operation.target != "service" and operation.name != "CreateBucket":
             await require_owner(self._components.buckets, bucket, request.headers[EXPECTED_OWNER], call)
         refuse_unsupported(operation, request)
-        handler = self._components.handlers[operation.name]
-        admitted = S3Request(request, operation, bucket, key, query, call, sender.payload, context)
+        is_extended = SNOWBALL in request.headers or FORCE_DELETE in request.headers
+        handler = self._extended if is_extended else self._components.handlers[operation.name]
+        admitted = S3Request(request, operation, bucket, key, query, call, sender.payload, context, like_minio)
         if REPLICA in request.headers:
             await admit_replica(self._components.authorizer, admitted)
         try:
@@ -172,6 +180,11 @@ class S3Dialect:
         if not call.authority.confirmed:
             await self._components.buckets.disks(call)  # any read: it shows whether the rules were in force
         return response
+
+    async def _extended(self, request: S3Request) -> Response:
+        ordinary = self._components.handlers[request.operation.name]
+        extension = self._components.extensions.get(request.operation.name)
+        return await (ordinary(request) if extension is None else extension(request, ordinary))
 
     async def _authorize(
         self,
@@ -195,6 +208,9 @@ class S3Dialect:
             call.notes.attempt("s3:CreateBucket", f"arn:aws:s3:::{bucket}")
             await authorizer.require_any(("s3:CreateBucket",), "", call)
             return
+        if operation.name == "ListBuckets" and self._components.like_minio and call.principal.kind != "anonymous":
+            call.notes.attempt("s3:ListAllMyBuckets", "arn:aws:s3:::*")  # the handler authorizes each bucket
+            return
         action = action_of(operation.name, version="versionId" in query)
         version, upload = (_version_of(query), maybe_upload_id(query.get("uploadId", ""))) if query else (None, None)
         await authorizer.require(action, bucket, key, call, context, version, upload=upload)
@@ -216,9 +232,7 @@ class S3Dialect:
         return resolve(request.headers.get("host", ""), request.path, self._components.domains)
 
     async def _with_cors(self, request: Request, response: Response) -> Response:
-        bucket = self._address(request).bucket
-        if bucket is None:
-            return response
+        bucket = self._address(request).bucket or b""
         call = Call(ANONYMOUS, request.deadline, request.request_id)
         try:
             added = await self._components.cors.headers(request, _bucket_name(bucket), call)

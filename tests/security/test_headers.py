@@ -23,6 +23,20 @@ INTERNAL = {
     "x-amz-version-id": "chosen",
     "x-amz-delete-marker": "true",
     "x-amz-restore": 'ongoing-request="true"',
+    "x-rustfs-internal-actual-size": "1",
+    "x-rustfs-replication-status": "REPLICA",
+    "x-seaweedfs-ttl": "1m",
+    "x-object-manifest": "bobs/k",
+    "x-rgw-replicated-from": "x",
+    "x-trilith-replicas": "1",
+    "x-revision": "1",
+    "x-version-id": "chosen",
+    "last-modified": LONG_AGO,
+    "etag": '"chosen"',
+}
+"""Headers by which other stores copy objects between clusters, or keep what is their own, and names of responses."""
+
+OF_MINIO = {
     "x-minio-source-etag": "0" * 32,
     "x-minio-source-mtime": DATE,
     "x-minio-source-versionid": "chosen",
@@ -36,18 +50,9 @@ INTERNAL = {
     "x-minio-internal-actual-size": "1",
     "x-minio-internal-server-side-encryption-sealed-key": "x",
     "x-minio-force-delete": "true",
-    "x-rustfs-internal-actual-size": "1",
-    "x-rustfs-replication-status": "REPLICA",
-    "x-seaweedfs-ttl": "1m",
-    "x-object-manifest": "bobs/k",
-    "x-rgw-replicated-from": "x",
-    "x-trilith-replicas": "1",
-    "x-revision": "1",
-    "x-version-id": "chosen",
-    "last-modified": LONG_AGO,
-    "etag": '"chosen"',
+    "x-minio-fanout-list": "{}",
 }
-"""Headers by which other stores copy objects between clusters, or keep what is their own, and names of responses."""
+"""The S3 API refuses these, because MinIO's clients rely on their effect."""
 
 
 async def described(on: TwoUsers, key: str) -> tuple[object, ...]:
@@ -76,7 +81,7 @@ async def test_s22_internal_headers_of_clients_change_nothing() -> None:
             assert (await on.ann("POST", f"/anns/upload?uploadId={upload}", document, headers)).status == 200
             body = browser_forms.body(anns_form({"key": "form", **headers}), b"x")
             assert (await on.anonymous("POST", "/anns", body, {**FORM, **headers})).status == 204
-            native = {**ANN, **headers}
+            native = {**ANN, **headers, **(OF_MINIO if headers else {})}
             assert (await on.cluster.call("PUT", "/buckets/anns/objects/native", b"x", key=native)).status in (200, 201)
             names = ("put", "copy", "upload", "form", "native")
             seen.append([await described(on, name) for name in names])
@@ -92,6 +97,23 @@ async def test_s22_a_deletion_with_internal_headers_is_an_ordinary_one() -> None
         assert deleted.headers["x-amz-version-id"] != "chosen"
         assert (await on.ann("GET", "/anns/k?versionId=null")).body == ANN_DATA
         assert (await on.ann("DELETE", "/anns", headers=INTERNAL)).status == 409
+        assert (await on.ann("DELETE", "/anns", headers={"x-minio-force-delete": "true"})).status == 409
+
+
+async def test_s22_a_write_with_a_header_of_minio_is_refused() -> None:
+    async with two_users() as on:
+        assert (await on.ann("PUT", "/anns?versioning", ENABLED)).status == 200
+        for name, value in OF_MINIO.items():
+            header = {name: value}
+            for answer in (
+                await on.ann("PUT", "/anns/put", b"x", header),
+                await on.ann("PUT", "/anns/copy", headers={**header, "x-amz-copy-source": "anns/k"}),
+                await on.ann("POST", "/anns/upload?uploads", b"", header),
+                await on.anonymous("POST", "/anns", browser_forms.body(anns_form({"key": "f", **header}), b"x"), FORM),
+                await on.ann("DELETE", "/anns/k", headers=header),
+            ):
+                assert code(answer) == "NotImplemented", name
+        assert await keys(on) == ["k"]
 
 
 # ---- S23, S29

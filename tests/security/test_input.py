@@ -129,15 +129,18 @@ UNPACKING_NOTHING_OF_CLIENTS = [
 """Files of the product itself, a writer that only packs, files that the operator names, and frames that the server has
 compressed. The last two are decompressed up to a limit."""
 
+UNPACKING_WITHIN_LIMITS = "api/s3/minio/archives.py"
+"""Reads snowball uploads, only with `s3.like_minio`. `tests/api/s3/minio/test_archives.py` checks its limits."""
+
 
 @pytest.mark.slow
-def test_s25_no_source_decompresses_what_clients_send() -> None:
-    """Of zlib only the checksum is used."""
+def test_s25_only_the_reader_of_archives_decompresses_what_clients_send() -> None:
+    """Elsewhere, of zlib only the checksum is used."""
     root = Path(__file__).parents[2]
     packages = {path.parent for path in root.glob("*/__init__.py")} - {root / "tests"}
     sources = [path for package in packages for path in package.rglob("*.py")]
     found = [str(path.relative_to(root)) for path in sources if UNPACKING.search(path.read_text(encoding="utf-8"))]
-    assert sorted(found) == sorted(UNPACKING_NOTHING_OF_CLIENTS)
+    assert sorted(found) == sorted([*UNPACKING_NOTHING_OF_CLIENTS, UNPACKING_WITHIN_LIMITS])
 
 
 async def test_s25_compressed_bodies_stay_compressed() -> None:

@@ -145,7 +145,7 @@ async def test_s12_a_host_with_a_trailing_dot_or_an_empty_port_names_the_same_bu
 
 
 async def test_s12_an_archive_is_one_object_whatever_names_it_contains() -> None:
-    """Comparable stores unpack one if a header says so."""
+    """Comparable stores unpack one if a header says so. Here that needs `s3.like_minio`."""
     archive = io.BytesIO()
     with tarfile.open(fileobj=archive, mode="w") as tar:
         for name in ("../bobs/k", "/bobs/k", "k", "a/../../bobs/k"):
@@ -153,11 +153,15 @@ async def test_s12_an_archive_is_one_object_whatever_names_it_contains() -> None
             member.size = 6
             tar.addfile(member, io.BytesIO(b"stolen"))
     async with two_users() as on:
-        for name in ("x-amz-meta-snowball-auto-extract", "x-minio-extract", "x-amz-meta-rustfs-snowball-auto-extract"):
-            assert (await on.ann("PUT", "/anns/a.tar", archive.getvalue(), {name: "true"})).status == 200
+        for name, statuses in (
+            ("x-amz-meta-rustfs-snowball-auto-extract", (200, 404)),
+            ("x-amz-meta-snowball-auto-extract", (501, 501)),
+            ("x-minio-extract", (501, 501)),
+        ):
+            assert (await on.ann("PUT", "/anns/a.tar", archive.getvalue(), {name: "true"})).status == statuses[0]
             assert await keys(on) == ["a.tar", "k"]
             assert (await on.ann("GET", "/anns/a.tar")).body == archive.getvalue()
-            assert (await on.ann("GET", "/anns/a.tar/k", headers={name: "true"})).status == 404
+            assert (await on.ann("GET", "/anns/a.tar/k", headers={name: "true"})).status == statuses[1]
         assert (await on.ann("GET", "/anns/k")).body == ANN_DATA
         await on.check()
 

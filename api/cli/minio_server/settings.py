@@ -43,6 +43,7 @@ def given_settings(variables: Variables) -> dict[str, Any]:
         "s3.like_minio": True,
         "s3.region": variables.text("SITE_REGION", "REGION", "REGION_NAME"),
         "s3.domains": domains and [*dict.fromkeys([*domains, *S3Config().domains])],
+        "s3.cors_origins": variables.items("API_CORS_ALLOW_ORIGIN"),
         "s3.public_url": variables.text("SERVER_URL"),
         "s3.new_bucket_encryption": variables.switch("KMS_AUTO_ENCRYPTION") and "default",
         "compress": variables.switch("COMPRESSION_ENABLE", "COMPRESS"),

@@ -66,8 +66,8 @@ def _without_empty(value: Any) -> Any:
 
 
 def _completed(rule: dict[str, Any]) -> dict[str, Any]:
-    """`mc` has a single transition, and up to 2022 a shorter name for the expiry of delete markers. The AWS CLI
-    accepts a date in seconds since the epoch."""
+    """`mc` leaves out an empty filter, has a single transition, and had a shorter name for the expiry of delete
+    markers up to 2022. The AWS CLI accepts a date in seconds since the epoch."""
     expiration, markers = rule.get("Expiration"), "ExpiredObjectDeleteMarker"
     if isinstance(expiration, dict) and "DeleteMarker" in expiration and markers not in expiration:
         expiration[markers] = expiration.pop("DeleteMarker")
@@ -79,4 +79,4 @@ def _completed(rule: dict[str, Any]) -> dict[str, Any]:
         if isinstance(action, dict) and isinstance(date := action.get("Date"), int | float):
             # Smaller numbers are more likely a year or digits such as 20300131, and would be a date in the past.
             action["Date"] = iso_time(int(date * 1000)) if 1e9 <= date < 1e11 else f"the number {date}"
-    return rule
+    return rule if "Prefix" in rule else {"Filter": {}} | rule

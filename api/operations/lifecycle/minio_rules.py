@@ -12,7 +12,7 @@ _INSTEAD = {
 }
 """What to use in place of each action that only MinIO has."""
 
-_OFF = ("false", False, "", {})
+_OFF: tuple[object, ...] = ("false", False, "", {})
 
 
 def in_s3_form(rule: dict[str, Any]) -> dict[str, Any]:
@@ -24,7 +24,7 @@ def in_s3_form(rule: dict[str, Any]) -> dict[str, Any]:
     if isinstance(noncurrent, dict) and "NoncurrentDays" in noncurrent and noncurrent.get(newer) in (0, "0"):
         rule["NoncurrentVersionExpiration"] = {name: value for name, value in noncurrent.items() if name != newer}
     if "Prefix" not in rule:
-        rule.setdefault("Filter", {})
+        rule.setdefault("Filter", {"Prefix": ""})  # MinIO's SDK for Python cannot read an empty filter
     elif rule.get("Filter") in ({}, {"Prefix": ""}):
         del rule["Filter"]
     return rule

@@ -1,12 +1,12 @@
 """Handlers that list, create and delete buckets, and for their region and versioning.
 
-An owner can create an existing bucket again in `us-east-1`; in other regions that is a conflict, as in S3. Source: S3
-API reference, the page of each operation.
+An owner can create an existing bucket again in `us-east-1`; in other regions that is a conflict, as in S3. In MinIO it
+is a conflict unless the request forces it. Source: S3 API reference, the page of each operation.
 """
 
 from dataclasses import dataclass
 
-from api.access.call import Call
+from api.access.authorizer import Authorizer
 from api.http.messages import Response
 from api.http.tags import BUCKET_TAGS_MAX
 from api.http.timestamps import iso_second
@@ -15,6 +15,7 @@ from api.operations.settings.tags import TAGS
 from api.s3.formats.continuation_tokens import decode_token, encode_token
 from api.s3.formats.headers import KEEPS_PAST
 from api.s3.formats.listing_parameters import parse_integer, parse_text
+from api.s3.formats.locks import parse_flag
 from api.s3.formats.owners import owner_element
 from api.s3.formats.regions import US_EAST_1, Regions
 from api.s3.formats.replication import ACCEPTS_REPLICAS
@@ -24,12 +25,15 @@ from api.s3.protocol import xml
 from api.s3.protocol.documents import read_body, read_document
 from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.responses import empty_response, no_content, xml_response
-from api.s3.protocol.unsupported_headers import not_implemented
-from cluster.errors import Refused, Unavailable
+from api.s3.protocol.unsupported_headers import FORCE_CREATE, not_implemented
+from cluster.errors import Refused, Unavailable, suppress_refused
+from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Bucket
 
 BUCKETS_LISTED_MAX = 10_000
 """The most buckets in one response (S3: ListBuckets, max-buckets)."""
+
+_LIST = "s3:ListAllMyBuckets"
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,20 +56,29 @@ class BucketHandlers:
         }
 
     async def list(self, request: S3Request) -> Response:
-        """The buckets of the caller; for root, all buckets."""
+        """The buckets of the caller; for root, all buckets. With `like_minio`, a caller without the right to list
+        them gets those that it may use."""
         query, call = request.query, request.call
         prefix = parse_text(query, "prefix")
         limit = parse_integer(query, "max-buckets", BUCKETS_LISTED_MAX, 1, BUCKETS_LISTED_MAX)
         token = query.get("continuation-token", "")
         region = query.get("bucket-region")
+        authorizer = self.new_buckets.acls.access.authorizer
+        sees_all = not request.like_minio or await authorizer.allows(_LIST, ObjectName("", ""), call, request.context)
         found, after = await self.buckets.page(
             decode_token(token) if token else "",
-            limit,
+            limit if sees_all else BUCKETS_LISTED_MAX,
             call,
             prefix=prefix,
             owner=None if call.principal.kind == "root" else call.principal.name,
             shows=None if region is None else lambda bucket: self.regions.of(bucket) == region,
         )
+        if not sees_all:
+            usable = tuple([one for one in found if await _may_use(authorizer, one, request)])
+            if not usable and not token:
+                await authorizer.require(_LIST, "", "", call, request.context)
+            is_cut = usable and (len(usable) > limit or after is not None)
+            found, after = usable[:limit], usable[:limit][-1].name if is_cut else None  # names no hidden bucket
         elements = [
             f"<Bucket><Name>{bucket.name}</Name><CreationDate>{iso_second(bucket.created_ms)}</CreationDate>"
             f"<BucketRegion>{self.regions.of(bucket)}</BucketRegion></Bucket>"
@@ -95,15 +108,16 @@ class BucketHandlers:
         except Refused as error:
             if error.code != "BucketAlreadyExists":
                 raise
-            await self._check_existing(request.bucket, request.call, configured=bool(region or tags or access.lock))
+            await self._check_existing(request, region, configured=bool(tags or access.lock))
         if tags:
             await TAGS.put(self.buckets, request.bucket, tags, request.call)
         await self.new_buckets.apply(request, access)
         return empty_response(("location", f"/{request.bucket}"))
 
-    async def _check_existing(self, name: str, call: Call, *, configured: bool) -> None:
-        """Raises Refused unless the caller may create this existing bucket again. `configured`: the request has a
-        region, tags or object lock, which only a new bucket can get."""
+    async def _check_existing(self, request: S3Request, region: str, *, configured: bool) -> None:
+        """Raises Refused unless the caller may create this existing bucket again. `configured`: the request has
+        tags or object lock, which only a new bucket can get."""
+        name, call = request.bucket, request.call
         try:
             existing = (await self.buckets.find(name, call)).bucket
         except Refused as error:
@@ -112,7 +126,11 @@ class BucketHandlers:
         if existing.owner != call.principal.name:
             message = "The requested bucket name is not available: it belongs to another user. Select another name."
             raise Refused("BucketAlreadyExists", message, detail=detail)
-        if configured or self.regions.of(existing) != US_EAST_1:
+        if parse_flag(request.headers, FORCE_CREATE):
+            is_allowed = region in ("", self.regions.of(existing))
+        else:
+            is_allowed = not (region or request.like_minio) and self.regions.of(existing) == US_EAST_1
+        if configured or not is_allowed:
             message = "Your previous request to create the named bucket succeeded and you already own it."
             raise Refused("BucketAlreadyOwnedByYou", message, detail=detail)
 
@@ -151,7 +169,9 @@ class BucketHandlers:
         Raises Refused (IllegalVersioningConfigurationException, MalformedXML; InvalidRequest for MFA delete).
         """
         document = await read_document(request, "VersioningConfiguration")
-        xml.check_children(document, "Status", "MfaDelete")
+        if document.find("ExcludedPrefixes") is not None or document.value("ExcludeFolders") not in (None, "false"):
+            raise not_implemented("MinIO's exclusion of keys from versioning")
+        xml.check_children(document, "ExcludeFolders", "Status", "MfaDelete")
         mfa, status = xml.optional_child(document, "MfaDelete"), xml.optional_child(document, "Status")
         if mfa is not None and mfa.text != "Disabled":
             if mfa.text != "Enabled":
@@ -166,6 +186,14 @@ class BucketHandlers:
             request.bucket, "enabled" if status.text == "Enabled" else "suspended", request.call
         )
         return empty_response()
+
+
+async def _may_use(authorizer: Authorizer, bucket: Bucket, request: S3Request) -> bool:
+    with suppress_refused("NoSuchBucket"):
+        for action in ("s3:ListBucket", "s3:GetBucketLocation"):
+            if await authorizer.allows(action, ObjectName(bucket.name, ""), request.call, request.context):
+                return True
+    return False
 
 
 def _configuration(configuration: xml.Node) -> tuple[str, dict[str, str]]:

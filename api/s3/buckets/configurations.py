@@ -45,7 +45,7 @@ class ConfigurationHandlers:
         if request.operation.method == "PUT":
             document = await read_document(request, setting.root, most=setting.bytes_max)
             await setting.stored.put(self.buckets, bucket, setting.parse(document), call)
-            return no_content() if setting.put_status == 204 else empty_response()
+            return no_content() if setting.put_status == 204 and not request.like_minio else empty_response()
         value = await setting.stored.get(self.buckets, bucket, call) or setting.default
         if value is None:
             raise Refused(setting.absent_code, setting.absent_message, detail={"bucket": bucket})

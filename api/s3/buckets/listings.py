@@ -5,18 +5,22 @@ second case the page always has a next marker, even where S3 omits one, because 
 last key to continue from.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from api.access.authorizer import Authorizer
 from api.access.call import Call
 from api.http.content_check import checks_content
 from api.http.messages import Response
 from api.http.version_ids import parse_version
 from api.operations.buckets import Buckets
 from api.operations.listings import Listing
+from api.operations.search import readable
 from api.operations.values import parse_upload_id
 from api.s3.formats import listing_xml
 from api.s3.formats.continuation_tokens import decode_token, encode_token
+from api.s3.formats.listed_metadata import metadata_elements
 from api.s3.formats.listing_parameters import ListParameters, parse_marker, parse_parameters, parse_text
 from api.s3.formats.regions import Regions
 from api.s3.protocol.errors import invalid_argument
@@ -24,7 +28,7 @@ from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.responses import xml_response
 from cluster.errors import Refused
 from metaraft.protocol.model import Which
-from metaraft.protocol.queries.objects import ObjectsFound, VersionsFound
+from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ObjectsFound, VersionsFound
 from metaraft.protocol.queries.uploads import UploadsFound
 
 
@@ -35,6 +39,7 @@ class ListingHandlers:
     buckets: Buckets
     listing: Listing
     regions: Regions
+    authorizer: Authorizer
 
     def table(self) -> dict[str, Handler]:
         return {
@@ -58,15 +63,26 @@ class ListingHandlers:
         query = request.query
         parameters = parse_parameters(query, "max-keys")
         token, after = query.get("continuation-token", ""), parse_text(query, "start-after")
-        page = await self._page(request.bucket, parameters, decode_token(token) if token else after, request.call)
+        after, wanted = decode_token(token) if token else after, query.get("metadata") == "true"
+        page = await self._page(request.bucket, parameters, after, request.call, with_attributes=wanted)
+        added = await self._metadata(request, page.objects) if wanted else ()
         next_token = None if page.next_after is None else encode_token(page.next_after)
-        document = listing_xml.objects_v2(request, parameters, page, next_token)
+        document = listing_xml.objects_v2(request, parameters, page, next_token, added)
         return xml_response(document, self.regions.header(page.bucket))
 
-    async def _page(self, bucket: str, parameters: ListParameters, after: str, call: Call) -> ObjectsFound:
+    async def _page(
+        self, bucket: str, parameters: ListParameters, after: str, call: Call, *, with_attributes: bool = False
+    ) -> ObjectsFound:
         if parameters.limit == 0:
             return ObjectsFound((), (), None, (await self.buckets.find(bucket, call)).bucket)
-        listed = partial(self.listing.page, bucket, parameters.prefix, parameters.delimiter, call=call)
+        listed = partial(
+            self.listing.page,
+            bucket,
+            parameters.prefix,
+            parameters.delimiter,
+            call=call,
+            with_attributes=with_attributes,
+        )
         page = await listed(after, parameters.limit)
         if page.next_after is None or not _is_full(parameters, page) or page.next_after == _last(page):
             return page
@@ -82,18 +98,35 @@ class ListingHandlers:
         query, call = request.query, request.call
         parameters = parse_parameters(query, "max-keys")
         key_marker, version_marker = parse_marker(query, "key-marker"), query.get("version-id-marker", "")
-        which = _version_marker(key_marker, version_marker)
+        which, wanted = _version_marker(key_marker, version_marker), query.get("metadata") == "true"
         if parameters.limit == 0:
             found = VersionsFound((await self.buckets.find(request.bucket, call)).bucket, (), (), None)
         else:
             found = await self.listing.versions(
-                request.bucket, parameters.prefix, parameters.delimiter, key_marker, which, parameters.limit, call
+                request.bucket,
+                parameters.prefix,
+                parameters.delimiter,
+                key_marker,
+                which,
+                parameters.limit,
+                call,
+                with_attributes=wanted,
             )
         unreadable: set[int] = set()
         if checks_content(request.headers):
             found, unreadable = await self.listing.checked_versions(request.bucket, found, call)
         found = _without_last_null(found)
-        return xml_response(listing_xml.versions(request, parameters, key_marker, version_marker, found, unreadable))
+        added = await self._metadata(request, found.versions) if wanted else ()
+        document = listing_xml.versions(request, parameters, key_marker, version_marker, found, unreadable, added)
+        return xml_response(document)
+
+    async def _metadata(
+        self, request: S3Request, entries: Sequence[ListedObject] | Sequence[ListedVersion]
+    ) -> list[str]:
+        """The elements that `metadata=true` adds to each entry."""
+        rights = await readable(self.authorizer, request.bucket, entries, request.call, request.context)
+        versions = [entry.attributes for entry in entries]
+        return [metadata_elements(one, right) if one else "" for one, right in zip(versions, rights, strict=True)]
 
     async def uploads(self, request: S3Request) -> Response:
         """ListMultipartUploads: uploads after one upload of a key, or after all uploads of it."""

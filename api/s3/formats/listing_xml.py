@@ -7,6 +7,7 @@ ListMultipartUploads.
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, partial
+from itertools import repeat
 
 from api.access.principal import Principal
 from api.http.timestamps import iso_second, iso_time
@@ -44,8 +45,10 @@ def objects_v1(
     return xml.document("ListBucketResult", inner)
 
 
-def objects_v2(request: S3Request, parameters: ListParameters, page: ObjectsFound, next_token: str | None) -> bytes:
-    """`ListBucketResult` of ListObjectsV2."""
+def objects_v2(
+    request: S3Request, parameters: ListParameters, page: ObjectsFound, next_token: str | None, added: Sequence[str]
+) -> bytes:
+    """`ListBucketResult` of ListObjectsV2. `added` is empty, or has further elements for each entry."""
     query = request.query
     owner = _owner_cache(request.call.principal) if query.get("fetch-owner") == "true" else lambda _: ""
     inner = [
@@ -56,7 +59,7 @@ def objects_v2(request: S3Request, parameters: ListParameters, page: ObjectsFoun
         xml.optional("NextContinuationToken", next_token),
         xml.element("KeyCount", len(page.objects) + len(page.prefixes)),
         _bounds(parameters, "MaxKeys", truncated=page.next_after is not None),
-        _objects(parameters, page.objects, owner, _restores(request)),
+        _objects(parameters, page.objects, owner, _restores(request), added),
         _common_prefixes(parameters, page.prefixes),
     ]
     return xml.document("ListBucketResult", inner)
@@ -69,6 +72,7 @@ def versions(
     version_marker: str,
     found: VersionsFound,
     unreadable: set[int],
+    added: Sequence[str],
 ) -> bytes:
     """`ListVersionsResult`. The versions with the `unreadable` revisions get an element that S3 lacks."""
     owner = _owner_cache(request.call.principal)
@@ -87,7 +91,10 @@ def versions(
         xml.element("VersionIdMarker", version_marker),
         next_markers,
         _bounds(parameters, "MaxKeys", truncated=found.next_after is not None),
-        *[_version(parameters, listed, owner(listed.owner), restore, unreadable) for listed in found.versions],
+        *[
+            _version(parameters, listed, owner(listed.owner), restore, unreadable, more)
+            for listed, more in zip(found.versions, added or repeat(""), strict=False)
+        ],
         _common_prefixes(parameters, found.prefixes),
     ]
     return xml.document("ListVersionsResult", inner)
@@ -175,6 +182,7 @@ def _objects(
     objects: Sequence[ListedObject],
     owner: Callable[[str], str],
     restore: Callable[[int], str],
+    added: Sequence[str] = (),
 ) -> str:
     """What most objects have in common is done once for the page."""
     keys = [listed.key for listed in objects]
@@ -186,14 +194,19 @@ def _objects(
         [
             f"<Contents><Key>{key}</Key><LastModified>{times[listed.created_ms // 1000]}</LastModified>"
             f"<ETag>&quot;{listed.etag}&quot;</ETag>{_checksum(listed.checksums)}<Size>{listed.size}</Size>"
-            f"{owners[listed.owner]}{_CLASSES[listed.storage_class]}{restore(listed.restored_until_ms)}</Contents>"
-            for key, listed in zip(keys, objects, strict=True)
+            f"{owners[listed.owner]}{_CLASSES[listed.storage_class]}{restore(listed.restored_until_ms)}{more}</Contents>"
+            for key, listed, more in zip(keys, objects, added or repeat(""), strict=False)
         ]
     )
 
 
 def _version(
-    parameters: ListParameters, listed: ListedVersion, owner: str, restore: Callable[[int], str], unreadable: set[int]
+    parameters: ListParameters,
+    listed: ListedVersion,
+    owner: str,
+    restore: Callable[[int], str],
+    unreadable: set[int],
+    added: str,
 ) -> str:
     """Its time has milliseconds: rclone names versions by it, and confuses those with the same."""
     common = (
@@ -206,7 +219,7 @@ def _version(
     return (
         f"<Version>{common}<ETag>&quot;{listed.etag}&quot;</ETag>{_checksum(listed.checksums)}"
         f"<Size>{listed.size}</Size>{owner}{_CLASSES[listed.storage_class]}"
-        f"{restore(listed.restored_until_ms)}{verdict}</Version>"
+        f"{restore(listed.restored_until_ms)}{verdict}{added}</Version>"
     )
 
 

@@ -27,7 +27,7 @@ _STATUS = {"ON": True, "OFF": False}
 
 
 def parse_flag(headers: Mapping[str, str], name: str) -> bool:
-    """Whether the header `BYPASS` or `ENABLED` is true. Raises Refused (InvalidArgument)."""
+    """Whether a header such as `BYPASS` is true. Raises Refused (InvalidArgument)."""
     text = headers.get(name, "false")
     if text.lower() not in ("true", "false"):
         raise invalid_argument(name, text, f"{name} must be true or false")

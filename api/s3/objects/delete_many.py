@@ -73,7 +73,9 @@ class DeleteObjectsHandler:
 
     async def post(self, request: S3Request) -> Response:
         entries, quiet = parse_delete(await read_document(request, "Delete", checked=True, most=xml.BODY_BYTES_MAX))
-        deletions = _Deletions(self.objects, self.authorizer, request)
+        if request.like_minio:
+            entries = [replace(one, key=one.key.lstrip("/"), version_id=one.version_id or None) for one in entries]
+        deletions = Deletions(self.objects, self.authorizer, request)
         try:
             await deletions.run([*dict.fromkeys(entries)])
         finally:
@@ -85,7 +87,7 @@ class DeleteObjectsHandler:
         return xml_response(xml.document("DeleteResult", results))
 
 
-class _Deletions:
+class Deletions:
     """The entries of one request on their way to an outcome."""
 
     def __init__(self, objects: Objects, authorizer: Authorizer, request: S3Request) -> None:

@@ -71,6 +71,7 @@ class FormPosts:
     v2: bool
     domains: tuple[str, ...]
     now: Callable[[], float] = time.time
+    like_minio: bool = False
 
     async def handle(self, request: Request, bucket: str) -> Response:
         """Store the file of a form. Raises TrilithError."""
@@ -85,6 +86,8 @@ class FormPosts:
         if policy is not None:
             policy.check(fields, bucket=bucket, now=self.now())
         fields = without_empty(fields, request.method) | ({"key": fields["key"]} if "key" in fields else {})
+        if self.like_minio and "key" in fields:
+            fields["key"] = fields["key"].lstrip("/")
         request = replace(request, headers=without_empty(request.headers, request.method))
         call = Call(principal, request.deadline, request.request_id, notes=request.notes, post=True)
         as_headers = {**fields, CANNED: fields["acl"]} if "acl" in fields else fields

@@ -16,6 +16,7 @@ from api.http.messages import Response
 from api.operations.lifecycles import Lifecycles
 from api.operations.objects import Objects
 from api.operations.values import Description, Written
+from api.s3.auth.payload import Chunked, payload_of
 from api.s3.formats.headers import (
     new_version_headers,
     parse_byte_count,
@@ -64,7 +65,7 @@ class ObjectHandlers:
         new = await self.new_objects.authorize(
             headers, description, target, request.call, request.context, parse_choice(request.request)
         )
-        if new.lock not in (None, Lock(hold=False)) and not is_checked(headers, request.payload):
+        if new.lock not in (None, Lock(hold=False)) and not _may_lock(request):
             raise Refused("InvalidRequest", _NEEDS_CHECKSUM)
         try:
             written = await self.objects.put(
@@ -95,6 +96,13 @@ class ObjectHandlers:
         deleted = await delete_version(self.objects, request, request.key, condition, version, bypass=bypass)
         marker = [("x-amz-delete-marker", "true")] if deleted.delete_marker else []
         return no_content(*version_headers(deleted.version_id), *marker)
+
+
+def _may_lock(request: S3Request) -> bool:
+    """Whether damage to the body would be noticed before it is locked. MinIO does not ask for that."""
+    payload = payload_of(request.headers)
+    is_signed = request.payload.sha256 is not None or (isinstance(payload, Chunked) and payload.signed)
+    return is_signed or is_checked(request.headers, request.payload) or request.like_minio
 
 
 def body_size(payload: Payload, limits: Limits) -> int:

@@ -12,6 +12,7 @@ from api.http.messages import Response
 from api.operations.permissions.bucket_access import CONFIRM_REMOVAL, POLICY_BODY_BYTES_MAX
 from api.s3.formats.acl import write_acl
 from api.s3.formats.headers import NEW_BUCKETS
+from api.s3.formats.minio_policies import policy_for_s3
 from api.s3.permissions.acls import ACL_BYTES_MAX, Acls, requested_acl
 from api.s3.protocol import xml
 from api.s3.protocol.documents import read_body, read_document
@@ -62,7 +63,10 @@ class BucketRuleHandlers:
 
     async def set_policy(self, request: S3Request) -> Response:
         """Replace the policy. Raises Refused (MalformedPolicy, AccessDenied)."""
-        document = await read_body(request, most=POLICY_BODY_BYTES_MAX)
+        sent = await read_body(request, most=POLICY_BODY_BYTES_MAX)
+        document = policy_for_s3(sent, request.bucket) if request.like_minio else sent
+        if document is None:
+            return await self.delete_policy(request)
         confirmed = request.headers.get(CONFIRM_REMOVAL, "").lower() == "true"
         await self.acls.access.set_policy(request.bucket, document, request.call, request.context, confirmed=confirmed)
         return no_content()

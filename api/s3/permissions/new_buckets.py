@@ -63,7 +63,8 @@ class NewBuckets:
             await require(action, bucket, "", call, context, new=True)
         settings = self.acls.access.first_settings(ownership)
         requested = acl_in_headers(request.headers)
-        if requested is None:
+        is_ignored = request.like_minio and (ownership or ownership_of(settings)) == "BucketOwnerEnforced"
+        if requested is None or is_ignored:
             return NewAccess(ownership, None, settings, lock)
         owner = call.principal.name
         if not requested.canned or canned_acl(requested.canned, owner) != canned_acl("private", owner):

@@ -1,10 +1,10 @@
 """Authorizes what a request gives to a new object besides its data: tags, an access control list and a lock.
 
 The permission for PutObject covers a private ACL, which the object would have anyway, but no other ACL, tags or lock
-(S3: 'Required permissions for Amazon S3 API operations').
+(S3: 'Required permissions for Amazon S3 API operations'). With `like_minio` it covers tags too.
 
 While the bucket's owner owns all objects (BucketOwnerEnforced), ACLs have no effect. An ACL that grants nothing to
-others is then accepted, because many clients always send one. Any other ACL is refused.
+others is then accepted, because many clients always send one. Any other ACL is refused, except with `like_minio`.
 """
 
 import time
@@ -26,12 +26,16 @@ from cluster.errors import Unavailable
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
 
+_OF_MINIO = "REDUCED_REDUNDANCY"
+"""The storage class that each MinIO has besides STANDARD."""
+
 
 @dataclass(frozen=True, slots=True)
 class NewObjects:
     """Builds the `NewObject` of a request, if the caller may give it those tags, that ACL and that lock."""
 
     acls: Acls
+    like_minio: bool = False
 
     async def authorize[D: (Description, Changes)](
         self,
@@ -46,11 +50,14 @@ class NewObjects:
 
         Raises Refused (AccessDenied, and as `_acl` and `_lock`), Unavailable.
         """
-        if description.tags:
+        if description.tags and not self.like_minio:
             await self.acls.access.authorizer.require("s3:PutObjectTagging", *target, call, context)
         acl = await self._acl(headers, target, call, context)
         lock = await self._lock(headers, target, call, context)
-        return NewObject(description, acl, lock, encryption, requested_class(headers))
+        name = requested_class(headers)
+        if name == _OF_MINIO and self.like_minio and not await self.acls.access.buckets.has_class(name, call):
+            name = ""
+        return NewObject(description, acl, lock, encryption, name)
 
     async def _lock(
         self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context
@@ -84,6 +91,8 @@ class NewObjects:
         bucket, key = target
         authorizer = self.acls.access.authorizer
         before = await authorizer.check(bucket, call, lambda _: None)
+        if self.like_minio and before.ownership == "BucketOwnerEnforced":
+            return None
         writer = authorizer.writer(call.principal.name, before)
         acl = await self.acls.resolve(requested, writer, before.owner, call)
         owner = owner_of_new_object(before.ownership, before.owner, writer, acl)

@@ -7,10 +7,10 @@ bytes that have arrived, so a slow client takes little from others.
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from api.http.digests import Digester
+from api.http.digests import ContentDigests, Digester, ExpectedDigests
 from api.s3.protocol import xml
 from api.s3.protocol.checksums import expected_digests, is_checked
-from api.s3.protocol.request import S3Request
+from api.s3.protocol.request import Payload, S3Request
 from cluster.errors import Refused, Unavailable
 from cluster.limits import KIB, MIB
 
@@ -80,17 +80,25 @@ async def read_body(
     if payload.size is not None and payload.size > most:
         raise _too_large(most)
     with _memory.buffer() as data:
-        async for piece in payload.body(digested=True):
-            _memory.append(data, piece)
-            if len(data) > most:
-                raise _too_large(most)
-        digester = Digester(expected.needed())
-        digester.update(data)
-        digests = digester.digests()
-        digests.check(expected)
-        if expected.late is not None:
-            digests.check(expected.late())
+        await receive(payload, expected, _memory, data, most)
         return bytes(data)
+
+
+async def receive(
+    payload: Payload, expected: ExpectedDigests, memory: DocumentMemory, data: bytearray, most: int
+) -> ContentDigests:
+    """Read a whole body into a buffer of `memory`, and verify it. Raises as `read_body`."""
+    digester = Digester(expected.needed())
+    async for piece in payload.body(digested=True):
+        memory.append(data, piece)
+        if len(data) > most:
+            raise _too_large(most)
+        digester.update(piece)
+    digests = digester.digests()
+    digests.check(expected)
+    if expected.late is not None:
+        digests.check(expected.late())
+    return digests
 
 
 def _too_large(most: int) -> Refused:

@@ -37,7 +37,7 @@ class Payload(Protocol):
 @record
 class S3Request:
     """An authenticated and authorized request. `query` has the decoded parameters; `context` is for further decisions
-    about it."""
+    about it. `like_minio` is the cluster's setting of that name."""
 
     request: Request
     operation: Operation
@@ -47,6 +47,7 @@ class S3Request:
     call: Call
     payload: Payload
     context: Context = field(default_factory=Context, repr=False)
+    like_minio: bool = False
 
     @property
     def headers(self) -> Mapping[str, str]:

@@ -32,8 +32,8 @@ def _subresources(*, served: bool) -> frozenset[str]:
 
 
 _SERVED = _subresources(served=True)
-_UNSERVED = (_subresources(served=False) - _SERVED) | {"events", "replication-metrics"}
-"""Includes two of MinIO's. `api.s3.buckets.listening` serves `events` only for a GET of a bucket."""
+_UNSERVED = (_subresources(served=False) - _SERVED) | {"events", "lambdaArn", "replication-metrics"}
+"""Includes three of MinIO's. `api.s3.buckets.listening` serves `events` only for a GET of a bucket."""
 
 _PARAMETERS = frozenset(name for operation in OPERATIONS for name in operation.parameters)
 

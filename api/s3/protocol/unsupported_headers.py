@@ -9,6 +9,14 @@ from api.s3.protocol.operation import Operation
 from cluster.errors import Refused
 from metaraft.protocol.classes import CLASS_NAMES, STANDARD
 
+SNOWBALL = "x-amz-meta-snowball-auto-extract"
+FORCE_CREATE = "x-minio-force-create"
+FORCE_DELETE = "x-minio-force-delete"
+
+_OF_MINIO = ("x-minio-", SNOWBALL)
+_EXTENDED = {SNOWBALL: ("PutObject",), FORCE_CREATE: ("CreateBucket",), FORCE_DELETE: ("DeleteBucket", "DeleteObject")}
+"""The operations that act on a header of MinIO."""
+
 _FEATURES: Mapping[str, str] = {
     "x-amz-object-lock-event-hold": "an event hold",
     "x-amz-object-lock-": "this header of object lock in this operation",
@@ -24,7 +32,7 @@ _PREFIXES = (*_FEATURES, *_ENCRYPTION)
 
 _CONDITION = "x-amz-if-"
 _MFA = "x-amz-mfa"
-_MAY_BE_REFUSED = re.compile("|".join((*_PREFIXES, _CONDITION, _MFA, STORAGE_CLASS)))
+_MAY_BE_REFUSED = re.compile("|".join((*_PREFIXES, *_OF_MINIO, _CONDITION, _MFA, STORAGE_CLASS)))
 
 _NO_EFFECT: Mapping[str, str] = {
     "x-amz-bucket-namespace": "global",
@@ -48,6 +56,8 @@ def refuse_unsupported(operation: Operation, request: Request) -> None:
     if operation.method == "PUT" and "content-range" in request.headers:  # RFC 9110 14.5
         raise Refused("InvalidRequest", "Content-Range is not allowed with PUT: an object can only be written whole")
     for name in filter(_MAY_BE_REFUSED.match, request.headers):
+        if operation.name in _EXTENDED.get(name, ()) or (name == SNOWBALL and "x-trilith-replica" in request.headers):
+            continue  # a replica has the metadata of its original, which asks for nothing
         refuse_header(name, request.headers[name], operation)
         if name.startswith(_CONDITION) and not operation.acts_on(name) and operation.method not in ("GET", "HEAD"):
             raise not_implemented(f"the condition {name[:80]!r} of {operation.name}")
@@ -55,6 +65,8 @@ def refuse_unsupported(operation: Operation, request: Request) -> None:
 
 def refuse_header(name: str, value: str, operation: Operation) -> None:
     """Raises Refused for one header of an operation, or for the form field of that name."""
+    if name.startswith(_OF_MINIO) and value.lower() != "false":
+        raise not_implemented(f"MinIO's {name[:80]!r} in this operation")
     if name == _MFA:
         raise Refused("InvalidRequest", "MFA delete is not supported; remove the header x-amz-mfa")
     if name == STORAGE_CLASS and value != STANDARD and not (value in CLASS_NAMES and operation.acts_on(name)):

@@ -88,7 +88,7 @@ class Dialect:
         self.handlers: dict[str, Handler] = {
             **BucketHandlers(buckets, NewBuckets(acls), regions).table(),
             **BucketRuleHandlers(acls).table(),
-            **ListingHandlers(buckets, listing, regions).table(),
+            **ListingHandlers(buckets, listing, regions, acls.access.authorizer).table(),
             **ConfigurationHandlers(buckets).table(),
         }
         parts = Components(

@@ -24,6 +24,7 @@ from api.s3.formats.regions import Regions
 from api.s3.permissions.acls import Acls
 from api.s3.permissions.bucket_rules import BucketRuleHandlers
 from api.s3.permissions.new_buckets import NewBuckets
+from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol.long_responses import LongResponses
 from cluster.limits import Limits
 from metaraft.protocol.client import AccessMetadata
@@ -48,10 +49,10 @@ class Caller:
         handlers = {
             **BucketHandlers(buckets, NewBuckets(acls), Regions()).table(),
             **BucketRuleHandlers(acls).table(),
-            **ListingHandlers(buckets, operations.listing, Regions()).table(),
+            **ListingHandlers(buckets, operations.listing, Regions(), access.authorizer).table(),
             **ConfigurationHandlers(buckets).table(),
             **LifecycleHandlers(operations.lifecycles).table(),
-            **object_handlers(operations, acls, limits, answers, DOMAINS),
+            **object_handlers(operations, NewObjects(acls), limits, answers, DOMAINS),
         }
         self._authentication = FixedPrincipal()
         parts = Components(

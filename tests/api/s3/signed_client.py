@@ -92,9 +92,10 @@ class Client:
         change: Change | None = None,
         trailer: tuple[str, str] | None = None,
         method: str = "PUT",
+        more: Mapping[str, str] | None = None,
     ) -> HttpResponse:
         """Send a request in signed chunks, which `change` may damage. `trailer` is a name and a value."""
-        headers = {"x-amz-decoded-content-length": str(size), "content-encoding": "aws-chunked"}
+        headers = {"x-amz-decoded-content-length": str(size), "content-encoding": "aws-chunked", **(more or {})}
         if trailer is not None:
             headers["x-amz-trailer"] = trailer[0]
         signed = self.sign(method, target, CHUNKS if trailer is None else CHUNKS_TRAILER, headers, HOST)

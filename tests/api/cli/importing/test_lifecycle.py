@@ -38,7 +38,7 @@ def test_actions_that_this_cluster_lacks_are_left_out_and_named():
     days = "<Expiration><Days>9</Days></Expiration>"
     assert copy == document(
         f"<ID>both</ID><Filter><Prefix>a/</Prefix></Filter>{ON}{days}",
-        f"<ID>imported-5</ID><Filter></Filter>{ON}{days}",
+        f"<ID>imported-5</ID><Filter><Prefix></Prefix></Filter>{ON}{days}",
     )
     expected = [
         ("both", "transition"),

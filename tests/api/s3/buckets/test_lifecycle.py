@@ -185,7 +185,7 @@ def parsed(rule):
 
 def test_the_rules_of_minios_clients_mean_what_they_mean_there():
     for sent, meant in (
-        (DAYS, ALL + DAYS),
+        (DAYS, "<Filter><Prefix/></Filter>" + DAYS),
         ("<Prefix>a</Prefix>" + ALL + DAYS, "<Prefix>a</Prefix>" + DAYS),
         (ALL + ALL_VERSIONS.format("false"), ALL + DAYS),
         (ALL + noncurrent("3", "0"), ALL + noncurrent("3")),

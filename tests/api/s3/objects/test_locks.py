@@ -179,7 +179,8 @@ async def test_an_invalid_request_gets_the_error_of_s3_and_changes_nothing() -> 
             assert await put(root, f"/box{target}", document) == error, document
         for headers in INVALID_HEADERS:
             assert await put(root, "/box/new", headers=headers) == "InvalidArgument", headers
-        assert code(await root("PUT", "/box/new", b"no checksum", retained("GOVERNANCE"))) == "InvalidRequest"
+        link = root.presign("PUT", "/box/new", retained("GOVERNANCE"))
+        assert code(await root.cluster.call("PUT", link, b"no checksum", key=None)) == "InvalidRequest"
         assert code(await root("GET", "/box/new")) == "NoSuchKey"
         assert b"Rule" not in (await root("GET", "/box?object-lock")).body
         for part in ("retention", "legal-hold"):
