@@ -1,10 +1,11 @@
-"""Installs the clients of PyPI, npm and Maven, each in its own environment, and finds those of Debian.
+"""Installs the clients of PyPI, npm, Go and Maven, each in its own environment, and finds those of Debian.
 
 An environment is created for each list of requirements, and again when the list has changed. `.ci/packages` installs
 the other programs; `make test-full` runs it first.
 """
 
 import fcntl
+import os
 import shutil
 import subprocess
 import sys
@@ -50,6 +51,15 @@ def node_modules(name: str) -> Path:
         subprocess.run([program("npm"), "install", *quiet], cwd=folder, check=True, stdout=sys.stderr)
         stamp.write_text(listed)
     return folder
+
+
+def go_program(source: Path) -> Path:
+    """The program of the Go module in a folder. It is built in a copy, which gets the indirect requirements."""
+    folder = ROOT / f"{source.parent.name}_{source.name}"
+    shutil.copytree(source, folder, dirs_exist_ok=True)
+    build = [program("go"), "build", "-mod=mod", "-buildvcs=false", "-o", "program"]
+    subprocess.run(build, cwd=folder, env={**os.environ, "CGO_ENABLED": "0"}, check=True, stdout=sys.stderr)
+    return folder / "program"
 
 
 def jars(name: str) -> Path:

@@ -1,0 +1,5 @@
+module sdk
+
+go 1.26.0
+
+require github.com/minio/minio-go/v7 v7.4.1
