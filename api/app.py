@@ -34,6 +34,7 @@ from api.events.notifications.buckets import Notifications
 from api.events.notifications.targets import Targets
 from api.http.counters import RequestCounters
 from api.http.messages import Handler, Request, Response
+from api.http.ports import PortName
 from api.iam.composition import compose_iam
 from api.iam.ldap.users import LdapUsers
 from api.key_files import KeyUpdates
@@ -137,7 +138,7 @@ class ObjectApp(DataPath):
     access: BucketAccess
     key_updates: KeyUpdates
     process: Process
-    health: Blueprint
+    health: Callable[[PortName], Blueprint]
     audit: AuditLog
     counters: RequestCounters
     ids: Iterator[str]
@@ -153,7 +154,6 @@ class Apps(ObjectApp):
     siblings: Siblings
     events: History
     traffic: Traffic
-    links: Links
 
 
 def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, cluster_key: bytes) -> Apps:
@@ -241,15 +241,13 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
         stalled=lambda: len(connections.stalls) + operations.feeds.waiting + edges.waiting,
         requests_max=lambda: limit.requests_max,
     )
-    process = Process(name, lambda: port.in_flight, lambda: len(connections.open))
-    health = health_blueprint(
-        Health(data.nodes, process, Replicated(config.copies), config.path(config.run) / STARTING_FILE),
-        ids,
-        config.path(config.identity.tls),
-    )
+    node = next(api for api in config.api if api.name == name)
+    process = Process(node, lambda: port.in_flight, lambda: len(connections.open))
+    checks = Health(data.nodes, process, Replicated(config.copies), config.path(config.run) / STARTING_FILE)
+    health = partial(health_blueprint, checks, ids, config, process)
     return ObjectApp(
         **vars(data),
-        object=PortApp(port, health, router.is_s3),
+        object=PortApp(port, health("object"), router.is_s3),
         connections=connections,
         request_limit=limit,
         router=router,
@@ -275,10 +273,9 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     ports = {"object": (parts.object.port, parts.connections)}
     siblings = Siblings(config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events))
     metrics = Metrics(config, name, status, siblings)
-    listen = next(api.object_listen for api in config.api if api.name == name)
-    links = Links(config.s3.public_url, int(listen.rpartition(":")[2]), Regions(config.s3.region).of(None))
+    links = Links(config.s3.public_url, parts.process.ports, Regions(config.s3.region).of(None))
     blueprints = [
-        edges_blueprint(meta, config, lambda: own_listener(config, name, links.port), status.read),
+        edges_blueprint(meta, config, lambda: own_listener(config, name, parts.process.ports["object"]), status.read),
         access_blueprint(parts.access, meta, config.oidc),
         classes_blueprint(meta, config),
         kms_blueprint(KeyAdministration(meta, parts.keys, key_problems), config.limits),
@@ -315,12 +312,11 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     ports["operator"] = port, connections
     return Apps(
         **vars(parts),
-        operator=PortApp(port, parts.health, lambda _scope: False),
+        operator=PortApp(port, parts.health("operator"), lambda _scope: False),
         operator_connections=connections,
         siblings=siblings,
         events=events,
         traffic=traffic,
-        links=links,
     )
 
 

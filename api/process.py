@@ -107,7 +107,7 @@ async def run_api(
         plain = BatchListener(bound)
         return [plain] if tls is None else [trio.SSLListener(plain, tls, https_compatible=True)]
 
-    apps.links.port = ports.object.getsockname()[1]
+    apps.process.ports |= {"object": ports.object.getsockname()[1], "operator": ports.operator.getsockname()[1]}
     async with trio.open_nursery() as services:
         await start_services(services, apps, config, me)
         await services.start(apps.key_updates.run, apps.nodes.workers)
@@ -120,9 +120,12 @@ async def run_api(
         services.start_soon(apps.operations.feeds.end_waits, stopping)
         async with trio.open_nursery() as serving:
             start = partial(serve, ids=apps.ids, stopping=stopping, graceful_s=graceful_s)
-            with_public = partial(start, open_later=partial(open_public_port, config, ports.object))
+            with_public = partial(start, open_later=partial(open_public_port, config, "object", ports.object))
             await serving.start(with_public, "own", apps.object, listeners(ports.object), apps.connections)
-            await serving.start(start, "hypercorn", apps.operator, listeners(ports.operator), apps.operator_connections)
+            with_public = partial(start, open_later=partial(open_public_port, config, "operator", ports.operator))
+            await serving.start(
+                with_public, "hypercorn", apps.operator, listeners(ports.operator), apps.operator_connections
+            )
             scheme = "http" if tls is None else "https"
             _log.info(
                 "ready",

@@ -153,6 +153,7 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     * `trusted_proxies` lists the addresses and networks whose `X-Forwarded-For` gives the address of a client.
     * `public_url` is the URL at which browsers reach the object port.
     * `public_listen` is an address at which the object port also serves, with TLS (`api.server.public_port`).
+    * `public_operator` opens the operator port, with the console, in the same way.
     * `new_buckets` is `acls` if new buckets accept ACLs, also public ones. With `policies`, only policies grant access.
     * `new_bucket_encryption` names the key that encrypts the objects of new buckets; `default` means SSE-S3.
     * `like_minio` chooses the behaviour of MinIO where it differs from AWS.
@@ -168,6 +169,7 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     new_buckets: Literal["policies", "acls"] = "policies"
     new_bucket_encryption: str = ""
     public_listen: str = ""
+    public_operator: bool = False
     like_minio: bool = False
     cors_origins: tuple[str, ...] = ()
 
@@ -386,6 +388,8 @@ def _invalid_s3(section: S3Config) -> str | None:
         return f"s3.new_bucket_encryption is {section.new_bucket_encryption!r}; it must be `default` or a key's name"
     if section.public_url and not _ORIGIN.fullmatch(section.public_url):
         return f"s3.public_url is {section.public_url!r}; it must be like https://s3.example.com, without a path"
+    if section.public_operator and not section.public_listen:
+        return "s3.public_operator needs s3.public_listen and a certificate: first run `trilith certificate renew NAME`"
     for network in section.trusted_proxies:
         try:
             ipaddress.ip_network(network, strict=False)

@@ -23,6 +23,12 @@ class Volume(msgspec.Struct, frozen=True, array_like=True):
     file_system: str = ""
     drive: str = ""
 
+    @property
+    def drive_name(self) -> str:
+        """The drive as its machine calls it, such as `sda`. Empty if the file system has no block device."""
+        name = self.drive.partition("/")[2]
+        return "" if name[:1].isdigit() else name
+
 
 class Capacity(msgspec.Struct, frozen=True):
     """The space of some disks, with each of their `file_systems` counted once."""

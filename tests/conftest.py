@@ -142,7 +142,7 @@ def all_folders_removed() -> Iterator[None]:
 def state_of_all_tests(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Keep what commands remember, such as the clusters that were started, out of the real home."""
     folder = tmp_path_factory.mktemp("state")
-    os.environ["XDG_STATE_HOME"] = str(folder)
+    os.environ["XDG_STATE_HOME"] = os.environ["XDG_CONFIG_HOME"] = str(folder)
     return folder
 
 
@@ -156,9 +156,9 @@ def empty_working_folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[N
 @pytest.fixture(autouse=True)
 def state_of_one_test(state_of_all_tests: Path) -> Iterator[None]:
     """A command must not find the cluster of another test."""
-    os.environ["XDG_STATE_HOME"] = str(state_of_all_tests / secrets.token_hex(8))
+    os.environ["XDG_STATE_HOME"] = os.environ["XDG_CONFIG_HOME"] = str(state_of_all_tests / secrets.token_hex(8))
     yield
-    os.environ["XDG_STATE_HOME"] = str(state_of_all_tests)
+    os.environ["XDG_STATE_HOME"] = os.environ["XDG_CONFIG_HOME"] = str(state_of_all_tests)
 
 
 @pytest.fixture(autouse=True)

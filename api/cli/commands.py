@@ -153,6 +153,8 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "target": Lazy(".events.targets:target", "Manage the webhooks, brokers and stores that these use."),
     },
     "Users and access": {
+        "login": Lazy(".login:login", "Use a cluster from this machine: keep its URL and your key."),
+        "profile": Lazy(".login:profile", "List, choose and remove the profiles of `trilith login`."),
         "user": Lazy(".users.users:user", "List, add and remove users, and give them rights."),
         "group": Lazy(".users.groups:group", "Give several users the same rights."),
         "key": Lazy(".users.keys:key", "Manage the access keys of users and of root."),

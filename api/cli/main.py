@@ -30,6 +30,8 @@ _OTHER_NAMES = {
     "cache": "edge",
     "presign": "share",
     "health": "status",
+    "logout": "profile remove",
+    "alias": "login",
     "help": "--help",
     "ilm": "lifecycle",
     "list": "ls",
@@ -51,9 +53,18 @@ class _Commands(click.Group):
 
     def invoke(self, ctx: click.Context) -> object:
         from api.cli.output import reporting_errors
+        from cluster.errors import Refused
 
+        arguments = [*ctx.args]
         with reporting_errors():
-            return super().invoke(ctx)
+            try:
+                return super().invoke(ctx)
+            except Refused as error:
+                if error.code != "NeedsShell":
+                    raise
+                from api.cli.needed_shell import with_hosts
+
+                raise with_hosts(error, [ctx.invoked_subcommand or "", *arguments]) from None
 
     def list_commands(self, _ctx: click.Context) -> list[str]:
         return list(LISTED)
@@ -108,7 +119,8 @@ class _Commands(click.Group):
 
 @click.group(cls=_Commands, epilog=_EPILOG, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(package_name="trilith")
-def main() -> None:
+@click.option("--profile", metavar="NAME", help="Use this profile of `trilith login` (or TRILITH_PROFILE).")
+def main(profile: str | None) -> None:
     """Trilith: an S3-compatible distributed object store that never lies.
 
     \b
@@ -118,6 +130,8 @@ def main() -> None:
     trilith ls photos                list the bucket
     trilith status                   see whether all is well
     """
+    if profile == "":  # as from a variable that is not set; the default may be another cluster
+        raise click.UsageError("--profile needs a name")
     if isinstance(sys.stdout, TextIOWrapper):  # names that the terminal's encoding lacks must not fail
         sys.stdout.reconfigure(errors="backslashreplace")
 

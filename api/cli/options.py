@@ -160,7 +160,7 @@ def directory_argument(*, required: bool = False) -> Callable[[Callable[..., Non
 
 def reaches_operator[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Options of every command that uses the operator port of a running cluster."""
-    return _reaches("operator", function)
+    return _reaches("either port", function)
 
 
 def operator_client(directory: str | None, endpoint: str | None) -> Client:
@@ -170,11 +170,11 @@ def operator_client(directory: str | None, endpoint: str | None) -> Client:
 
 def reaches_cluster[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Options of every command that uses the object port of a running cluster."""
-    return _reaches("object", function)
+    return _reaches("the object port", function)
 
 
 def _reaches[**P, R](port: str, function: Callable[P, R]) -> Callable[P, R]:
-    text = f"URL of the {port} port, or several with commas; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY."
+    text = f"URL of {port}, or several with commas; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY."
     return dir_option("a local cluster")(click.option("--endpoint", help=text)(json_option(function)))
 
 

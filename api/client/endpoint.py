@@ -1,14 +1,16 @@
 """Finds the endpoint and the keys for a command. The first of these sources that is present is used:
 
 1. `--endpoint`, with the keys of the environment: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, else AWS_PROFILE.
-2. The folder of a local cluster, `--dir` or TRILITH_DIR: its `endpoints.json` and root key.
-3. The folder `./data`, if it has a cluster.
-4. For commands that use the object port: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or `endpoint_url` of AWS_PROFILE, with
-   the keys of the environment. That endpoint may be another store, which must not receive the secret key: the client
-   first checks that Trilith answers there.
-5. The cluster that this user has started on this host, if there is only one. The command then prints its folder.
+2. The folder of a local cluster, `--dir`: its `endpoints.json` and root key.
+3. The profile of `trilith login` that `--profile` or TRILITH_PROFILE names.
+4. The folder TRILITH_DIR, or `./data` if it has a cluster.
+5. AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or `endpoint_url` of AWS_PROFILE, with the keys of the environment. That
+   endpoint may be another store, which must not receive the secret key: the client first checks that Trilith answers
+   there. Without a default profile, commands that use the operator port prefer 7.
+6. The default profile.
+7. The cluster that this user has started on this host, if there is only one. The command then prints its folder.
 
-If the endpoint of 4 is that of the cluster of TRILITH_DIR or `./data`, the keys of the environment replace the root
+If the endpoint of 5 is that of the cluster of TRILITH_DIR or `./data`, the keys of the environment replace the root
 key. Whoever exported them expects to have that user's rights, as with any S3 client. If a key is exported without an
 endpoint, the command warns that it uses the root key.
 """
@@ -24,7 +26,7 @@ from urllib.parse import urlsplit
 
 import click
 
-from api.client import known_clusters
+from api.client import known_clusters, profiles
 from api.client.progress import shown
 from cluster.config import FILE_NAME, Config, TcpAddress, address, load
 from cluster.errors import Refused, Unavailable
@@ -78,16 +80,20 @@ class Access:
 
 
 def directory_of(option: str | None) -> Path:
-    """The folder of the local cluster."""
+    """The folder of the local cluster. Raises Refused (NeedsShell) if the user asks for a profile instead."""
+    if name := profiles.by_option() if option else profiles.requested():
+        raise _needs_shell(name)
     return Path(option or os.environ.get("TRILITH_DIR") or DEFAULT_DIRECTORY)
 
 
 def existing_directory(option: str | None) -> Path:
     """As `directory_of`, for a command that needs a cluster. If nothing names one, this is the only cluster that the
-    user has started. Raises Refused (WhichCluster) if there are several."""
+    user has started. Raises Refused: WhichCluster if there are several, NeedsShell if there is a profile."""
     folder = directory_of(option)
-    if option or os.environ.get("TRILITH_DIR") or (folder / FILE_NAME).exists():
+    if option or _has_folder():
         return folder
+    if name := profiles.default():
+        raise _needs_shell(name)
     started = known_clusters.known()
     if len(started) > 1:
         choices = " or ".join(f"--dir {shlex.quote(str(each))}" for each in started)
@@ -95,6 +101,16 @@ def existing_directory(option: str | None) -> Path:
     if started:
         _say_once(f"using the cluster in {shown(str(started[0]))} (--dir or TRILITH_DIR names another)")
     return started[0] if started else folder
+
+
+def _has_folder() -> bool:
+    return bool(os.environ.get("TRILITH_DIR")) or Path(DEFAULT_DIRECTORY, FILE_NAME).exists()
+
+
+def _needs_shell(profile: str) -> Refused:
+    return Refused(
+        "NeedsShell", f"this command needs a shell on a host and the cluster's folder, not the profile {profile}"
+    )
 
 
 def _say_once(text: str) -> None:
@@ -107,16 +123,9 @@ def _say_once(text: str) -> None:
 
 def find(directory: str | None, endpoint: str | None, *, operator: bool = False) -> Access:
     """The access for a command. Raises Refused (TwoClusters, BadEndpoint, NoKeys, ...) or Unavailable (NotRunning)."""
-    if directory is not None and endpoint is not None:
-        raise Refused("TwoClusters", "--dir and --endpoint name a cluster each; give one of them")
-    if endpoint is not None:
-        return with_environment_keys(endpoint, "--endpoint")
-    folder = directory_of(directory)
+    if (remote := find_remote(directory, endpoint, operator=operator)) is not None:
+        return remote
     may_be_exported = not (directory or operator)
-    if may_be_exported and not (os.environ.get("TRILITH_DIR") or (folder / FILE_NAME).exists()):
-        url, source = _exported_endpoint()
-        if url:
-            return replace(with_environment_keys(url, source), confirmed=False)
     folder = existing_directory(directory)
     try:
         endpoints = read_endpoints(folder)
@@ -134,6 +143,54 @@ def find(directory: str | None, endpoint: str | None, *, operator: bool = False)
         elif not url and os.environ.get("AWS_ACCESS_KEY_ID", "") not in ("", access.access_key):
             _say_once(f"warning: using the root key, not AWS_ACCESS_KEY_ID; to use that key, add --endpoint {endpoint}")
     return replace(access, directory=folder)
+
+
+def find_remote(directory: str | None, endpoint: str | None, *, operator: bool = False) -> Access | None:
+    """As `find`, but None if the command is to use the folder of a cluster on this host."""
+    options = {"--dir": directory, "--endpoint": endpoint, "--profile": profiles.by_option() or None}
+    if len(given := [name for name, value in options.items() if value is not None]) > 1:
+        raise Refused("TwoClusters", f"{' and '.join(given)} name a cluster each; give one of them")
+    if directory:
+        return None
+    if endpoint is not None:
+        access = with_environment_keys(endpoint, "--endpoint")
+    elif name := profile_in_use():
+        return _of_profile(name, operator=operator)
+    elif _has_folder() or (operator and known_clusters.known() and not profiles.default()):
+        return None
+    elif (exported := _exported_endpoint(must_exist=not operator))[0]:
+        access = replace(with_environment_keys(*exported), confirmed=False)
+    else:
+        return None
+    return _at_operator_port(access) if operator else access
+
+
+def profile_in_use() -> str:
+    """The name of the profile for a command without --dir and --endpoint, or an empty string."""
+    if name := profiles.requested():
+        return name
+    name = "" if _has_folder() else profiles.default()
+    return name if name and not _exported_endpoint()[0] else ""
+
+
+def _of_profile(name: str, *, operator: bool) -> Access:
+    profile = profiles.read(name)
+    if not profiles.requested():
+        if os.environ.get("AWS_ACCESS_KEY_ID", "") not in ("", profile.access_key):
+            _say_once(f"warning: using the key of the profile {name}, not AWS_ACCESS_KEY_ID")
+        elif len(profiles.names()) > 1 or known_clusters.known():
+            _say_once(f"using the profile {name} (--profile or --dir names another cluster)")
+    first, *others = require_endpoints(",".join((operator and profile.operator_endpoints) or profile.endpoints))
+    ca_file = str(profiles.authority_file(name)) if profile.has_authority else None
+    access = Access(first, profile.access_key, profile.secret_key, ca_file, session_token=profile.session_token)
+    access = checked_keys(replace(access, fallbacks=tuple(others)), f"the profile {name}")
+    return _at_operator_port(access) if operator and not profile.operator_endpoints else access
+
+
+def _at_operator_port(access: Access) -> Access:
+    from api.client.ports import find_port  # it needs the HTTP client, which imports this module
+
+    return find_port(access, "operator")
 
 
 def how_to_start(folder: Path) -> str:
@@ -207,7 +264,7 @@ def local(config: Config, endpoint: str) -> Access:
             certificate = ssl.PEM_cert_to_DER_cert(first)
         except (OSError, ValueError) as error:
             raise Refused("BadCertificate", f"{file} holds no certificate: {error}") from error
-    return _checked(Access(endpoint, keys.access_key, keys.secret_key, certificate=certificate), "the root key")
+    return checked_keys(Access(endpoint, keys.access_key, keys.secret_key, certificate=certificate), "the root key")
 
 
 def require_endpoint(endpoint: str) -> str:
@@ -256,7 +313,7 @@ def with_environment_keys(endpoint: str, source: str) -> Access:
     if not (access_key.startswith("ASIA") and token.isascii() and token.isprintable()):
         token = ""  # it was left over from other credentials
     access = Access(endpoint, access_key, secret_key, ca_file, session_token=token, fallbacks=(*fallbacks,))
-    return _checked(access, " or ".join(_KEY_VARIABLES))
+    return checked_keys(access, " or ".join(_KEY_VARIABLES))
 
 
 def _read_profile() -> dict[str, str]:
@@ -288,7 +345,8 @@ def _read_profile() -> dict[str, str]:
     return found
 
 
-def _checked(access: Access, source: str) -> Access:
+def checked_keys(access: Access, source: str) -> Access:
+    """The access, if its keys can be sent. Raises Refused (NoKeys), which names their `source`."""
     if not _KEY.fullmatch(access.access_key) or not _SECRET.fullmatch(access.secret_key):
         raise Refused("NoKeys", f"{source} has characters that no key has (perhaps a space or a line end)")
     return access

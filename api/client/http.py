@@ -300,10 +300,7 @@ class Client:
     def tls_context(self) -> ssl.SSLContext:
         """The context for a new connection by HTTPS."""
         if self._access.certificate is not None:
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.check_hostname = False  # the certificate itself is compared instead
-            context.verify_mode = ssl.CERT_NONE
-            return context
+            return unverified_context()
         try:
             return outside_context(self._access.ca_file)
         except OSError as error:
@@ -390,6 +387,14 @@ class Client:
                 "AWS_ENDPOINT_URL to the endpoint of a cluster, or name one by --endpoint or --dir",
             )
         self._confirmed.add(self.endpoint)
+
+
+def unverified_context() -> ssl.SSLContext:
+    """A context that accepts any certificate, for a caller that compares the certificate itself."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return context
 
 
 def _place_of(endpoint: str) -> tuple[str, int]:

@@ -53,7 +53,8 @@ def console_blueprint(
 
     @blueprint.after_request
     async def protect(response: OperatorResponse) -> OperatorResponse:
-        response.headers = datastructures.Headers(_protected(response.headers, links.origin(request.message)))
+        objects = " ".join(links.origins(request.message))
+        response.headers = datastructures.Headers(_protected(response.headers, objects))
         return response
 
     return blueprint
@@ -150,7 +151,7 @@ def _gate_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
 
     @blueprint.get("/endpoint")
     async def endpoint() -> ResponseReturnValue:
-        return {"url": links.origin(request.message), "region": links.region}
+        return {"url": links.origin(request.message), "region": links.region, "origins": links.origins(request.message)}
 
     @blueprint.route("/<rest:_path>", methods=ANY_METHOD)
     async def unknown(_path: str) -> ResponseReturnValue:
@@ -174,12 +175,12 @@ def _protected(headers: Iterable[tuple[str, str]], objects: str) -> Headers:
 
 
 def _protection(objects: str) -> Headers:
-    """The headers of each response. `objects` is the origin of the object port, from which previews come."""
+    """The headers of each response. `objects` has the origins of the object port, from which previews come."""
     content = (
         "default-src 'none'",
         "script-src 'self'",
         "style-src 'self'",
-        "connect-src 'self'",
+        f"connect-src 'self' {objects}".rstrip(),
         f"img-src 'self' data: {objects}".rstrip(),
         f"media-src {objects or "'none'"}",
         f"frame-src {objects or "'none'"}",

@@ -2,7 +2,7 @@
 
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Literal
 from urllib.parse import quote
 
@@ -13,6 +13,7 @@ from api.client.names import Name
 from api.client.presigned import presigned_link
 from api.console.signing import SessionKey
 from api.http.messages import Request, Response
+from api.http.ports import PortName
 from api.native.bodies import json_response, read_json
 from api.s3.auth.signing_key import EXPIRES_S_MAX
 from cluster.errors import Refused
@@ -25,7 +26,7 @@ _BODY_BYTES_MAX = 16 * KIB
 
 class LinkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The body of a request for a link. `save_as`: browsers store the object under this name instead of showing it.
-    `content_type` replaces that of the object."""
+    `content_type` replaces that of the object. `origin` chooses one of `Links.origins`."""
 
     bucket: str
     key: str
@@ -34,27 +35,42 @@ class LinkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     method: Literal["GET", "PUT"] = "GET"
     save_as: str | None = None
     content_type: str | None = None
+    origin: str | None = None
 
 
 class Links:
-    """Creates links. `url` is the address of the object port if it is configured; else it is the console's host with
-    `port`, which is set when the port is open."""
+    """Creates links. `url` is the public URL, if there is one. `ports` has the numbers of this process's ports."""
 
-    def __init__(self, url: str, port: int, region: str, now: Callable[[], float] = time.time) -> None:
+    def __init__(
+        self, url: str, ports: Mapping[PortName, int], region: str, now: Callable[[], float] = time.time
+    ) -> None:
         self._url = url.rstrip("/")
-        self.port = port
+        self._ports = ports
         self.region = region
         self._now = now
 
     def origin(self, request: Request) -> str:
-        """The object port as the browser reaches it; '' if the request names no valid host."""
-        if self._url:
-            return self._url
+        """The object port for clients and shared links; '' if it is not known."""
+        return self._url or self._on_same_host(request)
+
+    def origins(self, request: Request) -> list[str]:
+        """Where this browser may reach the object port, the most likely first.
+
+        A browser that has come straight to the operator port already accepts this host and its certificate, but may not
+        accept or reach the public URL.
+        """
+        is_direct = request.headers.get("host", "").endswith(f":{self._ports['operator']}")
+        found = (self._on_same_host(request) if is_direct else "", self.origin(request))
+        return [*dict.fromkeys(filter(None, found))]
+
+    def _on_same_host(self, request: Request) -> str:
+        """The object port at the console's host; '' if the request names no valid host."""
+        port = self._ports["object"]
         host = _HOST.fullmatch(request.headers.get("host", ""))
         if host is None:
             return ""
-        is_default = self.port == {"http": 80, "https": 443}[request.scheme]
-        return f"{request.scheme}://{host['name'].lower()}{'' if is_default else f':{self.port}'}"
+        is_default = port == {"http": 80, "https": 443}[request.scheme]
+        return f"{request.scheme}://{host['name'].lower()}{'' if is_default else f':{port}'}"
 
     async def post(self, request: Request, key: SessionKey) -> Response:
         """A link, signed with the key of the session. Raises Refused (MalformedJSON, InvalidArgument, InvalidKey)."""
@@ -65,12 +81,14 @@ class Links:
             raise Refused("InvalidArgument", f"expires_s is {given.expires_s}; it must be 1 to {EXPIRES_S_MAX}")
         if given.content_type is not None and not _TYPE.fullmatch(given.content_type):
             raise Refused("InvalidArgument", f"content_type is {given.content_type[:80]!r}, which is no media type")
+        if given.origin not in (None, *self.origins(request)):
+            raise Refused("InvalidArgument", "origin is no address of the object port; reload the page")
         more = {"X-Amz-Security-Token": key.token} if key.token else {}
         if given.save_as is not None:
             more["response-content-disposition"] = f"attachment; filename*=UTF-8''{quote(given.save_as, safe='')}"
         if given.content_type is not None:
             more["response-content-type"] = given.content_type
-        access = Access(self.origin(request), key.access_key, key.secret_key)
+        access = Access(given.origin or self.origin(request), key.access_key, key.secret_key)
         name = Name(given.bucket, given.key, given.version)
         url = presigned_link(access, given.method, name, given.expires_s, self._now(), more=more)
         return json_response(200, {"url": url})

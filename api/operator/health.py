@@ -10,14 +10,15 @@
 A check that fails gets 503, with the reason in a header. Checks are neither counted as requests nor subject to the
 limit on requests in progress, so a busy process still passes them.
 
-The certificate of the cluster's authority for clients is served in the same way (`cluster.local.public`).
+The certificate of the cluster's authority for clients (`cluster.local.public`) and the numbers of the ports
+(`api.http.ports`) are served in the same way.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
+import msgspec
 import trio
 from hypercorn.typing import HTTPScope
 from quart import Blueprint, Response, request
@@ -26,11 +27,13 @@ from quart_trio import QuartTrio
 
 from api.data.nodes import Nodes
 from api.http import messages
+from api.http.ports import PORTS_PATH, PortName, PortsDocument
 from api.native.errors import error_response
 from api.operator.process import Process
 from api.server.exchanges import Exchange, asgi_send
 from api.server.port import ObjectPort
 from api.server.request_log import RequestLog
+from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.local.public import AUTHORITY, AUTHORITY_PATH, has_authority
 from metaraft.protocol.model import Scheme, SpaceInfo
@@ -41,7 +44,7 @@ CACHE_S = 1.0
 PROBE_S = 3.0
 
 CHECKS = (b"/minio/health/live", b"/minio/health/ready", b"/minio/health/cluster", b"/minio/health/cluster/read")
-PATHS = (*CHECKS, AUTHORITY_PATH.encode())
+PATHS = (*CHECKS, AUTHORITY_PATH.encode(), PORTS_PATH.encode())
 _METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
 
@@ -117,8 +120,9 @@ class Health:
             return self._found
 
 
-def health_blueprint(health: Health, ids: Iterator[str], tls: Path) -> Blueprint:
-    """The routes of the health checks, and of the authority in the folder `tls`. `ids` yields request ids."""
+def health_blueprint(health: Health, ids: Iterator[str], config: Config, process: Process, port: PortName) -> Blueprint:
+    """The routes of a port that need no key. `ids` yields request ids."""
+    tls = config.path(config.identity.tls)
     blueprint, log = Blueprint("health", __name__), RequestLog()
 
     @blueprint.get("/minio/health/<any(live, ready, cluster):check>")
@@ -142,5 +146,10 @@ def health_blueprint(health: Health, ids: Iterator[str], tls: Path) -> Blueprint
         if not has_authority(tls):
             return Response("this cluster has issued no certificate for clients\n", 404, content_type="text/plain")
         return Response((tls / AUTHORITY).read_bytes(), content_type="application/x-pem-file")
+
+    @blueprint.get(PORTS_PATH)
+    async def ports() -> Response:
+        document = msgspec.json.encode(PortsDocument(config.cluster_id, port, process.ports))
+        return Response(document, headers={"cache-control": "no-store"}, content_type="application/json")
 
     return blueprint

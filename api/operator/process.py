@@ -6,14 +6,22 @@ from collections.abc import Callable
 
 import trio
 
+from api.http.ports import PortName
 from api.operator.schema import ApiFacts
+from cluster.config import ApiConfig
+from cluster.ports import parse_listen
 
 
 class Process:
     """The state of this process. `in_flight` and `connections` return the current numbers."""
 
-    def __init__(self, name: str, in_flight: Callable[[], int], connections: Callable[[], int]) -> None:
-        self.name = name
+    def __init__(self, node: ApiConfig, in_flight: Callable[[], int], connections: Callable[[], int]) -> None:
+        self.name = node.name
+        self.ports: dict[PortName, int] = {
+            "object": parse_listen(node.object_listen)[1],
+            "operator": parse_listen(node.operator_listen)[1],
+        }
+        """The configured numbers, until the ports are open."""
         self._since = time.monotonic()
         self._in_flight = in_flight
         self._connections = connections

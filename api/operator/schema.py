@@ -108,7 +108,7 @@ class ChunkdFacts(msgspec.Struct):
     While the daemon is `loading` the list of its chunks, `chunks` is too low and `packs` is None.
 
     `host` is where other nodes reach the daemon. It is empty for a Unix socket, and for a daemon of another host while
-    there is no leader.
+    there is no leader. `folder` and `drive` are those that the daemon has last reported, and are empty if unknown.
     """
 
     name: str
@@ -137,6 +137,8 @@ class ChunkdFacts(msgspec.Struct):
     verifier: VerifierStatus | None = None
     packs: PackUsage | None = None
     loading: bool = False
+    folder: str = ""
+    drive: str = ""
 
 
 class ApiFacts(msgspec.Struct):
@@ -190,7 +192,7 @@ class HostFacts(msgspec.Struct):
 
     `state` is `up`, `degraded` if a part of it does not work, or `down` if nothing of it responds. `remedy` is the
     command that replaces a host that is down, or that shows the cause on a degraded one. The bytes are
-    those of the disks that respond.
+    those of the disks that respond. `folder` is the cluster's folder on the host, if it is known.
     """
 
     name: str
@@ -201,6 +203,7 @@ class HostFacts(msgspec.Struct):
     total_bytes: int
     free_bytes: int
     remedy: str
+    folder: str = ""
 
 
 class ProtectionFacts(msgspec.Struct):

@@ -1,4 +1,4 @@
-"""The object port for other machines: the same port as on loopback, at `s3.public_listen`, and always with TLS.
+"""A port for other machines: the same number as on loopback, at `s3.public_listen`, and always with TLS.
 
 Linux gives each connection to the socket with the most specific address. So programs of this host go on speaking plain
 HTTP at the loopback address, also after the port was opened while they were connected.
@@ -8,6 +8,7 @@ import socket
 
 import trio
 
+from api.http.ports import PortName
 from api.server.certificates import Certificate
 from api.server.connection_limits import Listener
 from api.server.sockets import BatchListener, bind
@@ -21,11 +22,11 @@ from cluster.ports import is_loopback, join_listen
 _log = get_logger("http")
 
 
-async def open_public_port(config: Config, local: socket.socket) -> Listener:
-    """Wait until the configuration has `s3.public_listen`, and listen there. `local` is its object port. This never
-    returns if the two sockets could have the same address, and would share their connections."""
+async def open_public_port(config: Config, name: PortName, local: socket.socket) -> Listener:
+    """Wait until the configuration has `s3.public_listen`, and listen there. `local` is the port on loopback. This
+    never returns if the two sockets could have the same address, and would share their connections."""
     local_host, port = local.getsockname()[:2]
-    if not is_loopback(local_host):
+    if not is_loopback(local_host) or (name == "operator" and not config.s3.public_operator):
         await trio.sleep_forever()
     host = await wait_configured(config, lambda present: present.s3.public_listen or None)
     if is_loopback(host):
@@ -42,5 +43,5 @@ async def open_public_port(config: Config, local: socket.socket) -> Listener:
             logged = error.code
             await trio.sleep(POLL_S)
         else:
-            _log.info("listening", object=f"https://{join_listen(host, port)}")
+            _log.info("listening", **{name: f"https://{join_listen(host, port)}"})
             return trio.SSLListener(BatchListener(bound), context, https_compatible=True)

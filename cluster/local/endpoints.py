@@ -46,7 +46,8 @@ def read_endpoints(directory: Path, *, needs_api: bool = True) -> Endpoints:
         raise Unavailable(
             "NotRunning",
             f"no cluster is ready in {directory}; `trilith up {shlex.quote(str(directory))}` starts one, "
-            "--dir FOLDER names one in another folder, and --endpoint URL one on another host",
+            "--dir FOLDER names one in another folder, and --endpoint URL one on another host "
+            "(`trilith login URL` remembers it)",
         ) from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise Refused("BadEndpoints", f"{file} was not written by `trilith up`: {error}") from error

@@ -159,7 +159,12 @@ def write_public(folder: Path, name: str, content: bytes) -> None:
 
 def key_pin(folder: Path) -> str:
     """The hash of the certificate's public key, as curl's --pinnedpubkey takes it (RFC 7469 2.4)."""
-    key = _read(folder, CERTIFICATE).public_key()
+    return pin_of(_read(folder, CERTIFICATE).public_bytes(serialization.Encoding.DER))
+
+
+def pin_of(certificate: bytes) -> str:
+    """As `key_pin`, for a certificate in DER."""
+    key = x509.load_der_x509_certificate(certificate).public_key()
     encoded = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     return f"sha256//{base64.b64encode(hashlib.sha256(encoded).digest()).decode()}"
 

@@ -17,6 +17,7 @@ async def served(cluster: WholeCluster, *, operator: bool = False) -> AsyncItera
     """The endpoint of the object port, or of the operator port, and the root key."""
     bound = bind("127.0.0.1:0", shared=False)
     apps = cluster.apps
+    apps.process.ports["operator" if operator else "object"] = bound.getsockname()[1]
     stopping = trio.Event()
     start = partial(serve, stopping=stopping, graceful_s=5)
     async with trio.open_nursery() as nursery:

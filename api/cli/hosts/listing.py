@@ -2,10 +2,9 @@
 
 import click
 
-from api.cli.options import dir_option, json_option
+from api.cli.options import operator_client, reaches_operator
 from api.cli.output import print_json, table
-from api.client.endpoint import find
-from api.client.http import Client, decode
+from api.client.http import decode
 from api.client.progress import shown
 from api.operator.schema import HostFacts, StatusFacts
 from api.operator.status.hosts import describe_down
@@ -14,12 +13,10 @@ from cluster.text import human_bytes
 
 
 @click.command()
-@dir_option()
-@click.option("--endpoint", help="URL of the operator port; keys from the usual AWS variables.")
-@json_option
+@reaches_operator
 def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List the hosts with their state, disks and members."""
-    with Client(find(directory, endpoint, operator=True)) as client:
+    with operator_client(directory, endpoint) as client:
         facts = decode(client.call("GET", "/status"), StatusFacts)
     if not facts.hosts:
         raise Refused("NotImplemented", "the cluster runs an earlier release; `trilith status` shows its hosts")

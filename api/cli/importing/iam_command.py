@@ -41,7 +41,7 @@ _FORM = {"content-type": "application/x-www-form-urlencoded"}
 @click.command("iam")
 @click.argument("file")
 @json_option
-@click.option("--operator-endpoint", help="With --endpoint: URL of the operator port.")
+@click.option("--operator-endpoint", help="URL of the operator port, if a proxy gives it another.")
 @click.option("--endpoint", help="URL of the object port; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY.")
 @dir_option("a local cluster")
 def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str | None, directory: str | None) -> None:
@@ -49,11 +49,11 @@ def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str |
 
     Needs the root key. Access keys and secrets stay the same.
     """
-    if (endpoint is None) != (operator_endpoint is None):
-        raise click.UsageError("give --endpoint and --operator-endpoint, or neither")
+    if endpoint is None and operator_endpoint is not None:
+        raise click.UsageError("--operator-endpoint needs --endpoint")
     export = read_export(Path(file))
     access = find(directory, endpoint)
-    operator = find(directory, operator_endpoint, operator=True)
+    operator = find(directory, operator_endpoint or endpoint, operator=True)
     with S3Client(access, service="iam") as client, Client(operator) as keys:
         result = Creation(client, keys, access, export)
         result.run()

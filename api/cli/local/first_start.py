@@ -137,5 +137,6 @@ def advice_for_clients(config: Config, host: str) -> str:
             "The cluster has issued its own certificate. To trust it, run this on each client:",
             f"curl -fsSk --pinnedpubkey {key_pin(folder)} {direct}{AUTHORITY_PATH} -o trilith-ca.pem"
             ' && export AWS_CA_BUNDLE="$PWD/trilith-ca.pem"',
+            f"For the command on another machine: trilith login {url or direct} --pin {key_pin(folder)}",
         ]
     return "\n".join(lines)

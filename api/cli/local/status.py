@@ -14,7 +14,7 @@ import msgspec
 from api.cli.class_table import class_table
 from api.cli.options import json_option
 from api.cli.output import describe_space, print_json
-from api.client.endpoint import existing_directory, find
+from api.client.endpoint import existing_directory, find, find_remote
 from api.client.http import Client, decode
 from api.client.progress import shown
 from api.operator.schema import BacklogFacts, ChunkdFacts, Finding, MemberFacts, RepairFacts, StatusFacts, WorkerFacts
@@ -36,7 +36,7 @@ WATCH_S = 2.0
 @click.command()
 @click.argument("directory", required=False)
 @click.option("--dir", "dir_option", help="The same as DIRECTORY (or TRILITH_DIR; default ./data).")
-@click.option("--endpoint", help="URL of the operator port; keys from the usual AWS variables.")
+@click.option("--endpoint", help="URL of either port; keys from the usual AWS variables.")
 @json_option
 @click.option("--all", "in_full", is_flag=True, help="Also show what works, and facts that need no action.")
 @click.option("--watch", is_flag=True, help="Show it again every two seconds, until Ctrl-C.")
@@ -66,16 +66,17 @@ def status(
 
 def _show(folder: str | None, endpoint: str | None, *, as_json: bool, in_full: bool) -> dict[str, Any]:
     """Print the status once, and return it. Raises Unavailable."""
+    remote = find_remote(folder, endpoint, operator=True)
     try:
-        with Client(find(folder, endpoint, operator=True)) as client:
+        with Client(remote or find(folder, endpoint, operator=True)) as client:
             facts = decode(client.call("GET", "/status"), dict[str, Any])
     except Unavailable:
-        if endpoint is None and not as_json and (existing_directory(folder) / FILE_NAME).exists():
+        if remote is None and not as_json and (existing_directory(folder) / FILE_NAME).exists():
             _print_processes(list(processes(existing_directory(folder))))  # known without the API
             if advice := address_advice(load(existing_directory(folder) / FILE_NAME)):
                 click.echo(advice)
         raise
-    if endpoint is None:
+    if remote is None:
         facts["processes"] = list(processes(existing_directory(folder)))
     if as_json:
         if "replicas" in facts.get("unknown", ()):  # the API sends the lower bound 0, since older commands refuse null

@@ -20,13 +20,15 @@ from cluster.disk import write_file
 from cluster.errors import Unavailable
 from cluster.identity import make_token, read_token, speaks_tcp
 from cluster.local.endpoints import read_endpoints
+from cluster.local.public import AUTHORITY, has_authority
 from cluster.ports import is_loopback, listens_on_all_addresses, parse_listen
 
 ALERTS = Path(__file__).with_name("alerts.yaml")
 
 _HOW_TO_OPEN = (
     'set operator_listen = "0.0.0.0:{port}" in the [[api]] section of cluster.toml, with tls_cert and tls_key or '
-    "insecure_listen = true, and run `trilith down` and `trilith up`"
+    "insecure_listen = true, and run `trilith down` and `trilith up`. With a certificate for clients, "
+    "`trilith settings set s3.public_operator=true` opens it on all hosts"
 )
 
 
@@ -62,10 +64,14 @@ def scrape_config(directory: str | None) -> None:
     targets = _targets(folder, config, running.netloc)
     if not is_common and len({parse_listen(target)[0] for target in targets}) > 1:
         say(f"{token} is valid only on hosts that have this file; delete it and run this again for a token for all")
+    tls = config.path(config.identity.tls)
+    is_public = config.s3.public_operator and not is_loopback(parse_listen(targets[0])[0])
+    authority = ("    tls_config:", f"      ca_file: {json.dumps(str(tls / AUTHORITY))}")
     lines = (
         "scrape_configs:",
         "  - job_name: trilith",
-        f"    scheme: {running.scheme}",
+        f"    scheme: {'https' if is_public else running.scheme}",
+        *(authority if is_public and has_authority(tls) else ()),
         "    authorization:",
         f"      credentials_file: {json.dumps(str(token))}",
         "    static_configs:",

@@ -48,7 +48,8 @@ def _find(ctx: click.Context, incomplete: str, *, only_buckets: bool = False) ->
     found: list[str] = []
 
     def search() -> None:
-        with contextlib.suppress(Exception):  # no cluster, no key, no right: there is nothing to complete
+        # Without a cluster, a key or the right there is nothing to complete. The context has --profile.
+        with contextlib.suppress(Exception), ctx.scope(cleanup=False):
             found.extend(_search(ctx.params.get("directory"), ctx.params.get("endpoint"), incomplete, only_buckets))
 
     _within(PATIENCE_S, search)

@@ -193,6 +193,9 @@ class Status:
             chunkd.host = memory.hosts[chunkd.name] = chunkd.host or memory.hosts.get(chunkd.name, "")
         polled = [(chunkd, node.status.pollers) for chunkd, node in zip(chunkds, daemons, strict=True) if node.status]
         memory.folders |= {(one.host, name): path for one, pollers in polled for name, path in pollers.folders.items()}
+        memory.disk_drives |= {node.name: node.status.volume.drive_name for node in daemons if node.status}
+        for one in chunkds:
+            one.folder, one.drive = memory.folders.get((one.host, one.name), ""), memory.disk_drives.get(one.name, "")
         facts = StatusFacts(
             cluster_id=config.cluster_id,
             state="",
@@ -211,6 +214,8 @@ class Status:
             copies=config.copies,
         )
         facts.hosts = hosts.host_facts(facts, config.base, partial(capacity_of, nodes))
+        for host in facts.hosts:
+            host.folder = config.base if len(facts.hosts) == 1 else memory.folders.get((host.name, ""), "")
         calls = MetaCalls(meta, until=trio.current_time() + METADATA_SHARE * config.timings.metadata_deadline_s)
         return Survey(
             config,

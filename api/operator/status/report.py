@@ -64,6 +64,7 @@ class Memory:
     """What an API process remembers between two readings, because a node that is down cannot report it."""
 
     drives: dict[int, str] = field(default_factory=dict)  # by slot
+    disk_drives: dict[str, str] = field(default_factory=dict)  # by chunk daemon
     hosts: dict[str, str] = field(default_factory=dict)  # by chunk daemon
     folders: dict[tuple[str, str], str] = field(default_factory=dict)  # by host and node; without a node, the cluster's
     looking: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))  # for the own address

@@ -85,9 +85,31 @@ export function query(parameters) {
   return given.length ? `?${new URLSearchParams(given)}` : "";
 }
 
-// A link to an object on the object port.
+// A link to an object that others can use.
 export async function link(bucket, key, more = {}) {
   return (await call("POST", "/links", { bucket, key, ...more })).url;
+}
+
+const REACH_MS = 5000;
+let reached; // the origin of the object port that has responded to this browser
+
+const responds = (origin, waitMs) =>
+  fetch(`${origin}/minio/health/live`, { mode: "no-cors", cache: "no-store", signal: AbortSignal.timeout(waitMs) }).then(() => true, () => false);
+
+// A link for this browser itself, at an address that it reaches and whose certificate it accepts.
+export async function ownLink(bucket, key, more) {
+  if (!reached) {
+    const { origins } = await call("GET", "/endpoint");
+    for (const origin of origins) {
+      // A page with HTTPS may not ask a port without it. The last address gets more time, since no other is left.
+      const isMixed = location.protocol === "https:" && origin.startsWith("http:");
+      if (!reached && (isMixed || await responds(origin, origin === origins.at(-1) ? 6 * REACH_MS : REACH_MS))) reached = origin;
+    }
+    if (!reached) {
+      throw new Failure(0, "NoObjectPort", `Objects come from ${origins.join(" or ")}, which this browser cannot use. Open that address once and accept its certificate, or have s3.public_url corrected.`);
+    }
+  }
+  return link(bucket, key, { ...more, origin: reached });
 }
 
 export const CUSTOMER_KEY = "This object is encrypted with a client's own key, so only that client can read it.";
@@ -126,5 +148,5 @@ export async function* keysBelow(bucket, prefix, signal) {
 export async function download(bucket, key, version) {
   await readable(bucket, key, version);
   const save_as = key.split("/").filter(Boolean).pop() ?? key;
-  location.assign(await link(bucket, key, { version, save_as, expires_s: 300 }));
+  location.assign(await ownLink(bucket, key, { version, save_as, expires_s: 300 }));
 }

@@ -1,7 +1,7 @@
 // Previews of images, text, video and sound. They come from the object port; text is shown in a frame without rights.
 
 import { html, useState } from "../../vendor/preact.js";
-import { link } from "../../parts/api.js";
+import { ownLink } from "../../parts/api.js";
 import { useLoaded } from "../../parts/fields.js";
 import { size } from "../../parts/format.js";
 
@@ -36,13 +36,14 @@ export function Preview({ bucket, entry }) {
   const shown = kind && !tooLong && entry.size > 0;
   const content_type = kind === "text" ? TEXT : undefined;
   const made = useLoaded(
-    () => (shown ? link(bucket, entry.key, { expires_s: LINK_S, version: entry.version_id ?? undefined, content_type }) : ""),
+    () => (shown ? ownLink(bucket, entry.key, { expires_s: LINK_S, version: entry.version_id ?? undefined, content_type }) : ""),
     [bucket, entry.key, entry.version_id],
   );
   const [isBroken, setBroken] = useState(false);
   const broken = () => setBroken(true);
   if (tooLong) return html`<p class="preview none">Text of more than ${size(TEXT_BYTES_MAX)} has no preview.</p>`;
   if (!shown) return null;
+  if (made.error?.code === "NoObjectPort") return html`<p class="preview none">${made.error.message}</p>`;
   if (isBroken || made.error) return html`<p class="preview none">There is no preview of this file.</p>`;
   if (!made.data) return html`<div class="preview ${kind}" aria-busy="true" />`;
   const name = entry.key.split("/").pop();

@@ -1,0 +1,37 @@
+"""Says on which host to run a command that cannot work through a profile."""
+
+import shlex
+from collections.abc import Sequence
+
+from api.client.endpoint import find
+from api.client.http import Client, decode
+from api.operator.schema import HostFacts, StatusFacts
+from cluster.errors import Refused, TrilithError
+
+_OF_ONE_HOST = frozenset({"disk", "node", "process", "down", "up", "service"})
+"""Commands that act on the host where they run."""
+
+
+def with_hosts(refusal: Refused, words: Sequence[str]) -> Refused:
+    """The refusal NeedsShell with the hosts for the command line `words`, if the profile's key may read the status."""
+    try:
+        with Client(find(None, None, operator=True), attempts=1) as client:
+            hosts = decode(client.call("GET", "/status"), StatusFacts).hosts
+    except TrilithError:
+        return refusal
+    if own := [one for one in hosts if not {*one.members, *one.disks, *one.services}.isdisjoint(words)]:
+        where = _places(own)
+    elif len(hosts) == 1:
+        where = _places(hosts)
+    elif words[0] in _OF_ONE_HOST:
+        where = f"the host that it concerns: {_places(hosts)}"
+    else:
+        where = f"any of {_places([one for one in hosts if one.state != 'down'])}"
+    return Refused(refusal.code, f"{refusal.message}. Run it on {where}") if hosts else refusal
+
+
+def _places(hosts: Sequence[HostFacts]) -> str:
+    return ", ".join(
+        (one.name or "the cluster's only host") + (f" (--dir {shlex.quote(one.folder)})" if one.folder else "")
+        for one in hosts
+    )
