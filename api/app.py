@@ -61,6 +61,7 @@ from api.operator.edges import edges_blueprint
 from api.operator.health import Health, PortApp, health_blueprint
 from api.operator.history import History, history_blueprint
 from api.operator.kms import kms_blueprint
+from api.operator.maintenance.routes import maintenance_blueprint
 from api.operator.metrics.handler import Metrics, metrics_blueprint
 from api.operator.metrics.reader import metrics_reader
 from api.operator.metrics.siblings import Siblings
@@ -279,6 +280,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         access_blueprint(parts.access, meta, config.oidc),
         classes_blueprint(meta, config),
         kms_blueprint(KeyAdministration(meta, parts.keys, key_problems), config.limits),
+        maintenance_blueprint(config, meta, nodes, status.read),
         metrics_blueprint(metrics),
         openapi_blueprint(),
         quotas_blueprint(parts.operations.quotas, config.limits),

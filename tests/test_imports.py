@@ -80,6 +80,7 @@ api.operations.jobs < api.operator.status
 api.operations.jobs < api.operations.inventory < api.native, api.s3.protocol, api.steward
 api.cli.local < api.cli.settings
 api.steward < api.admin < api.admin.check < api.admin.disks < api.admin.hosts < api.cli
+api.admin.disks, api.operator < api.operator.maintenance < api
 api.admin.check < api.backup, api.recovery < api.cli
 api.cli < api.cli.check < api.cli.disks < api.cli.hosts
 api.cli.local < api.cli.metadata, api.cli.disks

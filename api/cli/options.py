@@ -174,8 +174,13 @@ def reaches_cluster[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 
 
 def _reaches[**P, R](port: str, function: Callable[P, R]) -> Callable[P, R]:
+    return dir_option("a local cluster")(endpoint_option(port)(json_option(function)))
+
+
+def endpoint_option[F: Callable[..., Any]](port: str = "either port") -> Callable[[F], F]:
+    """The option --endpoint."""
     text = f"URL of {port}, or several with commas; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY."
-    return dir_option("a local cluster")(click.option("--endpoint", help=text)(json_option(function)))
+    return click.option("--endpoint", help=text)
 
 
 def client_of(directory: str | None, endpoint: str | None) -> Client:

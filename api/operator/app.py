@@ -21,8 +21,12 @@ type Subjects = dict[bytes, tuple[bytes, ...]]
 
 SUBJECTS: Subjects = {
     b"access": (b"/access/",),
+    b"backups": (b"/backups/",),
+    b"checks": (b"/checks",),
     b"classes": (b"/classes",),
+    b"disks": (b"/disks",),
     b"edges": (b"/edges",),
+    b"hosts": (b"/hosts",),
     b"keys": (b"/users", b"/keys"),
     b"kms": (b"/kms",),
     b"metrics": (b"/metrics",),

@@ -13,6 +13,7 @@ from api.native.schema import QuotaEntry
 from api.operations.replication.states import LinkState
 from api.origin.schema import EdgeFacts
 from chunkd.protocol.messages import PackUsage, VerifierStatus
+from cluster.errors import Kind
 from cluster.volumes import Capacity
 from metaraft.protocol.messages import CatchUp, MirrorStatus
 
@@ -490,6 +491,27 @@ class StatusFacts(msgspec.Struct):
     backups: list[BackupFacts] | None = None
     paused: bool | None = None
     backlogs: list[BacklogFacts] = []
+
+
+class HostList(msgspec.Struct):
+    """The response to `GET /hosts`."""
+
+    hosts: list[HostFacts]
+
+
+class LateError(msgspec.Struct):
+    """An error, with the HTTP `status` that it would have had."""
+
+    kind: Kind
+    code: str
+    message: str
+    status: int
+
+
+class LateFailure(msgspec.Struct):
+    """The body in place of the result, if slow work fails after the response has begun with status 200."""
+
+    error: LateError
 
 
 class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -135,6 +135,7 @@ _TABLE: dict[tuple[str, ResourceType], str] = {
     """,
     ("trilith", "bucket"): "CreateSnapshots ManageSnapshots ReadSnapshots",
     ("trilith", "cluster"): """
+        ManageDisks RunChecks
         ManageNamedKeys ManageQuotas ManageTargets ManageUsers ReadNamedKeys ReadStatus ReadTargets ReadUsers
     """,
 }

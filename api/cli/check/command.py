@@ -14,10 +14,13 @@ from api.admin.check.mirrors import check_mirrors
 from api.admin.check.object_keys import KeysRead, read_object_keys
 from api.admin.check.reading import Read, Reading
 from api.admin.check.replicas import Fault
+from api.admin.schema import CHECK_EXITS, CheckOutcome, CheckRequest
 from api.cli.check.counters import compare_counters
-from api.cli.options import TEXT, config_of, directory_argument, json_option, yes_option
+from api.cli.options import TEXT, config_of, directory_argument, endpoint_option, json_option, yes_option
 from api.cli.output import confirm, meter, print_json, say
 from api.cli.session import administer, operate
+from api.cli.slow_requests import post_slow
+from api.client.endpoint import Access, find_remote
 from api.client.names import Name, parse
 from api.client.progress import shown
 from api.data.nodes import Nodes
@@ -59,8 +62,17 @@ _CHUNKS_SHOWN_MAX = 3
     "--delete-lost", is_flag=True, help="Delete the versions and uploads that have lost chunks, unless locked."
 )
 @yes_option
+@endpoint_option()
 @json_option
-def check(directory: str | None, read: str | None, repair: bool, delete_lost: bool, yes: bool, as_json: bool) -> None:
+def check(
+    directory: str | None,
+    read: str | None,
+    repair: bool,
+    delete_lost: bool,
+    yes: bool,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
     """Compare objects, replicas and disks of the running cluster of DIRECTORY (default ./data), and print what differs.
 
     \b
@@ -73,6 +85,10 @@ def check(directory: str | None, read: str | None, repair: bool, delete_lost: bo
     if read and delete_lost:
         raise click.UsageError("--delete-lost deletes in all buckets, so --read cannot name one")
     scope = parse(read) if read else None
+    if delete_lost and endpoint is not None:
+        raise click.UsageError("--delete-lost needs a shell on any host of the cluster, and excludes --endpoint")
+    if not delete_lost and (remote := find_remote(directory, endpoint, operator=True)):
+        sys.exit(_check_remotely(remote, CheckRequest(read, repair, "json" if as_json else "text")))
     config = config_of(directory)
     comparison = _compare(config, None if read is None else _read(config, scope), repair=repair)
     report = comparison.report
@@ -97,6 +113,19 @@ def check(directory: str | None, read: str | None, repair: bool, delete_lost: bo
         sys.exit(CommandExit.UNAVAILABLE)
     if not report.equal or (report.damaged and not repair and not report.deleted):
         sys.exit(CommandExit.INCOMPLETE)
+
+
+def _check_remotely(access: Access, request: CheckRequest) -> int:
+    """Let a host run this command, print its output, and return its exit code."""
+    say("a host runs the check; it ends if this command is interrupted")
+    done = post_slow(access, "/checks", request, CheckOutcome, changes=False)
+    for note in done.notes:
+        say(shown(note))
+    if request.format == "json":
+        click.echo(done.report.encode(), nl=False)
+    else:
+        click.echo("\n".join(map(shown, done.report.splitlines())))
+    return CHECK_EXITS[done.state]
 
 
 def _read(config: Config, scope: Name | None) -> Reading:

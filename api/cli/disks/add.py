@@ -18,10 +18,11 @@ import trio
 
 from api.admin.action import Admin
 from api.admin.disks.add import apply_addition, plan_addition
+from api.admin.disks.listing import listed
 from api.admin.disks.movement import rebalancing
-from api.cli.disks.change import WEIGHT, warn
-from api.cli.disks.listing import listed
+from api.cli.disks.change import WEIGHT
 from api.cli.disks.replace import pid_file, wait_started
+from api.cli.disks.requests import warn
 from api.cli.grammar import Renamed, variant
 from api.cli.local.new_node import add_node, claim_folder, has_disk, plan_node
 from api.cli.options import config_of, dir_option, plan_option

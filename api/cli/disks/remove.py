@@ -4,14 +4,13 @@ from pathlib import Path
 
 import click
 
-from api.admin.action import Admin
-from api.admin.disks.movement import leaving
-from api.admin.disks.remove import apply_removal, plan_removal
+from api.admin.schema import DiskRemoval
 from api.cli.disks.replace import pid_file
+from api.cli.disks.requests import request_on_host, request_remotely
 from api.cli.local.process import wait_until
-from api.cli.options import config_of, dir_option, plan_option
+from api.cli.options import TEXT, config_of, dir_option, endpoint_option, plan_option, yes_option
 from api.cli.output import say
-from api.cli.session import administer
+from api.client.endpoint import find_remote
 from cluster.config import FILE_NAME, ChunkdConfig, Config
 from cluster.local.hints import status
 from cluster.local.hosts import local_nodes_only
@@ -21,34 +20,27 @@ from cluster.process import read_pid
 
 
 @click.command(short_help="Remove a disk that is drained or lost.")
-@click.argument("name")
+@click.argument("name", type=TEXT)
 @click.option("--lose-chunks", is_flag=True, help="Remove it even if chunks are lost that are on no other disk.")
 @plan_option
+@yes_option
 @dir_option()
-def remove(name: str, lose_chunks: bool, plan: bool, directory: str | None) -> None:
+@endpoint_option()
+def remove(name: str, lose_chunks: bool, plan: bool, yes: bool, directory: str | None, endpoint: str | None) -> None:
     """Remove the disk NAME, which is lost, or which `trilith disk drain` has emptied.
 
-    Its process ends, and its section leaves cluster.toml. Its folder stays.
+    On the disk's host, its process ends, and its section leaves cluster.toml. Its folder stays.
     """
-    remove_daemon(config_of(directory), name, lose_chunks=lose_chunks, plan=plan)
+    if remote := find_remote(directory, endpoint, operator=True):
+        request_remotely(remote, name, DiskRemoval(lose_chunks, plan), yes=yes)
+    else:
+        remove_daemon(config_of(directory), name, lose_chunks=lose_chunks, plan=plan)
 
 
 def remove_daemon(config: Config, name: str, *, lose_chunks: bool = False, plan: bool = False) -> None:
     """Remove a chunk daemon, as `trilith disk remove` does."""
     node = next((node for node in config.chunkd if node.name == name), None)
-
-    async def act(admin: Admin) -> str:
-        planned = await plan_removal(admin, name)
-        for warning in planned.warnings:
-            say(f"at risk: {warning}")
-        if not plan:
-            await apply_removal(admin, planned, lose_chunks=lose_chunks)
-            return planned.describe() if planned.disk is None else f"{name} was removed"
-        if planned.disk is None or not planned.report.chunks:
-            return planned.describe()
-        return f"{planned.describe()}\n{(await leaving(admin, planned.disk.disk_id)).describe(config)}"
-
-    click.echo(administer(config, act))
+    request_on_host(config, name, DiskRemoval(lose_chunks, plan))
     if node is not None and not plan:
         _forget(config, node)
 

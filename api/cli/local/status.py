@@ -12,7 +12,7 @@ import click
 import msgspec
 
 from api.cli.class_table import class_table
-from api.cli.options import json_option
+from api.cli.options import endpoint_option, json_option
 from api.cli.output import describe_space, print_json
 from api.client.endpoint import existing_directory, find, find_remote
 from api.client.http import Client, decode
@@ -36,7 +36,7 @@ WATCH_S = 2.0
 @click.command()
 @click.argument("directory", required=False)
 @click.option("--dir", "dir_option", help="The same as DIRECTORY (or TRILITH_DIR; default ./data).")
-@click.option("--endpoint", help="URL of either port; keys from the usual AWS variables.")
+@endpoint_option()
 @json_option
 @click.option("--all", "in_full", is_flag=True, help="Also show what works, and facts that need no action.")
 @click.option("--watch", is_flag=True, help="Show it again every two seconds, until Ctrl-C.")

@@ -3,17 +3,19 @@
 import click
 
 from api.admin.action import Admin
+from api.admin.backup_schedules import list_schedules
+from api.admin.schema import ListedSchedule, ScheduleList
 from api.backup.opening import TARGET, canonical, is_remote
-from api.cli.options import config_of, dir_option, json_option
+from api.cli.options import config_of, dir_option, reaches_operator
 from api.cli.output import print_json, say, table
 from api.cli.session import administer
+from api.client.endpoint import find_remote
+from api.client.http import Client, decode
 from api.client.progress import shown
-from api.http.timestamps import iso_second
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.text import human_seconds
-from metaraft.protocol.commands.backups import EVERY_S_MAX, BackupRecord, BackupSchedule, SetBackupSchedule
-from metaraft.protocol.queries.backups import BackupsFound, ListBackups
+from metaraft.protocol.commands.backups import EVERY_S_MAX, BackupSchedule, SetBackupSchedule
 
 
 def check_schedule(config: Config, text: str, every_s: int) -> None:
@@ -40,35 +42,27 @@ def set_schedule(config: Config, destination: str, schedule: BackupSchedule) -> 
 
 
 @click.command()
-@dir_option()
-@json_option
-def schedules(directory: str | None, as_json: bool) -> None:
+@reaches_operator
+def schedules(directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List the schedules of full backups."""
-
-    async def read(admin: Admin) -> tuple[BackupsFound, bool]:
-        return await admin.meta.read_or(ListBackups(), BackupsFound()), (await admin.space()).paused
-
-    found, paused = administer(config_of(directory), read, quiet=True)
-    entries, rows = [], [("DESTINATION", "EVERY", "KEEP", "LAST GOOD", "NEXT", "STATE")]
-    for record in found.records:
-        if (schedule := record.schedule) is None or record.due_ms is None:
-            continue
-        last = None if record.good is None else iso_second(record.good.began_ms)
-        due, state = iso_second(record.due_ms), "paused" if paused else _state(record)
-        entry = {"destination": record.destination, "every_s": schedule.every_s, "keep": schedule.keep or None}
-        entries.append(entry | {"last_good": last, "next": due, "state": state})
-        every, keep = human_seconds(schedule.every_s), str(schedule.keep or "all")
-        rows.append((shown(record.destination), every, keep, last or "none", due, state))
+    if remote := find_remote(directory, endpoint, operator=True):
+        with Client(remote) as client:
+            found = decode(client.call("GET", "/backups/schedules"), ScheduleList)
+    else:
+        found = administer(config_of(directory), list_schedules, quiet=True)
     if as_json:
-        print_json({"schedules": entries})
-    elif entries:
-        click.echo(table(rows))
+        print_json(found)
+    elif found.schedules:
+        click.echo(
+            table([("DESTINATION", "EVERY", "KEEP", "LAST GOOD", "NEXT", "STATE"), *map(_cells, found.schedules)])
+        )
     else:
         say("no backups are scheduled; `trilith backup add DESTINATION --full --every 1d` schedules them")
 
 
-def _state(record: BackupRecord) -> str:
-    return "running" if record.running else "failed" if record.failed else "waiting"
+def _cells(one: ListedSchedule) -> tuple[str, ...]:
+    every, keep = human_seconds(one.every_s), str(one.keep or "all")
+    return one.destination, every, keep, one.last_good or "none", one.next, one.state
 
 
 @click.command(short_help="End the schedule of a DESTINATION.")

@@ -3,7 +3,8 @@
 import pytest
 
 from api.admin.disks.change import find_disk
-from api.cli.disks.listing import Listed, describe, listed
+from api.admin.disks.listing import listed
+from api.cli.disks.listing import describe
 from api.data.nodes import NodeState
 from chunkd.protocol.messages import DiskState, NodeStatus
 from cluster.config import ChunkdConfig, Config
@@ -49,7 +50,7 @@ def test_the_state_of_a_node_says_what_to_do(
 
 def test_nodes_are_listed_by_name_also_before_the_steward_has_reported() -> None:
     info = SpaceInfo(1, 1, 0, (disk("b", "draining"), disk("a")))
-    found: list[Listed] = list(listed(info, [responding("b"), responding("a")], NOW_MS))
+    found = list(listed(info, [responding("b"), responding("a")], NOW_MS))
     assert [(node.name, node.chunks_left) for node in found] == [("a", None), ("b", None)]
 
 

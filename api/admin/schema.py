@@ -1,0 +1,123 @@
+"""What operators ask of disks, checks and backups, and the results. The commands and the operator API share them."""
+
+from typing import Annotated, Literal
+
+import msgspec
+
+from api.admin.action import Plan
+from cluster.exit_codes import CommandExit
+from cluster.volumes import Capacity
+
+type _Count = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+
+
+class ListedDisk(msgspec.Struct, frozen=True):
+    """A disk and its daemon.
+
+    `state` is active or draining. `disk_state` is ok, full, failed or read_only. `chunks_left` counts the chunks that a
+    draining disk still has, and is None until they are counted. The fields that the daemon reports are None if it does
+    not respond. `host` is empty in a cluster on one machine.
+    """
+
+    name: str
+    disk_id: str
+    zone: str
+    weight: int
+    state: str
+    disk_state: str | None
+    up: bool
+    down_s: int | None
+    chunks_left: int | None
+    chunks: int | None
+    bytes_total: int | None
+    bytes_free: int | None
+    host: str
+    folder: str | None
+    drive: str | None
+
+
+class DiskList(msgspec.Struct, frozen=True):
+    """All disks in use, and the space of the disks that respond."""
+
+    disks: list[ListedDisk]
+    capacity: Capacity
+
+
+class DiskSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """New values for a disk. A `capacity` of 0 is the whole drive. `force` accepts the risk. `plan` changes nothing."""
+
+    weight: _Count | None = None
+    zone: Annotated[str, msgspec.Meta(min_length=1, max_length=255)] | None = None
+    capacity: _Count | None = None
+    force: bool = False
+    plan: bool = False
+
+
+class DiskDrain(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Begins to drain a disk, or cancels that. `force` accepts the risk. `plan` changes nothing."""
+
+    cancel: bool = False
+    force: bool = False
+    plan: bool = False
+
+
+class DiskRemoval(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Removes a disk that is drained or lost. `lose_chunks` accepts the risk. `plan` changes nothing."""
+
+    lose_chunks: bool = False
+    plan: bool = False
+
+
+type DiskRequest = DiskSetting | DiskDrain | DiskRemoval
+
+
+class DiskOutcome(Plan, frozen=True):
+    """What was done to a disk, or would be done, in `lines` of text. A request with a `risk` is refused unless it
+    accepts the risk."""
+
+    lines: tuple[str, ...]
+
+
+class CheckRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The options of `trilith check`. `read` is BUCKET[/PREFIX], or empty for all objects."""
+
+    read: Annotated[str, msgspec.Meta(max_length=1100, pattern=r"^([^./\x00][^\x00]*)?$")] | None = None
+    repair: bool = False
+    format: Literal["text", "json"] = "text"
+
+
+type CheckState = Literal["ok", "differences", "incomplete"]
+
+
+class CheckOutcome(msgspec.Struct, frozen=True):
+    """The result of a check, with its `report` in the requested format. `notes` say, among other things, what an
+    `incomplete` check could not compare."""
+
+    state: CheckState
+    report: str
+    notes: tuple[str, ...]
+
+
+CHECK_EXITS: dict[CheckState, int] = {
+    "ok": 0,
+    "differences": CommandExit.INCOMPLETE,
+    "incomplete": CommandExit.UNAVAILABLE,
+}
+"""The exit code of `trilith check` for each state."""
+
+
+class ListedSchedule(msgspec.Struct, frozen=True):
+    """A schedule of full backups. `state` is waiting, running, failed or paused. Without `keep`, all runs are kept."""
+
+    destination: str
+    every_s: int
+    keep: int | None
+    last_good: str | None
+    next: str
+    state: str
+
+
+class ScheduleList(msgspec.Struct, frozen=True):
+    """All schedules of full backups."""
+
+    schedules: list[ListedSchedule]

@@ -1,0 +1,119 @@
+"""Hosts, disks, checks and the schedules of backups on the operator port."""
+
+import shlex
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from msgspec.structs import replace
+from quart import Blueprint, ResponseReturnValue, jsonify
+
+from api.access.call import Call
+from api.admin.action import Admin
+from api.admin.backup_schedules import list_schedules
+from api.admin.disks.listing import list_disks
+from api.admin.schema import (
+    CheckOutcome,
+    CheckRequest,
+    DiskDrain,
+    DiskList,
+    DiskOutcome,
+    DiskRemoval,
+    DiskRequest,
+    DiskSetting,
+    ScheduleList,
+)
+from api.data.nodes import Nodes
+from api.openapi.operations import described
+from api.operator.adapter import NO_STORE
+from api.operator.maintenance.checks import run_check
+from api.operator.maintenance.slow_work import SlowWork
+from api.operator.schema import HostList, LateFailure, StatusFacts
+from api.operator.users import begin, read_body
+from cluster.config import Config
+from metaraft.protocol.client import MetaClient
+
+
+def maintenance_blueprint(
+    config: Config, meta: MetaClient, nodes: Nodes, status: Callable[[], Awaitable[StatusFacts]]
+) -> Blueprint:
+    """The routes."""
+    blueprint, admin, slow = Blueprint("maintenance", __name__), Admin(config, meta, nodes), SlowWork()
+    changes_disk = partial(described, action="trilith:ManageDisks", returns=(DiskOutcome, LateFailure))
+
+    @blueprint.get("/hosts")
+    @described(action="trilith:ReadStatus", returns=HostList)
+    async def list_hosts() -> ResponseReturnValue:
+        """All hosts, with their state and the names of their disks and processes."""
+        begin("trilith:ListHosts")
+        return jsonify(HostList((await status()).hosts)), NO_STORE
+
+    @blueprint.get("/disks")
+    @described("list_disks", action="trilith:ReadStatus", returns=DiskList)
+    async def get_disks() -> ResponseReturnValue:
+        """All disks in use."""
+        begin("trilith:ListDisks")
+        await nodes.polls.poll_all()
+        return jsonify(await list_disks(meta, nodes)), NO_STORE
+
+    @blueprint.post("/disks/<name:name>/set")
+    @changes_disk(body=DiskSetting)
+    async def set_disk(name: str) -> ResponseReturnValue:
+        """Change the weight, the zone or the capacity of a disk."""
+        return change(begin("trilith:SetDisk"), name, await read_body(DiskSetting, config.limits))
+
+    @blueprint.post("/disks/<name:name>/drain")
+    @changes_disk(body=DiskDrain)
+    async def drain_disk(name: str) -> ResponseReturnValue:
+        """Begin to move all chunks of a disk to the other disks, or cancel that."""
+        return change(begin("trilith:DrainDisk"), name, await read_body(DiskDrain, config.limits))
+
+    @blueprint.post("/disks/<name:name>/remove")
+    @changes_disk(body=DiskRemoval)
+    async def remove_disk(name: str) -> ResponseReturnValue:
+        """Remove a disk that is drained or lost. Its process is then ended in a shell on its host."""
+        return change(begin("trilith:RemoveDisk"), name, await read_body(DiskRemoval, config.limits))
+
+    @blueprint.post("/checks")
+    @described(action="trilith:RunChecks", body=CheckRequest, returns=(CheckOutcome, LateFailure))
+    async def check_cluster() -> ResponseReturnValue:
+        """Compare objects, replicas and disks. The check ends if the connection does."""
+        call, body = begin("trilith:RunCheck"), await read_body(CheckRequest, config.limits)
+        await authorize_again(call)
+        return slow.respond(partial(run_check, config, body))
+
+    @blueprint.get("/backups/schedules")
+    @described(action="trilith:ReadStatus", returns=ScheduleList)
+    async def list_backup_schedules() -> ResponseReturnValue:
+        """The schedules of full backups. The status has the progress and the errors of their runs."""
+        begin("trilith:ListBackupSchedules")
+        return jsonify(await list_schedules(admin)), NO_STORE
+
+    def change(call: Call, name: str, body: DiskRequest) -> ResponseReturnValue:
+        from api.admin.disks.requests import carry_out  # it imports the repair, which an API process does not need
+
+        async def work() -> DiskOutcome:
+            await nodes.polls.poll_all()
+            left = _left_on_host(await status(), name) if isinstance(body, DiskRemoval) and not body.plan else ()
+            done = await carry_out(admin, name, body, lambda _plan: authorize_again(call))
+            return replace(done, lines=done.lines + left)
+
+        call.notes.action += "Plan" * body.plan
+        return slow.respond(work)
+
+    async def authorize_again(call: Call) -> None:
+        """The caller may have lost the right while the body arrived or the plan was made."""
+        call.deadline = admin.meta.deadline()
+        await call.authority.renew(call)
+
+    return blueprint
+
+
+def _left_on_host(facts: StatusFacts, name: str) -> tuple[str, ...]:
+    """What is left to do after the removal of a disk. `facts` are from before the removal."""
+    host = next((one for one in facts.hosts if name in one.disks), None)
+    place = host.name if host and host.name else "its host"
+    command = shlex.join(("trilith", "disk", "remove", name, *(("--dir", host.folder) if host and host.folder else ())))
+    return (
+        f"ending its process needs a shell on {place}: run `{command}` there, before you unmount the drive",
+        "keep its folder until the status is ok",
+    )

@@ -1,0 +1,83 @@
+"""Responds with the result of work that may take hours.
+
+While the work runs, the body gets a space every `SPACE_S`, so that no client or proxy gives up. JSON allows that. An
+error before the first space is an ordinary error response. After it the status is already 200, and the body is
+`{"error": ...}` instead of the result. The work is cancelled when the client goes away.
+"""
+
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager
+from functools import partial
+
+import msgspec
+import trio
+
+from api.http.messages import Response
+from api.native.errors import error_code, status_of
+from api.operator.adapter import NO_STORE, OperatorResponse, to_quart
+from api.operator.schema import LateError, LateFailure
+from cluster.errors import TrilithError, Unavailable
+
+SPACE_S = 10.0
+
+RUNNING_MAX = 4
+"""Such requests in one API process (chosen: each may scan the metadata)."""
+
+type Work = Callable[[], Awaitable[msgspec.Struct]]
+
+
+class SlowWork:
+    """The slow requests of one process."""
+
+    def __init__(self) -> None:
+        self._running = 0
+
+    def respond(self, work: Work) -> OperatorResponse:
+        """The response, which runs `work` while it is sent. Quart's `request` is gone by then."""
+        headers = (("content-type", "application/json"), ("x-accel-buffering", "no"), *NO_STORE.items())
+        return to_quart(Response(200, headers, stream=partial(self._stream, work)))
+
+    @asynccontextmanager
+    async def _stream(self, work: Work) -> AsyncIterator[AsyncIterator[bytes]]:
+        if self._running >= RUNNING_MAX:
+            raise Unavailable("SlowDown", f"{RUNNING_MAX} checks and changes of disks are in progress; try again later")
+        self._running += 1
+        run = _Run()
+        try:
+            async with trio.open_nursery() as nursery, aclosing(run.pieces()) as pieces:
+                nursery.start_soon(run.do, work)
+                yield pieces
+        except ExceptionGroup as errors:  # the port decides by the type of the error
+            raise errors.exceptions[0] from None
+        finally:
+            self._running -= 1
+        if run.error is not None:  # the client has it already; this brings it into the logs and the metrics
+            raise run.error
+
+
+class _Run:
+    def __init__(self) -> None:
+        self.error: TrilithError | None = None
+        self._result: msgspec.Struct | None = None
+        self._ended = trio.Event()
+
+    async def do(self, work: Work) -> None:
+        try:
+            self._result = await work()
+        except TrilithError as error:
+            self.error = error
+            self._result = LateFailure(LateError(error.kind, error_code(error), error.message, status_of(error)))
+        self._ended.set()
+
+    async def pieces(self) -> AsyncGenerator[bytes]:
+        await self._wait()
+        if self.error is not None:
+            raise self.error
+        while not self._ended.is_set():
+            yield b" "
+            await self._wait()
+        yield msgspec.json.encode(self._result)
+
+    async def _wait(self) -> None:
+        with trio.move_on_after(SPACE_S):
+            await self._ended.wait()
