@@ -16,6 +16,7 @@ The certificate of the cluster's authority for clients (`cluster.local.public`) 
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import msgspec

@@ -13,7 +13,7 @@ from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster
 
 
 @asynccontextmanager
-async def served(cluster: WholeCluster, *, operator: bool = False) -> AsyncIterator[Access]:
+async def served(cluster: WholeCluster, *, operator: bool = False, tls=None) -> AsyncIterator[Access]:
     """The endpoint of the object port, or of the operator port, and the root key."""
     bound = bind("127.0.0.1:0", shared=False)
     apps = cluster.apps
@@ -22,9 +22,11 @@ async def served(cluster: WholeCluster, *, operator: bool = False) -> AsyncItera
     start = partial(serve, stopping=stopping, graceful_s=5)
     async with trio.open_nursery() as nursery:
         listener = trio.SocketListener(trio.socket.from_stdlib_socket(bound))
+        if tls is not None:
+            listener = trio.SSLListener(listener, tls, https_compatible=True)
         if operator:
             await nursery.start(start, "hypercorn", apps.operator, [listener], apps.operator_connections, apps.ids)
         else:
             await nursery.start(start, "own", apps.object, [listener], apps.connections, apps.ids)
-        yield Access(f"http://127.0.0.1:{bound.getsockname()[1]}", ACCESS, SECRET)
+        yield Access(f"{'https' if tls else 'http'}://127.0.0.1:{bound.getsockname()[1]}", ACCESS, SECRET)
         nursery.cancel_scope.cancel()

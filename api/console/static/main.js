@@ -3,6 +3,7 @@
 import { html, render, useEffect, useRef, useState } from "./vendor/preact.js";
 import { Buckets } from "./pages/buckets.js";
 import { Changes } from "./pages/objects/changes.js";
+import { useCheck } from "./pages/cluster/check.js";
 import { Cluster } from "./pages/cluster/cluster.js";
 import { Edges } from "./pages/edges.js";
 import { Keys } from "./pages/encryption.js";
@@ -59,6 +60,7 @@ function Frame({ session, onSignOut }) {
   const content = useRef();
   const status = useLoaded((signal) => (may(session, "ReadStatus") ? call("GET", "/operator/status", undefined, { signal }) : null), [], STATUS_MS);
   const state = status.error ? "unavailable" : status.data?.state;
+  const check = useCheck();
   const place = `${route.page}/${route.name}`;
 
   useEffect(() => {
@@ -97,7 +99,7 @@ function Frame({ session, onSignOut }) {
         <button class="quiet" aria-label="Sign out" title="Sign out" onClick=${onSignOut}><${Icon} name="out" /></button>
       </div>
       <div class="content" id="content" tabindex="0" ref=${content}>
-        <${View} key=${current === "buckets" ? current : place} session=${session} route=${route} status=${status} />
+        <${View} key=${current === "buckets" ? current : place} session=${session} route=${route} status=${status} check=${check} />
       </div>
       <${Uploads} />
       <${Notices} />

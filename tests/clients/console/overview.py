@@ -20,7 +20,7 @@ TIMES = """() => {
   return found?.length > 1 && found;
 }"""
 
-JARGON = re.compile(r"\b(meta|api|steward|chunk)-\d|\bslots?\b|\bnodes?\b")
+JARGON = re.compile(r"\b(meta|api|steward)-\d|\bslots?\b|\bnodes?\b")
 
 FIELDS = ("requests", "errors", "received_bytes", "sent_bytes", "median_ms", "p99_ms", "used_bytes", "total_bytes")
 
@@ -37,7 +37,8 @@ def watch_cluster(visitor: Visitor) -> None:
     stored, objects, usable, lost = page.locator(".figures strong").all_inner_texts()
     assert (stored[-2:], usable[-2:], lost) == ("iB", "iB", "No disk")
     assert objects == f"{sum(one['objects'] for one in status['classes']):,}"
-    assert page.locator(".host li").count() == 3
+    assert page.locator(".host li > :first-child").all_inner_texts() == ["chunk-1", "chunk-2", "chunk-3"]
+    assert "/c/chunk-1" in page.locator(".host li").first.inner_text()
     visitor.see("No full backup")
     endpoint = visitor.field("Endpoint").input_value()
     fetch(f"{endpoint}/minio/health/live")

@@ -140,3 +140,24 @@ def restore_from_archive(visitor: Visitor) -> None:
     assert download.value.path().read_bytes() == b"long ago"
     visitor.go("cluster")
     page.get_by_role("row", name="GLACIER archive").get_by_text("8 bytes in 1 version").wait_for()
+
+
+def read_bucket_list(visitor: Visitor) -> None:
+    """A bucket's row has its coding, and names the work that fails."""
+    page, about = visitor.page, visitor.call("GET", "rest/buckets/default")
+    visitor.go("buckets")
+    row = page.locator("tr[data-row]", has=page.get_by_role("link", name="default", exact=True))
+    row.get_by_text("3 copies").wait_for()
+    given = {
+        "**/rest/buckets/default": about | {"coded": "4+2", "versioning": "enabled", "rewriting": {"failed": 1}},
+        "**/rest/buckets/default/replication": {"links": [{"error": "refused"}]},
+        "**/operator/targets": {"targets": [{"buckets": [{"bucket": "default", "failing": 2}]}]},
+    }
+    for path, body in given.items():
+        page.route(path, lambda route, _, body=body: route.fulfill(json=body))
+    page.reload()
+    for text in ("coded 4+2", "replication fails", "notifications fail", "rewrite fails"):
+        row.get_by_text(text).wait_for()
+    visitor.audit()
+    for path in given:
+        page.unroute(path)

@@ -23,7 +23,15 @@ from organizing import download_zip, rename_objects, sort_large_folder, sort_obj
 from overview import lose_a_host, read_scrubs, read_time_axis, watch_cluster
 from playwright.sync_api import Browser
 from replication import replicate_a_bucket
-from storage import add_transition, code_a_bucket, compress_a_bucket, edit_classes, read_rewrite, restore_from_archive
+from storage import (
+    add_transition,
+    code_a_bucket,
+    compress_a_bucket,
+    edit_classes,
+    read_bucket_list,
+    read_rewrite,
+    restore_from_archive,
+)
 from targets import notify_a_target
 from timeline import keep_and_erase, look_into_the_past, restore_and_clone
 
@@ -389,6 +397,7 @@ def main(url: str, large: str, count: str) -> None:
             ("coding", lambda: code_a_bucket(root)),
             ("compression", lambda: compress_a_bucket(root)),
             ("rewrites", lambda: read_rewrite(root)),
+            ("list of buckets", lambda: read_bucket_list(root)),
             ("transitions", lambda: add_transition(root)),
             ("archives", lambda: restore_from_archive(root)),
             ("storage classes", lambda: edit_classes(root)),

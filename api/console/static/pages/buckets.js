@@ -1,12 +1,13 @@
 // All buckets of the user, with their size, and a dialog to create one.
 
-import { html, useEffect, useMemo, useState } from "../vendor/preact.js";
-import { bucketPath, call, query } from "../parts/api.js";
+import { html, useMemo, useState } from "../vendor/preact.js";
+import { bucketPath, call, may, query } from "../parts/api.js";
+import { BucketFailures } from "../parts/bucket_failures.js";
 import { Connect } from "../parts/connect.js";
 import { Dialog, FormDialog } from "../parts/dialog.js";
 import { Exposure } from "../parts/exposure.js";
 import { Badge, Empty, Waiting, useLoaded } from "../parts/fields.js";
-import { count, size, when } from "../parts/format.js";
+import { count, plural, size, when } from "../parts/format.js";
 import { Icon } from "../parts/icons.js";
 import { notify } from "../parts/notices.js";
 import { go, to } from "../parts/route.js";
@@ -14,6 +15,7 @@ import { Rows } from "../parts/rows.js";
 
 const COLUMNS = [
   { name: "Name" },
+  { name: "Stored as", className: "scheme spare" },
   { name: "Objects", className: "number spare" },
   { name: "Size", className: "number" },
   { name: "Created", className: "time" },
@@ -35,21 +37,26 @@ async function loadBuckets(session, signal) {
   return found;
 }
 
-// The cells with the usage, which is a request for each bucket in view.
-function Usage({ name }) {
-  const [usage, setUsage] = useState();
-  useEffect(() => {
-    const aborter = new AbortController();
-    call("GET", bucketPath(name), undefined, { signal: aborter.signal }).then(setUsage, () => {});
-    return () => aborter.abort();
-  }, [name]);
+// The cells of a bucket. Its usage is a request for each bucket in view.
+function Bucket({ bucket, status, targets }) {
+  const { data: about } = useLoaded((signal) => call("GET", bucketPath(bucket.name), undefined, { signal }), [bucket.name]);
+  const { name, created, versioning, object_lock: locked, encrypted, coded, copies, places } = { ...bucket, ...about };
+  const first = places?.[0]?.slice(name.length + 1) ?? "";
   return html`
-    <td class="number spare">${usage && count(usage.objects)}</td>
-    <td class="number">${usage && size(usage.bytes)}</td>
+    <td><div class="marked"><a class="main name" href=${to(["buckets", name, first])}><${Icon} name="bucket" /><span>${name}</span></a>
+      <${Exposure} bucket=${name} />
+      ${about && html`<${BucketFailures} about=${about} status=${status} targets=${targets} />`}
+      ${Object.entries({ versions: versioning === "enabled", lock: locked, encrypted }).map(([text, isOn]) => isOn && html`<${Badge} kind="spare">${text}<//>`)}</div></td>
+    <td class="scheme spare">${coded ? `coded ${coded}` : copies && plural(copies, "copy", "copies")}</td>
+    <td class="number spare">${about && count(about.objects)}</td>
+    <td class="number">${about && size(about.bytes)}</td>
+    <td class="time">${when(created)}</td>
+    <td class="action"><a class="quiet" role="button" href=${to(["settings", name])} aria-label=${`Settings of ${name}`} title="Settings"><${Icon} name="settings" /></a></td>
   `;
 }
 
-export function Buckets({ session }) {
+export function Buckets({ session, status }) {
+  const targets = useLoaded((signal) => may(session, "ReadTargets") && call("GET", "/operator/targets", undefined, { signal }), []);
   const buckets = useLoaded((signal) => loadBuckets(session, signal), []);
   const [isAdding, setAdding] = useState(false);
   const [isConnecting, setConnecting] = useState(false);
@@ -64,18 +71,7 @@ export function Buckets({ session }) {
     notify(`The bucket ${name} is ready.`);
     go(["buckets", name, ""]);
   }
-  const row = (index) => {
-    const { name, created, versioning, object_lock: locked, encrypted, places } = shown[index];
-    const first = places?.[0]?.slice(name.length + 1) ?? "";
-    return html`
-      <td><div class="marked"><a class="main name" href=${to(["buckets", name, first])}><${Icon} name="bucket" /><span>${name}</span></a>
-        <${Exposure} bucket=${name} />
-        ${Object.entries({ versions: versioning === "enabled", lock: locked, encrypted }).map(([text, isOn]) => isOn && html`<${Badge} kind="spare">${text}<//>`)}</div></td>
-      <${Usage} name=${name} />
-      <td class="time">${when(created)}</td>
-      <td class="action"><a class="quiet" role="button" href=${to(["settings", name])} aria-label=${`Settings of ${name}`} title="Settings"><${Icon} name="settings" /></a></td>
-    `;
-  };
+  const row = (index) => html`<${Bucket} bucket=${shown[index]} status=${status.data} targets=${targets.data?.targets} />`;
   return html`
     <main class="full">
       <header class="title">

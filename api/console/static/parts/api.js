@@ -48,6 +48,16 @@ export function result(status, text) {
   throw Object.assign(failure, { operation: value?.operation }); // of a transaction
 }
 
+// The result of slow work on the operator port, whose failure may come after the status 200.
+export async function postSlow(path, body, signal) {
+  const done = await call("POST", path, body, { signal }).catch((error) => {
+    if (error instanceof Failure || error.name === "AbortError") throw error;
+    throw new Failure(0, "NoConnection", "The connection was lost, so the result is not known. Try again.");
+  });
+  if (done.error) throw new Failure(done.error.status, done.error.code, sentence(done.error.message));
+  return done;
+}
+
 // For `catch`: the value `none` if there is no such thing yet.
 export const orNone = (none) => (error) => {
   if (error.status === 404 && error.code !== "NoSuchBucket") return none;

@@ -29,15 +29,16 @@ export function Dialog({ title, side, wide, onClose, children }) {
   `;
 }
 
-// A form in a dialog. `onSubmit` may fail: the dialog then stays and shows why.
-export function FormDialog({ title, action, danger, wide, onSubmit, onClose, children }) {
+// A form in a dialog. `onSubmit` may fail: the dialog then stays and shows why. With `stays`, it also stays after a success.
+export function FormDialog({ title, action, danger, wide, stays, disabled, onSubmit, onClose, children }) {
   const [state, setState] = useState({});
   async function submit(event) {
     event.preventDefault();
     setState({ busy: true });
     try {
       await onSubmit(new FormData(event.target));
-      onClose();
+      if (stays) setState({});
+      else onClose();
     } catch (error) {
       setState({ error: error.message });
     }
@@ -49,7 +50,7 @@ export function FormDialog({ title, action, danger, wide, onSubmit, onClose, chi
         ${state.error && html`<p class="problem" role="alert"><${Icon} name="alert" /> ${state.error}</p>`}
         <footer>
           <button type="button" class="secondary" onClick=${onClose}>Cancel</button>
-          <button type="submit" class=${danger ? "danger" : ""} aria-busy=${state.busy ? "true" : "false"} disabled=${state.busy}>
+          <button type="submit" class=${danger ? "danger" : ""} aria-busy=${state.busy ? "true" : "false"} disabled=${state.busy || disabled}>
             ${action}
           </button>
         </footer>

@@ -101,6 +101,9 @@ export function FileButton({ className, multiple, onFiles, children }) {
   `;
 }
 
+// A message of the server, with its commands as code.
+export const Sentence = ({ text }) => html`<span>${sentence(text).split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part))}</span>`;
+
 export const Badge = ({ kind = "", title, children }) => html`<span class="badge ${kind}" title=${title}>${children}</span>`;
 
 export const Section = ({ title, children }) => html`<section class="card"><h2>${title}</h2>${children}</section>`;

@@ -21,15 +21,15 @@ const local = (time) => new Date(time - 60000 * new Date(time).getTimezoneOffset
 
 function Actions({ bucket, point, open }) {
   const name = pointName(point);
-  const button = (kind, icon, title, label) => html`
-    <button class="quiet" aria-label=${label} title=${title} onClick=${() => open({ kind, point })}><${Icon} name=${icon} /></button>
+  const button = (kind, icon, word, title, label) => html`
+    <button class="quiet" aria-label=${label} title=${title} onClick=${() => open({ kind, point })}><${Icon} name=${icon} />${word}</button>
   `;
   return html`
-    <a class="quiet" role="button" href=${to(["past", bucket, ""], { at: point })} aria-label=${`Browse ${name}`} title="Browse"><${Icon} name="folder" /></a>
-    <a class="quiet" role="button" href=${to(["diff", bucket], { from: point })} aria-label=${`Changes since ${name}`} title="What has changed since"><${Icon} name="diff" /></a>
-    ${button("alias", "share", "Read it with an S3 client", `Alias of ${name}`)}
-    ${button("clone", "copy", "Clone into a new bucket", `Clone ${name}`)}
-    <button class="secondary" aria-label=${`Restore ${name}`} onClick=${() => open({ kind: "restore", point })}><${Icon} name="restore" /> Restore</button>
+    <a class="quiet" role="button" href=${to(["past", bucket, ""], { at: point })} aria-label=${`Browse ${name}`}><${Icon} name="folder" />Browse</a>
+    <a class="quiet" role="button" href=${to(["diff", bucket], { from: point })} aria-label=${`Changes since ${name}`} title="What has changed since"><${Icon} name="diff" />Changes</a>
+    ${button("alias", "share", "Alias", "Read it with an S3 client", `Alias of ${name}`)}
+    ${button("clone", "copy", "Clone", "Clone into a new bucket", `Clone ${name}`)}
+    ${button("restore", "restore", "Restore", "Bring the bucket back to this state", `Restore ${name}`)}
   `;
 }
 
@@ -55,7 +55,7 @@ const Snapshot = ({ bucket, snapshot: { label, created, scheduled, held_bytes: h
     <span class="soft unbroken" title="Replaced and deleted objects that it keeps">holds ${size(held)}</span>
     <span class="buttons">
       <${Actions} bucket=${bucket} point=${label} open=${open} />
-      <button class="quiet" aria-label=${`Remove ${label}`} title="Remove" onClick=${() => open({ kind: "remove", point: label })}><${Icon} name="trash" /></button>
+      <button class="quiet" aria-label=${`Remove ${label}`} onClick=${() => open({ kind: "remove", point: label })}><${Icon} name="trash" />Remove</button>
     </span>
   </li>
 `;

@@ -1,31 +1,14 @@
-// The cluster in detail: storage classes, disks, what the layout survives, processes, workers, and events.
+// The cluster in detail: disks, checks, storage classes, what the layout survives, processes, workers, and events.
 
 import { html } from "../../vendor/preact.js";
+import { may } from "../../parts/api.js";
 import { Badge, Waiting } from "../../parts/fields.js";
-import { ago, count, duration, milliseconds, plural, sentence, size } from "../../parts/format.js";
+import { ago, count, duration, plural, sentence, size } from "../../parts/format.js";
+import { Check } from "./check.js";
 import { Classes } from "./classes.js";
+import { Disks } from "./disks.js";
 import { Events } from "./events.js";
 import { Attention, Repair } from "./findings.js";
-import { DiskState, Space, freeOf } from "./hosts.js";
-
-function scrubbed({ scrubbed_ms: ended, scrub_percent: percent }) {
-  if (!(percent > 0 && percent < 100)) return ended ? ago(ended) : "not yet";
-  const progress = `check is ${Math.floor(percent)} % done`;
-  return ended ? `${ago(ended)}; the next ${progress}` : `the first ${progress}`;
-}
-
-const toCompact = ({ packs }) => (packs?.expired_bytes ? `, ${size(packs.expired_bytes)} to compact` : "");
-
-const Disk = ({ disk }) => html`
-  <tr>
-    <th scope="row"><span>${disk.name}</span><small>${disk.host}</small></th>
-    <td data-name="State"><span><${DiskState} disk=${disk} /></span></td>
-    <td data-name="Space" class="space-used"><${Space} disk=${disk} /><span>${freeOf(disk)}${toCompact(disk)}</span></td>
-    <td data-name="Chunks" class="number">${disk.up && !disk.loading ? count(disk.chunks) : "unknown"}</td>
-    <td data-name="Response" class="number">${disk.latency_ms ? milliseconds(disk.latency_ms) : "–"}</td>
-    <td data-name="Verified">${disk.up ? scrubbed(disk) : "unknown"}</td>
-  </tr>
-`;
 
 const Layout = ({ status: { state, capacity, protection, copies, usable_bytes: usable, codings = [] } }) => html`
   <section class="card">
@@ -99,16 +82,6 @@ const Workers = ({ workers, backlogs, repair }) => html`
   </section>
 `;
 
-const Disks = ({ disks }) => html`
-  <section class="card">
-    <h2>Disks</h2>
-    <table class="stacked">
-      <thead><tr><th scope="col">Name</th><th scope="col">State</th><th scope="col">Space</th><th scope="col" class="number">Chunks</th><th scope="col" class="number">Response</th><th scope="col">Verified</th></tr></thead>
-      <tbody>${disks.map((disk) => html`<${Disk} key=${disk.name} disk=${disk} />`)}</tbody>
-    </table>
-  </section>
-`;
-
 const MIRROR_STATES = { starting: "not yet", none: "no other drive", off: "off" };
 
 function Mirror({ mirror }) {
@@ -137,12 +110,13 @@ const Members = ({ members }) => html`
   </section>
 `;
 
-export const Cluster = ({ session, status }) => html`
+export const Cluster = ({ session, status, check }) => html`
   <main>
     <header class="title"><h1>Cluster</h1></header>
     <${Waiting} loaded=${status}>${(found) => html`
       ${(status.error || found.state !== "ok") && html`<${Attention} loaded=${status} />`}
-      <${Disks} disks=${found.chunkds} />
+      <${Disks} disks=${found.chunkds} mayChange=${may(session, "ManageDisks")} onChange=${status.reload} />
+      ${may(session, "RunChecks") && html`<${Check} check=${check} />`}
       ${found.classes && html`<${Classes} status=${found} mayChange=${session.root} onChange=${status.reload} />`}
       <${Layout} status=${found} />
       <${Members} members=${found.members} />

@@ -1,8 +1,8 @@
 // The state of the cluster with its findings: problems first, then advice. Facts that need no action are folded away.
 
 import { html } from "../../vendor/preact.js";
-import { CopyButton } from "../../parts/fields.js";
-import { duration, fullTime, plural, sentence, size } from "../../parts/format.js";
+import { CopyButton, Sentence } from "../../parts/fields.js";
+import { duration, fullTime, plural, size } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 
 const STATES = {
@@ -23,7 +23,7 @@ function Finding({ finding }) {
   const details = [start, host && `Host ${host}`, folder && `Folder ${folder}`].filter(Boolean);
   return html`
     <li>
-      <span>${sentence(text).split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part))}</span>
+      <${Sentence} text=${text} />
       ${details.length > 0 && html`<small>${details.join(" · ")}</small>`}
       ${command && html`<div class="snippet"><pre class="code" tabindex="0">${command}</pre><${CopyButton} quiet text=${command} /></div>`}
     </li>

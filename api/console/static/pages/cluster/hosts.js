@@ -10,7 +10,7 @@ const HOST_STATES = { up: ["good", "up"], degraded: ["warn", "needs attention"],
 const nameOf = (host) => host.name || "This machine";
 
 export const DiskState = ({ disk }) => html`
-  <${Badge} kind=${disk.state === "ok" ? "good" : disk.up ? "warn" : "bad"}>${disk.is_draining && disk.up ? "draining" : disk.state.replaceAll("_", " ")}<//>
+  <${Badge} kind=${disk.state === "ok" ? "good" : disk.up ? "warn" : "bad"}>${disk.is_draining && disk.up ? (disk.draining === 0 ? "drained" : "draining") : disk.state.replaceAll("_", " ")}<//>
   ${disk.bad > 0 && html` <${Badge} kind="bad">${plural(disk.bad, "corrupt copy", "corrupt copies")}<//>`}
 `;
 
@@ -21,6 +21,8 @@ export function Space({ disk: { bytes_total: total, bytes_free: free } }) {
 
 export const freeOf = (disk) => disk.bytes_total > 0 && `${size(disk.bytes_free)} free of ${size(disk.bytes_total)}`;
 
+export const placeOf = ({ folder, drive }) => [folder, drive].filter(Boolean).join(" on ");
+
 function Host({ host, disks }) {
   const [kind, state] = HOST_STATES[host.state] ?? HOST_STATES.degraded;
   return html`
@@ -29,9 +31,10 @@ function Host({ host, disks }) {
       ${disks.length === 0 && html`<p class="soft">It has no disks.</p>`}
       <ul class="plain">${disks.map((disk) => html`
         <li key=${disk.name}>
-          <span>Disk ${disk.name.replace(/^chunk-/, "")}</span>
-          <small title=${disk.name}>${disk.state !== "ok" || disk.is_draining || disk.bad > 0 ? html`<${DiskState} disk=${disk} />` : freeOf(disk)}</small>
+          <span>${disk.name}</span>
+          <small>${disk.state !== "ok" || disk.is_draining || disk.bad > 0 ? html`<${DiskState} disk=${disk} />` : freeOf(disk)}</small>
           <${Space} disk=${disk} />
+          <small class="break">${placeOf(disk)}</small>
         </li>
       `)}</ul>
     </section>

@@ -1,0 +1,55 @@
+// The disks of all hosts, and what an administrator can do with each.
+
+import { html, useState } from "../../vendor/preact.js";
+import { ago, count, milliseconds, plural, size } from "../../parts/format.js";
+import { DiskChange } from "./disk_change.js";
+import { DiskState, Space, freeOf, placeOf } from "./hosts.js";
+
+function scrubbed({ scrubbed_ms: ended, scrub_percent: percent }) {
+  if (!(percent > 0 && percent < 100)) return ended ? ago(ended) : "not yet";
+  const progress = `check is ${Math.floor(percent)} % done`;
+  return ended ? `${ago(ended)}; the next ${progress}` : `the first ${progress}`;
+}
+
+const toCompact = ({ packs }) => (packs?.expired_bytes ? `, ${size(packs.expired_bytes)} to compact` : "");
+
+function Actions({ disk, open }) {
+  const button = (kind, text, label = text) => html`<button class="link" aria-label=${`${label} ${disk.name}`} onClick=${() => open({ kind, disk })}>${text}</button>`;
+  const isLost = !disk.up || disk.state === "failed";
+  return html`
+    ${disk.is_draining ? button("cancel", "Stop draining") : !isLost && html`${button("weight", "Weight", "Weight of")}${button("drain", "Drain")}`}
+    ${(isLost || disk.is_draining) && button("remove", "Remove")}
+  `;
+}
+
+const Disk = ({ disk, open }) => html`
+  <tr>
+    <th scope="row"><span><span class="unbroken">${disk.name}</span> <small>${disk.host}</small></span><small class="break">${placeOf(disk)}</small></th>
+    <td data-name="State"><span><${DiskState} disk=${disk} />${disk.is_draining && disk.draining > 0 && html`<small>${plural(disk.draining, "chunk")} left</small>`}</span></td>
+    <td data-name="Space" class="space-used"><${Space} disk=${disk} /><span>${freeOf(disk)}${toCompact(disk)}</span></td>
+    <td data-name="Weight" class="number">${count(disk.weight)}</td>
+    <td data-name="Chunks" class="number">${disk.up && !disk.loading ? count(disk.chunks) : "unknown"}</td>
+    <td data-name="Response" class="number">${disk.latency_ms ? milliseconds(disk.latency_ms) : "–"}</td>
+    <td data-name="Verified">${disk.up ? scrubbed(disk) : "unknown"}</td>
+    <td class="buttons">${open && html`<${Actions} disk=${disk} open=${open} />`}</td>
+  </tr>
+`;
+
+export function Disks({ disks, mayChange, onChange }) {
+  const [chosen, open] = useState();
+  return html`
+    <section class="card disks">
+      <h2>Disks</h2>
+      <table class="stacked">
+        <thead><tr>
+          ${["Name", "State", "Space"].map((name) => html`<th scope="col">${name}</th>`)}
+          ${["Weight", "Chunks", "Response"].map((name) => html`<th scope="col" class="number">${name}</th>`)}
+          <th scope="col">Verified</th><td />
+        </tr></thead>
+        <tbody>${disks.map((disk) => html`<${Disk} key=${disk.name} disk=${disk} open=${mayChange && open} />`)}</tbody>
+      </table>
+      ${mayChange && html`<p class="soft">Adding or replacing a disk needs a shell on its host: <code>trilith disk add FOLDER</code> or <code>trilith disk replace NAME</code></p>`}
+      ${chosen && html`<${DiskChange} ...${chosen} onChange=${onChange} onClose=${() => open()} />`}
+    </section>
+  `;
+}
