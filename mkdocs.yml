@@ -67,6 +67,7 @@ nav:
           - cdn.md
       - Operate:
           - operating.md
+          - laptop.md
           - containers.md
           - monitoring.md
           - upgrade.md

@@ -3,8 +3,8 @@
 import shlex
 from collections.abc import Sequence
 
-from api.client.endpoint import find
 from api.client.http import Client, decode
+from api.client.ports import find_operator
 from api.operator.schema import HostFacts, StatusFacts
 from cluster.errors import Refused, TrilithError
 
@@ -15,7 +15,7 @@ _OF_ONE_HOST = frozenset({"disk", "node", "process", "down", "up", "service"})
 def with_hosts(refusal: Refused, words: Sequence[str]) -> Refused:
     """The refusal NeedsShell with the hosts for the command line `words`, if the profile's key may read the status."""
     try:
-        with Client(find(None, None, operator=True), attempts=1) as client:
+        with Client(find_operator(None, None), attempts=1) as client:
             hosts = decode(client.call("GET", "/status"), StatusFacts).hosts
     except TrilithError:
         return refusal

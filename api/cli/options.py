@@ -12,6 +12,7 @@ from api.cli.shell.names import complete_folder
 from api.client.endpoint import existing_directory, find
 from api.client.http import Client
 from api.client.names import Name, parse, with_key, without_scheme
+from api.client.ports import find_operator
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
 from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
@@ -165,7 +166,7 @@ def reaches_operator[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 
 def operator_client(directory: str | None, endpoint: str | None) -> Client:
     """A client of the operator port that these options name."""
-    return Client(find(directory, endpoint, operator=True))
+    return Client(find_operator(directory, endpoint))
 
 
 def reaches_cluster[**P, R](function: Callable[P, R]) -> Callable[P, R]:

@@ -42,5 +42,6 @@ class _Unverified(Client):
 
     def _connected(self) -> http.client.HTTPConnection:
         connection = super()._connected()
-        self.certificate = connection.sock.getpeercert(True)
+        assert isinstance(connection.sock, ssl.SSLSocket), "only an endpoint with HTTPS has an authority"
+        self.certificate = connection.sock.getpeercert(True) or b""
         return connection

@@ -122,7 +122,10 @@ def _say_once(text: str) -> None:
 
 
 def find(directory: str | None, endpoint: str | None, *, operator: bool = False) -> Access:
-    """The access for a command. Raises Refused (TwoClusters, BadEndpoint, NoKeys, ...) or Unavailable (NotRunning)."""
+    """The access for a command. Raises Refused (TwoClusters, BadEndpoint, NoKeys, ...) or Unavailable (NotRunning).
+
+    This sends no request, so a URL stays as it was given. `api.client.ports` finds the operator port from it.
+    """
     if (remote := find_remote(directory, endpoint, operator=operator)) is not None:
         return remote
     may_be_exported = not (directory or operator)
@@ -153,16 +156,13 @@ def find_remote(directory: str | None, endpoint: str | None, *, operator: bool =
     if directory:
         return None
     if endpoint is not None:
-        access = with_environment_keys(endpoint, "--endpoint")
-    elif name := profile_in_use():
+        return with_environment_keys(endpoint, "--endpoint")
+    if name := profile_in_use():
         return _of_profile(name, operator=operator)
-    elif _has_folder() or (operator and known_clusters.known() and not profiles.default()):
+    if _has_folder() or (operator and known_clusters.known() and not profiles.default()):
         return None
-    elif (exported := _exported_endpoint(must_exist=not operator))[0]:
-        access = replace(with_environment_keys(*exported), confirmed=False)
-    else:
-        return None
-    return _at_operator_port(access) if operator else access
+    url, source = _exported_endpoint(must_exist=not operator)
+    return replace(with_environment_keys(url, source), confirmed=False) if url else None
 
 
 def profile_in_use() -> str:
@@ -183,14 +183,7 @@ def _of_profile(name: str, *, operator: bool) -> Access:
     first, *others = require_endpoints(",".join((operator and profile.operator_endpoints) or profile.endpoints))
     ca_file = str(profiles.authority_file(name)) if profile.has_authority else None
     access = Access(first, profile.access_key, profile.secret_key, ca_file, session_token=profile.session_token)
-    access = checked_keys(replace(access, fallbacks=tuple(others)), f"the profile {name}")
-    return _at_operator_port(access) if operator and not profile.operator_endpoints else access
-
-
-def _at_operator_port(access: Access) -> Access:
-    from api.client.ports import find_port  # it needs the HTTP client, which imports this module
-
-    return find_port(access, "operator")
+    return checked_keys(replace(access, fallbacks=tuple(others)), f"the profile {name}")
 
 
 def how_to_start(folder: Path) -> str:

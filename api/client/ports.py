@@ -7,7 +7,7 @@ cluster names. So a port is used only after it has responded as the same cluster
 from dataclasses import replace
 from urllib.parse import urlsplit
 
-from api.client.endpoint import Access
+from api.client.endpoint import Access, find, find_remote
 from api.client.http import ATTEMPTS, Client, decode, status_of
 from api.http.ports import PORTS_PATH, PortName, PortsDocument
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
@@ -23,6 +23,17 @@ _ADVICE = {
     "another URL, as behind a proxy, give that URL to --endpoint, or to `trilith login --operator-endpoint`",
     "object": "Give the URL that S3 clients use",
 }
+
+
+def find_operator(directory: str | None, endpoint: str | None) -> Access:
+    """The access to the operator port, for a command with these options. Raises as `find` and `find_port`."""
+    return find_remote_operator(directory, endpoint) or find(directory, None, operator=True)
+
+
+def find_remote_operator(directory: str | None, endpoint: str | None) -> Access | None:
+    """As `find_operator`, but None if the command is to use the folder of a cluster on this host."""
+    remote = find_remote(directory, endpoint, operator=True)
+    return None if remote is None else find_port(remote, "operator")
 
 
 def find_port(access: Access, wanted: PortName) -> Access:

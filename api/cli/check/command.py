@@ -20,8 +20,9 @@ from api.cli.options import TEXT, config_of, directory_argument, endpoint_option
 from api.cli.output import confirm, meter, print_json, say
 from api.cli.session import administer, operate
 from api.cli.slow_requests import post_slow
-from api.client.endpoint import Access, find_remote
+from api.client.endpoint import Access
 from api.client.names import Name, parse
+from api.client.ports import find_remote_operator
 from api.client.progress import shown
 from api.data.nodes import Nodes
 from api.http.version_ids import which_id
@@ -87,7 +88,7 @@ def check(
     scope = parse(read) if read else None
     if delete_lost and endpoint is not None:
         raise click.UsageError("--delete-lost needs a shell on any host of the cluster, and excludes --endpoint")
-    if not delete_lost and (remote := find_remote(directory, endpoint, operator=True)):
+    if not delete_lost and (remote := find_remote_operator(directory, endpoint)):
         sys.exit(_check_remotely(remote, CheckRequest(read, repair, "json" if as_json else "text")))
     config = config_of(directory)
     comparison = _compare(config, None if read is None else _read(config, scope), repair=repair)

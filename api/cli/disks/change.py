@@ -5,7 +5,7 @@ import click
 from api.admin.schema import DiskDrain, DiskRequest, DiskSetting
 from api.cli.disks.requests import request_on_host, request_remotely
 from api.cli.options import TEXT, Size, config_of, dir_option, endpoint_option, plan_option, yes_option
-from api.client.endpoint import find_remote
+from api.client.ports import find_remote_operator
 
 WEIGHT = click.IntRange(0, 2**63 - 1)
 
@@ -61,7 +61,7 @@ def drain(
 
 
 def _send(directory: str | None, endpoint: str | None, name: str, request: DiskRequest, *, yes: bool) -> None:
-    if remote := find_remote(directory, endpoint, operator=True):
+    if remote := find_remote_operator(directory, endpoint):
         request_remotely(remote, name, request, yes=yes)
     else:
         request_on_host(config_of(directory), name, request)

@@ -7,8 +7,8 @@ from api.admin.schema import DiskList, ListedDisk
 from api.cli.options import config_of, reaches_operator
 from api.cli.output import describe_space, print_json, table
 from api.cli.session import operate
-from api.client.endpoint import find_remote
 from api.client.http import Client, decode
+from api.client.ports import find_remote_operator
 from cluster.text import human_bytes, human_seconds
 
 
@@ -16,7 +16,7 @@ from cluster.text import human_bytes, human_seconds
 @reaches_operator
 def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List the disks of all hosts, with their space, state, drive and folder."""
-    if remote := find_remote(directory, endpoint, operator=True):
+    if remote := find_remote_operator(directory, endpoint):
         with Client(remote) as client:
             found = decode(client.call("GET", "/disks"), DiskList)
     else:

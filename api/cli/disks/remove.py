@@ -10,7 +10,7 @@ from api.cli.disks.requests import request_on_host, request_remotely
 from api.cli.local.process import wait_until
 from api.cli.options import TEXT, config_of, dir_option, endpoint_option, plan_option, yes_option
 from api.cli.output import say
-from api.client.endpoint import find_remote
+from api.client.ports import find_remote_operator
 from cluster.config import FILE_NAME, ChunkdConfig, Config
 from cluster.local.hints import status
 from cluster.local.hosts import local_nodes_only
@@ -31,7 +31,7 @@ def remove(name: str, lose_chunks: bool, plan: bool, yes: bool, directory: str |
 
     On the disk's host, its process ends, and its section leaves cluster.toml. Its folder stays.
     """
-    if remote := find_remote(directory, endpoint, operator=True):
+    if remote := find_remote_operator(directory, endpoint):
         request_remotely(remote, name, DiskRemoval(lose_chunks, plan), yes=yes)
     else:
         remove_daemon(config_of(directory), name, lose_chunks=lose_chunks, plan=plan)

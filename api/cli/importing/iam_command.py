@@ -26,6 +26,7 @@ from api.cli.output import print_json
 from api.cli.users.iam import call_iam
 from api.client.endpoint import Access, find
 from api.client.http import Client
+from api.client.ports import find_operator
 from api.client.progress import shown
 from api.client.s3 import S3Client, reason_of, root_of
 from api.s3.protocol import xml
@@ -53,7 +54,7 @@ def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str |
         raise click.UsageError("--operator-endpoint needs --endpoint")
     export = read_export(Path(file))
     access = find(directory, endpoint)
-    operator = find(directory, operator_endpoint or endpoint, operator=True)
+    operator = find_operator(directory, operator_endpoint or endpoint)
     with S3Client(access, service="iam") as client, Client(operator) as keys:
         result = Creation(client, keys, access, export)
         result.run()

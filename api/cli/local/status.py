@@ -14,8 +14,9 @@ import msgspec
 from api.cli.class_table import class_table
 from api.cli.options import endpoint_option, json_option
 from api.cli.output import describe_space, print_json
-from api.client.endpoint import existing_directory, find, find_remote
+from api.client.endpoint import existing_directory, find
 from api.client.http import Client, decode
+from api.client.ports import find_remote_operator
 from api.client.progress import shown
 from api.operator.schema import BacklogFacts, ChunkdFacts, Finding, MemberFacts, RepairFacts, StatusFacts, WorkerFacts
 from cluster.config import FILE_NAME, Address, ChunkdConfig, MemberConfig, address, load
@@ -66,7 +67,7 @@ def status(
 
 def _show(folder: str | None, endpoint: str | None, *, as_json: bool, in_full: bool) -> dict[str, Any]:
     """Print the status once, and return it. Raises Unavailable."""
-    remote = find_remote(folder, endpoint, operator=True)
+    remote = find_remote_operator(folder, endpoint)
     try:
         with Client(remote or find(folder, endpoint, operator=True)) as client:
             facts = decode(client.call("GET", "/status"), dict[str, Any])

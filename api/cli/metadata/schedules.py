@@ -9,8 +9,8 @@ from api.backup.opening import TARGET, canonical, is_remote
 from api.cli.options import config_of, dir_option, reaches_operator
 from api.cli.output import print_json, say, table
 from api.cli.session import administer
-from api.client.endpoint import find_remote
 from api.client.http import Client, decode
+from api.client.ports import find_remote_operator
 from api.client.progress import shown
 from cluster.config import Config
 from cluster.errors import Refused
@@ -45,7 +45,7 @@ def set_schedule(config: Config, destination: str, schedule: BackupSchedule) -> 
 @reaches_operator
 def schedules(directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List the schedules of full backups."""
-    if remote := find_remote(directory, endpoint, operator=True):
+    if remote := find_remote_operator(directory, endpoint):
         with Client(remote) as client:
             found = decode(client.call("GET", "/backups/schedules"), ScheduleList)
     else:

@@ -9,7 +9,7 @@ from collections import defaultdict
 from tests.api.cli.listed import listed_commands, listed_options
 
 MEANINGS = """
---access-key          | an access key of a user                         | key policy user
+--access-key          | an access key of a user                         | key login policy user
 --address             | where others reach this host                    | backup host init join recover server up
 --admin-listen        | the address that the operator port binds        | autojoin backup edge init up
 --admin-port          | the number of the operator port                 | backup edge init recover up
@@ -17,7 +17,7 @@ MEANINGS = """
 --apis                | the number of API processes                     | backup init join server up
 --bucket              | the bucket that it is limited to                | group key policy target user
 --bypass              | override governance retention                   | bucket lock rm
---ca                  | the authorities of a target                     | notification target
+--ca                  | the authorities of a server                     | login notification target
 --cancel              | end the work that the command has begun         | disk replication
 --certificate         | the client certificate for a target             | notification target
 --chunkds             | the number of disks in the cluster's folder     | backup init up
@@ -48,9 +48,10 @@ MEANINGS = """
 --lose-encrypted      | accept the loss of encrypted objects            | backup recover
 --member-dir          | a folder for members                            | backup init recover up
 --members             | the number of members                           | backup host init up
---name                | the name of what the command is about           | backup disk policy
+--name                | the name of what the command is about           | backup disk login policy
 --no-encrypt          | ask for no encryption                           | bucket cp
 --no-wait             | end without waiting                             | bucket kms mv watch
+--operator-endpoint   | the URL of the operator port                    | import login
 --overwrite           | replace objects at the destination              | mv replication
 --password-file       | the secret for signing in at a target           | notification target
 --plan                | print what would happen, and change nothing     | bucket disk host import mv recover resume
@@ -66,7 +67,7 @@ MEANINGS = """
 --root-key-file       | the root key of a new cluster                   | autojoin init up
 --s3-listen           | the address that the object port binds          | autojoin backup edge init up
 --secret-file         | the secret by which hosts join                  | autojoin host
---secret-key-file     | the secret of an access key                     | key user
+--secret-key-file     | the secret of an access key                     | key login user
 --signing-secret-file | the secret that signs a webhook's requests      | notification target
 --since               | begin with the changes at this time             | target watch
 --socket              | where one process listens                       | disk member

@@ -83,6 +83,9 @@ def test_the_default_profile_yields_to_everything_that_names_a_cluster(monkeypat
     for name in ("usual", "named"):
         profiles.save(name, profiles.Profile((f"http://{name}.invalid", "http://next.invalid"), ACCESS, SECRET), b"")
     assert find_remote(None, None) is None
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://exported.invalid")
+    assert find_remote(None, None, operator=True) is None  # the cluster that was started here
+    monkeypatch.delenv("AWS_ENDPOINT_URL")
     profiles.set_default("usual")
     assert find_remote(None, None).endpoints == ("http://usual.invalid", "http://next.invalid")
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://exported.invalid")

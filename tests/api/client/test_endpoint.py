@@ -110,9 +110,9 @@ def test_without_a_local_cluster_the_endpoint_of_the_environment_is_used(monkeyp
     assert access.find(None, None) == access.Access("http://a:9000", "AK", "SK", confirmed=False)
     monkeypatch.setenv("AWS_ENDPOINT_URL_S3", "http://b:9000")
     assert access.find(None, None).endpoint == "http://b:9000"
-    for directory, operator in (("none", False), (None, True)):  # a folder decides; it is no operator port
-        with pytest.raises(Unavailable, match="trilith up"):
-            access.find(directory, None, operator=operator)
+    assert access.find(None, None, operator=True) == access.Access("http://b:9000", "AK", "SK", confirmed=False)
+    with pytest.raises(Unavailable, match="trilith up"):  # a folder decides
+        access.find("none", None)
 
 
 def test_a_named_profile_has_the_endpoint_and_the_keys(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -96,7 +96,19 @@ async def test_links_and_previews_use_the_configured_address() -> None:
         await browser.sign_in()
         url = (await browser.call("POST", "/links", {"bucket": "default", "key": "a"})).json["url"]
         assert url.startswith("https://s3.example.com/default/a?X-Amz-Algorithm=")
-        assert (await browser.call("GET", "/endpoint")).json == {"url": "https://s3.example.com", "region": "us-east-1"}
+        expected = {"url": "https://s3.example.com", "region": "us-east-1", "origins": ["https://s3.example.com"]}
+        assert (await browser.call("GET", "/endpoint")).json == expected
+
+
+async def test_a_browser_at_the_operator_port_may_fetch_objects_from_the_same_host() -> None:
+    async with running_cluster(chunkds=1, s3=S3Config(public_url="https://s3.example.com")) as cluster:
+        browser, link = Browser(cluster, "127.0.0.1:9001"), {"bucket": "default", "key": "a"}
+        await browser.sign_in()
+        near, public = (await browser.call("GET", "/endpoint")).json["origins"]
+        assert (near, public) == ("http://127.0.0.1:9000", "https://s3.example.com")
+        assert (await browser.call("POST", "/links", link | {"origin": near})).json["url"].startswith(near)
+        assert (await browser.call("POST", "/links", link)).json["url"].startswith(public)
+        assert (await browser.call("POST", "/links", link | {"origin": "http://other.example"})).status == 400
 
 
 async def test_a_wrong_host_does_not_change_the_content_security_policy() -> None:

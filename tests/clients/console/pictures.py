@@ -1,4 +1,4 @@
-"""Fills a new cluster with examples, and takes the pictures of docs/console.md. It runs in the environment of the walk:
+"""Fills a new cluster of four disks, and takes the pictures of docs/console.md. It runs in the walk's environment:
 
 AWS_ACCESS_KEY_ID=A AWS_SECRET_ACCESS_KEY=S python pictures.py http://127.0.0.1:9001 docs/images
 """
@@ -59,6 +59,10 @@ def main(url: str, folder: str) -> None:
             visitor.go(place)
             visitor.page.reload(wait_until="networkidle")
             visitor.page.screenshot(path=f"{folder}/{name}.png")
+        visitor.go("cluster")
+        visitor.press("Drain chunk-4")
+        visitor.see("are copied")
+        visitor.page.screenshot(path=f"{folder}/drain.png")
         visitor.close()
 
 

@@ -51,7 +51,7 @@ export function Classes({ status, mayChange, onChange }) {
         <tbody>${classes.map((one, index) => html`
           <tr key=${one.name}>
             <th scope="row"><span>${one.name}</span><small class="unbroken">${one.archive && "archive, "}${one.coded ? `coded ${one.scheme}` : one.scheme}</small></th>
-            <td data-name="Disks">${one.shares_disks ? "those of STANDARD" : one.disks.join(", ")}</td>
+            <td data-name="Disks">${one.shares_disks ? "those of STANDARD" : html`<span>${one.disks.map((name, at) => html`${at > 0 && ", "}<span class="unbroken">${name}</span>`)}</span>`}</td>
             <td data-name="Content"><span class="unbroken">${size(one.content_bytes)}<small> in ${plural(one.objects, "version")}</small></span></td>
             <td data-name="Used" class="unbroken">${size(one.used_bytes)}</td>
             <td data-name="Usable" class="unbroken">${one.usable_bytes === null ? "–" : size(one.usable_bytes)}</td>

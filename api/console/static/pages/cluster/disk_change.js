@@ -10,7 +10,7 @@ import { placeOf } from "./hosts.js";
 const KINDS = {
   weight: { verb: "set", title: "Weight of", action: "Change" },
   drain: { verb: "drain", title: "Drain", action: "Drain", about: "Its data moves to the other disks. It gets no new data, and serves reads until you remove it." },
-  cancel: { verb: "drain", title: "Stop draining", action: "Stop draining", body: { cancel: true } },
+  cancel: { verb: "drain", title: "Keep", action: "Stop draining", about: "Data that has moved stays where it is.", body: { cancel: true } },
   remove: { verb: "remove", title: "Remove", action: "Remove", about: "The cluster stops using the disk. Its folder stays as it is." },
 };
 

@@ -1,7 +1,7 @@
 // The disks of all hosts, and what an administrator can do with each.
 
 import { html, useState } from "../../vendor/preact.js";
-import { ago, count, milliseconds, plural, size } from "../../parts/format.js";
+import { ago, count, milliseconds, size } from "../../parts/format.js";
 import { DiskChange } from "./disk_change.js";
 import { DiskState, Space, freeOf, placeOf } from "./hosts.js";
 
@@ -14,10 +14,10 @@ function scrubbed({ scrubbed_ms: ended, scrub_percent: percent }) {
 const toCompact = ({ packs }) => (packs?.expired_bytes ? `, ${size(packs.expired_bytes)} to compact` : "");
 
 function Actions({ disk, open }) {
-  const button = (kind, text, label = text) => html`<button class="link" aria-label=${`${label} ${disk.name}`} onClick=${() => open({ kind, disk })}>${text}</button>`;
+  const button = (kind, text, label = text) => html`<button class="secondary" aria-label=${`${label} ${disk.name}`} onClick=${() => open({ kind, disk })}>${text}</button>`;
   const isLost = !disk.up || disk.state === "failed";
   return html`
-    ${disk.is_draining ? button("cancel", "Stop draining") : !isLost && html`${button("weight", "Weight", "Weight of")}${button("drain", "Drain")}`}
+    ${disk.is_draining ? button("cancel", "Keep") : !isLost && html`${button("weight", "Weight", "Weight of")}${button("drain", "Drain")}`}
     ${(isLost || disk.is_draining) && button("remove", "Remove")}
   `;
 }
@@ -25,7 +25,7 @@ function Actions({ disk, open }) {
 const Disk = ({ disk, open }) => html`
   <tr>
     <th scope="row"><span><span class="unbroken">${disk.name}</span> <small>${disk.host}</small></span><small class="break">${placeOf(disk)}</small></th>
-    <td data-name="State"><span><${DiskState} disk=${disk} />${disk.is_draining && disk.draining > 0 && html`<small>${plural(disk.draining, "chunk")} left</small>`}</span></td>
+    <td data-name="State"><span><${DiskState} disk=${disk} />${disk.is_draining && disk.draining !== null && html`<small>${disk.draining ? `${count(disk.draining)} to copy` : "all copied"}</small>`}</span></td>
     <td data-name="Space" class="space-used"><${Space} disk=${disk} /><span>${freeOf(disk)}${toCompact(disk)}</span></td>
     <td data-name="Weight" class="number">${count(disk.weight)}</td>
     <td data-name="Chunks" class="number">${disk.up && !disk.loading ? count(disk.chunks) : "unknown"}</td>
