@@ -45,3 +45,8 @@ def test_the_drive_is_found_below_partitions_and_logical_volumes(
     for link, target in links.items():
         (tmp_path / link).symlink_to(tmp_path / target)
     assert volume_of_mount(f"36 35 {number} / /srv rw shared:1 - {source} rw", tmp_path) == volume
+
+
+def test_a_drive_has_a_name_for_people_only_if_it_is_a_device_or_a_pool() -> None:
+    drives = ("boot/sda", "boot/zfs:tank", "boot/0:24", "")
+    assert [Volume("", drive).drive_name for drive in drives] == ["sda", "zfs:tank", "", ""]

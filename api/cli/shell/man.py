@@ -11,10 +11,12 @@ import click
 WHICH_CLUSTER = (
     "--endpoint URL, with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or else those of the profile "
     "AWS_PROFILE",
-    "--dir FOLDER, or else TRILITH_DIR: the folder of a cluster on this host, with its root key",
-    "the folder ./data, if it has a cluster",
-    "for buckets and objects: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or the endpoint_url of the profile AWS_PROFILE, "
-    "with the keys as for --endpoint",
+    "--dir FOLDER: the folder of a cluster on this host, with its root key",
+    "trilith --profile NAME, or else TRILITH_PROFILE: a profile of trilith login",
+    "the folder TRILITH_DIR, or else ./data if it has a cluster",
+    "AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or the endpoint_url of the profile AWS_PROFILE, with the keys as for "
+    "--endpoint",
+    "the default profile of trilith login",
     "the cluster that you have started on this host, if there is only one",
 )
 """The ways to select a cluster, in order of precedence (`api.client.endpoint`)."""

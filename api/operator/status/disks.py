@@ -2,7 +2,7 @@
 
 from api.data.layout import name_order
 from api.data.nodes import Nodes, NodeState
-from api.data.space import awaited_disks, disks_in_use, host_of_disk, is_absent
+from api.data.space import awaited_disks, disks_in_use, host_of_disk, is_absent, was_removed
 from api.http.counters import Row
 from api.operator.schema import ChunkdFacts, Severity
 from api.operator.status.hosts import nodes_of_down_hosts, tcp_host
@@ -115,7 +115,7 @@ def too_few_disks(chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: i
 
 def daemons(nodes: Nodes, space: SpaceInfo | None) -> list[NodeState]:
     """The daemons by name. A disk in use whose daemon this process does not know counts as down."""
-    found = nodes.status()
+    found = [node for node in nodes.status() if space is None or not was_removed(space, node.name, node.disk_id)]
     known = {node.name for node in found} | {node.disk_id for node in found}
     found += [
         NodeState(disk.node, disk.disk_id, disk.zone, connected=False, registered=True, unused=False, status=None)

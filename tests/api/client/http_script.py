@@ -4,8 +4,10 @@ import socket
 import ssl
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+
+from api.http.ports import PORTS_PATH
 
 
 @dataclass
@@ -54,10 +56,9 @@ def scripted(*steps: Step, tls: ssl.SSLContext | None = None) -> Iterator[Script
 
     def serve() -> None:
         for number, step in enumerate(steps, 1):
-            accepted, _ = listener.accept()
+            accepted = _accept(listener)
             if number == len(steps):
                 listener.close()  # later clients are refused
-            accepted.settimeout(60)
             with accepted:
                 try:
                     _serve_one(accepted if tls is None else tls.wrap_socket(accepted, server_side=True), step, script)
@@ -71,6 +72,18 @@ def scripted(*steps: Step, tls: ssl.SSLContext | None = None) -> Iterator[Script
     finally:
         thread.join()
         listener.close()
+
+
+def _accept(listener: socket.socket) -> socket.socket:
+    """The next connection for a step. A command's search for the operator port takes none, and gets 404."""
+    while True:
+        accepted, first = listener.accept()[0], b""
+        accepted.settimeout(60)
+        with suppress(OSError):
+            first = accepted.recv(100, socket.MSG_PEEK)
+        if PORTS_PATH.encode() not in first:
+            return accepted
+        _serve_one(accepted, answering(404), Script(0))
 
 
 def _serve_one(sock: socket.socket, step: Step, script: Script) -> None:

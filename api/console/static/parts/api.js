@@ -116,7 +116,7 @@ export async function ownLink(bucket, key, more) {
       if (!reached && (isMixed || await responds(origin, origin === origins.at(-1) ? 6 * REACH_MS : REACH_MS))) reached = origin;
     }
     if (!reached) {
-      throw new Failure(0, "NoObjectPort", `Objects come from ${origins.join(" or ")}, which this browser cannot use. Open that address once and accept its certificate, or have s3.public_url corrected.`);
+      throw new Failure(0, "NoObjectPort", `Objects come from ${origins.join(" or ")}, which this browser cannot use. Open it once to accept its certificate, if it has one. If the address is wrong, an administrator can set s3.public_url.`);
     }
   }
   return link(bucket, key, { ...more, origin: reached });

@@ -26,7 +26,8 @@ async def test_a_token_works_until_its_edge_is_removed():
         register = Registry(meta, 60)
         added = await site.trilith("edge", "add", "lisbon")
         token = parse_token(added.stdout)
-        assert (token.origins, "only an edge on this machine" in added.stderr) == (("http://127.0.0.1:9000",), True)
+        origin = f"http://127.0.0.1:{site.cluster.apps.process.ports['object']}"
+        assert (token.origins, "only an edge on this machine" in added.stderr) == ((origin,), True)
         assert token.secret not in repr(await meta.read(ListEdges(), deadline=deadline))
         assert await register.check(token.credential, deadline) == "lisbon"
         for wrong in ("", "lisbon", "lisbon:", f"{token.credential}x", f"other:{token.secret}"):

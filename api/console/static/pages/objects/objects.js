@@ -169,7 +169,7 @@ export function Objects({ route }) {
         <div class="actions">
           ${versioned && html`<button class="secondary" aria-pressed=${isDeleted ? "true" : "false"} onClick=${() => setDeleted(!isDeleted)}><${Icon} name="restore" /> Deleted</button>`}
           <a class="secondary" role="button" href=${to(["search", bucket, rest])} aria-label="Search by tags and more" title="Search by tags and more"><${Icon} name="search" /></a>
-          <a class="secondary" role="button" href=${to(["timeline", bucket])} aria-label="Timeline" title="Timeline: snapshots and undo"><${Icon} name="clock" /></a>
+          <a class="secondary" role="button" href=${to(["timeline", bucket])} title="Snapshots and undo"><${Icon} name="clock" /> Timeline</a>
           <a class="secondary" role="button" href=${to(["changes", bucket, folder])} aria-label="Live changes" title="Live changes"><${Icon} name="overview" /></a>
           <a class="secondary" role="button" href=${to(["settings", bucket])} aria-label="Settings of the bucket" title="Settings of the bucket"><${Icon} name="settings" /></a>
           <button class="secondary" aria-label="New folder" title="New folder" onClick=${() => setDialog("folder")}><${Icon} name="folder" /></button>
