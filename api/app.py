@@ -42,6 +42,8 @@ from api.kms.administration import KeyAdministration
 from api.kms.object_keys import ObjectKeys
 from api.kms.problems import KeyProblems
 from api.kms.service import KeyService
+from api.minio_admin.dialect import AdminDialect
+from api.minio_admin.request import Components
 from api.native.cursors import Cursors
 from api.native.dialect import compose_native
 from api.native.errors import error_response
@@ -140,6 +142,8 @@ class ObjectApp(DataPath):
     key_updates: KeyUpdates
     process: Process
     health: Callable[[PortName], Blueprint]
+    key_problems: KeyProblems
+    status: Status
     audit: AuditLog
     counters: RequestCounters
     ids: Iterator[str]
@@ -208,10 +212,21 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     native = compose_native(config, operations, access, Authenticator(keyring), cursors, signed, routes)
     s3 = compose_s3(config, name, operations, keyring, access, Notifications(meta, sealer))
     iam = compose_iam(
-        meta, keyring, sealer, config.issuers(), region=Regions(config.s3.region).of(None), ldap=data.ldap
+        meta,
+        keyring,
+        sealer,
+        config.issuers(),
+        region=Regions(config.s3.region).of(None),
+        ldap=data.ldap,
+        like_minio=config.s3.like_minio,
     )
     website = WebsiteDialect(s3.dialect, operations.buckets, config.s3.websites)
-    router = Router(native, s3.dialect, iam, website, config.s3.domains)
+    node = next(api for api in config.api if api.name == name)
+    process = Process(node, lambda: port.in_flight, lambda: len(connections.open))
+    key_problems = KeyProblems(data.keys)
+    status = Status(config, meta, data.nodes, process, key_problems, keyring.root)
+    admin = AdminDialect(Components(iam.services, data.authorizer, operations, status.read))
+    router = Router(native, s3.dialect, iam, admin, website, config.s3.domains)
     edges = Registry(meta, deadline_s)
     edge_calls = RegisterCalls(edges, config.cluster_id, data.nodes.space)
 
@@ -242,8 +257,6 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
         stalled=lambda: len(connections.stalls) + operations.feeds.waiting + edges.waiting,
         requests_max=lambda: limit.requests_max,
     )
-    node = next(api for api in config.api if api.name == name)
-    process = Process(node, lambda: port.in_flight, lambda: len(connections.open))
     checks = Health(data.nodes, process, Replicated(config.copies), config.path(config.run) / STARTING_FILE)
     health = partial(health_blueprint, checks, ids, config, process)
     return ObjectApp(
@@ -258,6 +271,8 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
         access=access,
         key_updates=key_updates,
         process=process,
+        key_problems=key_problems,
+        status=status,
         health=health,
         audit=audit,
         counters=counters,
@@ -268,8 +283,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
 
 def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIdentity) -> Apps:
     meta, nodes, keyring, router = parts.meta, parts.nodes, parts.keyring, parts.router
-    key_problems = KeyProblems(parts.keys)
-    status = Status(config, meta, nodes, parts.process, key_problems, keyring.root)
+    status, key_problems = parts.status, parts.key_problems
     events, traffic = History(status.read), Traffic(parts.counters, nodes)
     ports = {"object": (parts.object.port, parts.connections)}
     siblings = Siblings(config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events))

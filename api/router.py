@@ -1,7 +1,7 @@
 """Routes each request to the S3 or the native dialect by its authentication.
 
 The path does not decide, so a bucket may have any name that S3 allows. Requests of IAM and STS are forms without a
-path.
+path. Calls of MinIO's admin API are signed without a region.
 
 `Authorization: Bearer` or `Basic` selects the native dialect. Everything else goes to S3: requests with a signature in
 the header or the query (even an incomplete one), forms, preflights, and all requests to a host that names a bucket.
@@ -20,6 +20,7 @@ from hypercorn.typing import HTTPScope
 
 from api.http.messages import Request, Response
 from api.iam.dialect import is_query_request
+from api.minio_admin.dialect import is_admin_call
 from api.native.routes import TRANSACTIONS
 from api.s3.auth.signature import is_signed
 from api.s3.formats.multipart_form import is_form
@@ -49,11 +50,18 @@ class Router:
     """Serves all dialects on one port."""
 
     def __init__(
-        self, native: Dialect, s3: Dialect, iam: Dialect, website: WebsiteDialect, domains: tuple[str, ...]
+        self,
+        native: Dialect,
+        s3: Dialect,
+        iam: Dialect,
+        admin: Dialect,
+        website: WebsiteDialect,
+        domains: tuple[str, ...],
     ) -> None:
         self.native = native
         self.s3 = s3
         self.iam = iam
+        self._admin = admin
         self._website = website
         self._domains = domains
 
@@ -91,7 +99,7 @@ class Router:
         if path == TRANSACTIONS and not self._names_bucket(headers):
             return self.native
         if self._is_s3(query, headers):
-            return self.s3
+            return self._admin if path[:7] == b"/minio/" and is_admin_call(path, headers) else self.s3
         scheme = headers.get("authorization", "").strip().partition(" ")[0].lower()
         return self.native if scheme in _NATIVE_SCHEMES or _is_challenged(method, path, headers) else self.s3
 

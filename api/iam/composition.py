@@ -28,11 +28,13 @@ def compose_iam(
     get: Fetch = fetch,
     region: str = "us-east-1",
     ldap: LdapUsers | None = None,
+    *,
+    like_minio: bool = False,
 ) -> IamDialect:
     """Both APIs. `now` is the wall clock, which signatures and sessions refer to; `get` reads the keys
     of an issuer; `region` is the one that policies see."""
     services = Services(meta, keyring, sealer, Gate(meta, keyring), now, region)
-    assumption = RoleHandlers(Accounts(meta, keyring.root), Issuers(issuers, get))
+    assumption = RoleHandlers(Accounts(meta, keyring.root), Issuers(issuers, get), like_minio)
     tables = (users, access_keys, roles, identity_policies, policies, instance_profiles, account, absent, credentials)
     operations = {name: each for table in tables for name, each in table.OPERATIONS.items()}
     operations |= {} if ldap is None else ldap.table()

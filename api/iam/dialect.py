@@ -45,7 +45,7 @@ class IamDialect:
     """Handles requests of IAM and STS. Its methods never raise a TrilithError."""
 
     def __init__(self, services: Services, operations: Operations) -> None:
-        self._services = services
+        self.services = services
         self._operations = operations
         self._memory = DocumentMemory(BODIES_BYTES_MAX)
 
@@ -98,15 +98,15 @@ class IamDialect:
         call = Call(
             principal, request.deadline, request.request_id, invocation_id(request.headers), notes=request.notes
         )
-        facts = common_facts(request, self._services.now()) | {"aws:requestedregion": self._services.region}
-        return await operation.handler(IamRequest(action, given, call, facts, self._services, operation.service))
+        facts = common_facts(request, self.services.now()) | {"aws:requestedregion": self.services.region}
+        return await operation.handler(IamRequest(action, given, call, facts, self.services, operation.service))
 
     async def _sender(self, request: Request, service: Service) -> Principal:
         """Who has signed a request, with the policies in force."""
         claim = parse(request, services=(service,))
         if claim is None:
             raise Refused("MissingAuthenticationToken", "Request is missing Authentication Token")
-        keyring, now = self._services.keyring, self._services.now()
+        keyring, now = self.services.keyring, self.services.now()
         known, _ = await match_key(keyring, claim, lambda secret: verify(claim, request, secret, now), request)
         principal = await keyring.in_force(
             known.principal, deadline=request.deadline, trace_id=request.request_id, fresh=True

@@ -33,7 +33,6 @@ from api.s3.formats.regions import Regions
 from api.s3.formats.replication import REPLICA
 from api.s3.minio.extension import Extension
 from api.s3.minio.spellings import as_in_minio
-from api.s3.minio_admin import is_admin_call, no_admin_api
 from api.s3.objects.post import FormPosts
 from api.s3.permissions.condition_keys import request_facts
 from api.s3.permissions.replicas import admit_replica
@@ -89,8 +88,6 @@ class S3Dialect:
 
     async def handle(self, request: Request) -> Response:
         """The response to a request, also for an error."""
-        if is_admin_call(request):
-            return no_admin_api(request.request_id)
         if is_control_call(request):
             return self._with_ids(await self._control.handle(request), request.request_id)
         return await self.respond(request)

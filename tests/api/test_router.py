@@ -97,7 +97,9 @@ IAM = [
 async def test_requests_are_routed_by_their_authentication(
     dialect: str, arguments: tuple[str, str, dict[str, str]]
 ) -> None:
-    router = Router(Named("native"), Named("s3"), Named("iam"), WebsiteDialect(None, None, ()), ("s3.localhost",))
+    router = Router(
+        Named("native"), Named("s3"), Named("iam"), Named("admin"), WebsiteDialect(None, None, ()), ("s3.localhost",)
+    )
     assert (await router.handle(message(*arguments))).headers == (("by", dialect),)
 
 

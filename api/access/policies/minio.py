@@ -2,12 +2,17 @@
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from fnmatch import fnmatchcase
 from typing import Any
+
+import msgspec
 
 from api.access.policies.actions import matching_actions
 from api.access.policies.document import parse
 from api.access.policies.faults import PolicyFault
+from cluster.errors import Refused
+from cluster.text import decode_json
 
 _ON_VERSIONS = {
     "s3:DeleteObject": "s3:DeleteObjectVersion",
@@ -22,6 +27,59 @@ _ON_VERSIONS = {
 _ALL_OBJECTS = re.compile(r"(arn:aws:s3:::[^/]+)/\*+")
 """MinIO matches a request for a bucket as `BUCKET/`, so this resource also covers the bucket."""
 
+_VERSION = "2012-10-17"
+
+_ADMIN = {
+    "AddUserToGroup": "AddUserToGroup CreateGroup",
+    "AttachUserOrGroupPolicy": "AttachGroupPolicy AttachUserPolicy DetachGroupPolicy DetachUserPolicy",
+    "CreatePolicy": "CreatePolicy CreatePolicyVersion DeletePolicyVersion",
+    "CreateServiceAccount": "CreateAccessKey",
+    "CreateUser": "CreateAccessKey CreateUser",
+    "DataUsageInfo": "trilith:ReadStatus",
+    "DeletePolicy": "DeletePolicy DeletePolicyVersion",
+    "DeleteUser": "DeleteAccessKey DeleteUser",
+    "DisableUser": "PutUserPolicy UpdateAccessKey",
+    "EnableUser": "DeleteUserPolicy UpdateAccessKey",
+    "GetBucketQuota": "trilith:ReadStatus",
+    "GetGroup": "GetGroup ListAttachedGroupPolicies",
+    "GetPolicy": "GetGroupPolicy GetPolicy GetPolicyVersion GetUserPolicy",
+    "GetUser": "GetUser ListAttachedUserPolicies ListGroupsForUser",
+    "ListGroups": "ListGroups",
+    "ListServiceAccounts": "ListAccessKeys",
+    "ListUserPolicies": "GetPolicyVersion ListEntitiesForPolicy ListPolicies",
+    "ListUsers": "ListAttachedUserPolicies ListGroupsForUser ListUsers",
+    "RemoveServiceAccount": "DeleteAccessKey",
+    "RemoveUserFromGroup": "DeleteGroup RemoveUserFromGroup",
+    "ServerInfo": "trilith:ReadStatus",
+    "SetBucketQuota": "trilith:ManageQuotas",
+    "UpdatePolicyAssociation": "AttachGroupPolicy AttachUserPolicy DetachGroupPolicy DetachUserPolicy",
+    "UpdateServiceAccount": "UpdateAccessKey",
+}
+"""For each of MinIO's `admin:` actions, the actions that the same calls need here; by default they are IAM's."""
+
+_IMPLIED = ("s3:ForceDeleteBucket", "s3:HeadBucket", "s3:Listen", "s3:PutObjectFanOut", "s3:ResetBucketReplication")
+"""The beginnings of MinIO's own actions of S3, whose requests other actions decide here."""
+
+
+def from_minio(text: bytes) -> str:
+    """The IAM policy for a policy that a client of MinIO sends. Such a client shows no warning, so an action is dropped
+    only if that gives nobody more rights, and if it is not mistyped. Raises Refused (MalformedPolicy)."""
+    try:
+        document = decode_json(text, dict[str, Any])
+        given = msgspec.convert(_listed(document.get("Statement")), list[dict[str, Any]])
+        for statement in given:
+            ignored = ("admin:", "kms:", *(_IMPLIED if statement.get("Effect") == "Allow" else ()))
+            for action in map(str, _listed(statement.get("Action")) + _listed(statement.get("NotAction"))):
+                if not action.startswith(ignored):
+                    matching_actions(action)
+    except (ValueError, msgspec.ValidationError, PolicyFault) as error:
+        raise Refused("MalformedPolicy", f"the policy is not valid: {error}") from None
+    statements = json.loads(convert_policy(document)[0] or "{}").get("Statement", [])
+    statements += [added for statement in given for added in _administration(statement)]
+    if not statements:
+        raise Refused("MalformedPolicy", "the policy has no action that this server has")
+    return json.dumps({"Version": _VERSION, "Statement": statements})
+
 
 def convert_policy(document: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
     """Convert a MinIO policy to an IAM policy with the same meaning.
@@ -33,7 +91,7 @@ def convert_policy(document: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
     statements: list[dict[str, Any]] = []
     dropped = []
     for statement in _listed(document.get("Statement")):
-        kept = {name: value for name, value in statement.items() if value}
+        kept = {name: value for name, value in statement.items() if value and name != "Principal"}
         sid = re.sub(r"[^A-Za-z0-9]", "", str(kept.pop("Sid", "")))
         if sid and all(sid != each.get("Sid") for each in statements):
             kept = {"Sid": sid, **kept}
@@ -46,18 +104,45 @@ def convert_policy(document: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
             if element in kept:
                 grants = (kept.get("Effect") == "Allow") == (element == "Resource")
                 kept[element] = _with_buckets(_listed(kept[element]), grants=grants)
+        if kept.get("Action") and all(action.startswith("sts:") for action in kept["Action"]):
+            kept.setdefault("Resource", ["*"])
         if kept.get("Action") or "NotAction" in kept:
             statements.append(kept)
-    version = document.get("Version") or "2012-10-17"
+    version = document.get("Version") or _VERSION
     text = json.dumps({"Version": version, "Statement": statements}) if statements else ""
     if text:
-        parse(text, "identity", level=2)  # the rules of that level refuse such parts
+        checked = json.dumps({"Version": version, "Statement": [*map(_applying_somewhere, statements)]})
+        parse(checked, "identity", level=2)  # the rules of that level refuse such parts
     return text, tuple(dict.fromkeys(dropped))
 
 
 def has_deny(document: Mapping[str, Any]) -> bool:
     """Whether the policy has a Deny statement. A user who loses such a policy may gain rights."""
     return any(statement.get("Effect") == "Deny" for statement in _listed(document.get("Statement")))
+
+
+def merged_policy(documents: Iterable[str]) -> str:
+    """One document with the statements of several, to be shown."""
+    statements = [one for document in documents for one in _listed(json.loads(document)["Statement"])]
+    return json.dumps({"Version": _VERSION, "Statement": statements})
+
+
+def _administration(statement: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """A statement for the `admin:` actions that concern this server, and for denied `kms:` actions."""
+    written = [*map(str, _listed(statement.get("Action")))]
+    patterns = [action for action in written if action.startswith("admin:")]
+    matched = [own for name, own in _ADMIN.items() if any(fnmatchcase(f"admin:{name}", one) for one in patterns)]
+    actions = sorted({action if ":" in action else f"iam:{action}" for own in matched for action in own.split()})
+    if statement.get("Effect") == "Deny":
+        actions += [action for action in written if action.startswith("kms:")]
+    kept = {name: statement[name] for name in ("Effect", "Condition") if statement.get(name)}
+    return [kept | {"Action": actions, "Resource": ["*"]}] if actions else []
+
+
+def _applying_somewhere(statement: dict[str, Any]) -> dict[str, Any]:
+    """An Allow whose actions fit none of its resources is common in MinIO, and harmless."""
+    is_harmless = statement.get("Effect") == "Allow" and "Resource" in statement
+    return statement | {"Resource": [*statement["Resource"], "*"]} if is_harmless else statement
 
 
 def _listed(value: Any) -> list[Any]:

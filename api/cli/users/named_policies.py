@@ -9,6 +9,7 @@ from api.cli.output import print_json
 from api.cli.shell.names import complete_file
 from api.cli.users.iam import Iam
 from api.client.progress import shown
+from api.iam.entities.aws_policies import replaces_built_in
 from api.s3.protocol import xml
 from cluster.errors import Refused
 from cluster.text import decode_text, plural
@@ -130,10 +131,10 @@ def _find(iam: Iam, name: str, *, to_change: bool = False) -> xml.Node:
     """The policy with this name or ARN. As in IAM, the name's letter case does not count.
 
     Whoever may create policies can give one the name of a built-in policy, and must not get it attached in its place.
-    Only that of the account can be changed.
+    Only that of the account can be changed. IAM itself guards the names of MinIO's policies.
     """
     found = [each for each in _policies(iam) if name.lower() in (_name(each).lower(), _arn(each).lower())]
-    if len(found) > 1 and not to_change:
+    if len(found) > 1 and not to_change and not replaces_built_in(name):
         message = f"several policies have the name {name!r}; write one of {', '.join(map(_arn, found))}"
         raise Refused("InvalidArgument", message)
     if found:

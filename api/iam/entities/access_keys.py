@@ -10,6 +10,8 @@ import math
 from collections.abc import Sequence
 from dataclasses import replace
 
+import msgspec
+
 from api.access.policies.document import Policy
 from api.iam.entities import shown
 from api.iam.protocol.arns import arn, arn_of, invalid
@@ -76,16 +78,23 @@ async def _exists(request: IamRequest, access_key: str) -> bool:
 async def create_access_key(request: IamRequest) -> str:
     """CreateAccessKey."""
     owner = _owner(request)
-    await _authorize(request, owner, gives=True)
     made, sealer = _credentials(request, owner), request.services.sealer
     sealed = sealer.seal(made.secret_key, made.access_key)
-    key = AccessKey(made.access_key, owner.name, sealed, expires_ms=await _own_expiry_ms(request))
-    await request.commit(AddAccessKey(key, owner.account))
+    await add_key(request, owner, AccessKey(made.access_key, owner.name, sealed))
     found = await request.read(ListAccessKeys(owner))
     stored = next((key for key in found.keys if key.access_key == made.access_key), None)
     if stored is None:
         raise Refused("NoSuchEntity", "the access key was deleted meanwhile")
     return group("AccessKey", shown.access_key(stored, made.secret_key))
+
+
+async def add_key(request: IamRequest, owner: Entity, key: AccessKey) -> AccessKey:
+    """Authorize and add a key. Returns it with its expiry, which is no later than the caller's."""
+    await _authorize(request, owner, gives=True)
+    expires_ms = min(filter(None, (key.expires_ms, await _own_expiry_ms(request))), default=0)
+    key = msgspec.structs.replace(key, expires_ms=expires_ms)
+    await request.commit(AddAccessKey(key, owner.account))
+    return key
 
 
 async def _own_expiry_ms(request: IamRequest) -> int:
@@ -121,22 +130,31 @@ async def update_access_key(request: IamRequest) -> None:
     access_key, status = request.text("AccessKeyId"), request.text("Status")
     if status not in ("Active", "Inactive"):
         raise invalid(f"Status is {status[:40]!r}; it must be Active or Inactive")
-    await _authorize(request, _owner(request), access_key, gives=status == "Active")
-    if status == "Active":
-        await _require_not_outlasting(request, access_key)
-    await request.commit(ChangeAccessKey(access_key, active=status == "Active"))
+    await change_key(request, _owner(request), ChangeAccessKey(access_key, active=status == "Active"))
 
 
-async def _require_not_outlasting(request: IamRequest, access_key: str) -> None:
-    """Raises Refused (AccessDenied) if the key is inactive and expires later than the caller's; NoSuchAccessKey."""
+async def change_key(request: IamRequest, owner: Entity, change: ChangeAccessKey) -> None:
+    """Authorize and commit a change. Whoever activates a key, or changes its secret, policy or expiry, may give
+    somebody the rights of its user."""
+    renews = (change.sealed_secret, change.policy, change.expires_ms) != (None, None, None)
+    gives = renews or bool(change.active)
+    await _authorize(request, owner, change.access_key, gives=gives)
+    if gives:
+        await _require_not_outlasting(request, change, renews=renews)
+    await request.commit(change)
+
+
+async def _require_not_outlasting(request: IamRequest, change: ChangeAccessKey, *, renews: bool) -> None:
+    """Raises Refused (AccessDenied) if a renewed or inactive key expires later than the caller's; NoSuchAccessKey."""
     limit_ms = await _own_expiry_ms(request)
     if not limit_ms:
         return
-    found = await request.read(GetIdentity(access_key))
-    if not found.key.active and not 0 < found.key.expires_ms <= limit_ms:
+    found = await request.read(GetIdentity(change.access_key))
+    expires_ms = found.key.expires_ms if change.expires_ms is None else change.expires_ms
+    if (renews or not found.key.active) and not 0 < expires_ms <= limit_ms:
         reason = "the access key would outlast that of the caller"
         request.call.notes.refuse(reason)
-        raise refusal(request.caller, "iam:UpdateAccessKey", arn_of(found.user), reason)
+        raise refusal(request.caller, f"iam:{request.action}", arn_of(found.user), reason)
 
 
 async def delete_access_key(request: IamRequest) -> None:

@@ -1,6 +1,6 @@
 """The managed policies that every account has (`arn:aws:iam::aws:policy/NAME`): those of AWS that are about S3 and IAM,
-as documents of our own with the same effect here, and three of Trilith. One is stored when it is attached for the first
-time."""
+as documents of our own with the same effect here, three of Trilith, and five with the names and effects of MinIO's. One
+is stored when it is attached for the first time."""
 
 import json
 
@@ -37,7 +37,20 @@ _CLUSTER_READS = ("trilith:ReadNamedKeys", "trilith:ReadStatus", "trilith:ReadTa
 
 _OWN_USER = ("arn:aws:iam::*:user/${aws:username}", "arn:aws:iam::*:user/*/${aws:username}")
 
-DOCUMENTS: dict[str, tuple[str, str]] = {
+_BUCKETS = ("arn:aws:s3:::*",)
+
+OF_MINIO = {
+    "consoleAdmin": ("The same as ClusterAdministrator.", _allow("*", "trilith:*")),
+    "diagnostics": ("Reading the status and the metrics of the cluster.", _allow("trilith:ReadStatus")),
+    "readonly": (
+        "Reading objects, without listing them.",
+        _allow("s3:GetBucketLocation", "s3:GetObject", "s3:GetObjectVersion", on=_BUCKETS),
+    ),
+    "readwrite": ("Everything with buckets and objects.", _allow("s3:*", on=_BUCKETS)),
+    "writeonly": ("Uploading objects.", _allow("s3:PutObject", on=_BUCKETS)),
+}
+
+DOCUMENTS: dict[str, tuple[str, str]] = OF_MINIO | {
     "AWSDenyAll": ("Denies everything.", json.dumps(_DENY_ALL)),
     "AdministratorAccess": ("Everything in the account.", _allow("*")),
     "AmazonS3FullAccess": ("Everything with buckets and objects.", _allow("s3:*")),
@@ -61,6 +74,11 @@ DOCUMENTS: dict[str, tuple[str, str]] = {
     ),
 }
 """Description and document by name."""
+
+
+def replaces_built_in(name: str) -> bool:
+    """Whether commands prefer an account's policy of this name to the built-in one, as MinIO does."""
+    return name.lower() in map(str.lower, OF_MINIO)
 
 
 def aws_policy(name: str) -> ManagedPolicy | None:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from api.access.identities import compiled
 from api.access.policies.document import Policy
 from api.iam.entities import shown
-from api.iam.entities.aws_policies import DOCUMENTS, aws_policy, own_policy, read_policy
+from api.iam.entities.aws_policies import DOCUMENTS, aws_policy, own_policy, read_policy, replaces_built_in
 from api.iam.protocol.arns import check_name, check_path, invalid, new_id, parse_policy_arn
 from api.iam.protocol.request import IamRequest, Operations, more, operation
 from api.iam.protocol.responses import members
@@ -28,7 +28,8 @@ async def create_policy(request: IamRequest) -> str:
     """CreatePolicy."""
     name = check_name("PolicyName", request.text("PolicyName"), "policy")
     path, document = check_path(request.given.get("Path", "/")), await request.policy("PolicyDocument")
-    await request.authorize_new(Entity("policy", request.account, name), path)
+    given = [document] if replaces_built_in(name) else []  # an administrator may attach it in place of the built-in one
+    await request.authorize_new(Entity("policy", request.account, name), path, given)
     description, tags = request.given.get("Description", ""), request.tags()
     policy = ManagedPolicy(new_id("policy"), request.account, name, path, description, tags=tags)
     await request.commit(CreatePolicy(policy, document.text))

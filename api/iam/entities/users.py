@@ -16,6 +16,7 @@ from metaraft.protocol.iam.commands import (
     CreateGroup,
     CreateUser,
     DeleteEntity,
+    RemoveUser,
     RenameEntity,
     SetBoundary,
     SetMembership,
@@ -103,6 +104,19 @@ async def delete(kind: EntityKind, request: IamRequest) -> None:
     entity = request.entity(kind)
     await request.authorize(entity)
     await request.commit(DeleteEntity(entity))
+
+
+async def delete_user_with_keys(request: IamRequest) -> None:
+    """As DeleteUser, but the user's keys, policies and memberships go with it."""
+    entity = request.entity("user")
+
+    async def find() -> Resource:
+        await request.peek(GetEntity(entity))  # the command would also find a user of another account
+        return await request.resource(entity)
+
+    await request.decide(find)
+    await request.decide(find, "DeleteAccessKey")
+    await request.commit(RemoveUser(entity.name))
 
 
 # ---- groups

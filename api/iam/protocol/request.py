@@ -212,13 +212,14 @@ class IamRequest:
             known["aws:tagkeys"] = tuple({*keys, *tag_keys_meant(tags, keys)})  # also in their stored spelling
         return Resource(arn_of(one), entity_tag_keys(tags) | known, await gives(found) if gives else ())
 
-    async def authorize_new(self, entity: Entity, path: str) -> None:
-        """Raises Refused (AccessDenied) if the caller may not create an entity, or give it the tags of the request."""
+    async def authorize_new(self, entity: Entity, path: str, given: Sequence[Policy] = ()) -> None:
+        """Raises Refused (AccessDenied) if the caller may not create an entity, or give it the tags of the request.
+        `given` is as in `Resource`."""
         tags = self.tags()
 
         async def find() -> Resource:
             facts = {**entity_tag_keys(tags), **request_tag_keys(tags), **await self._named_policies()}
-            return Resource(arn(entity.kind, entity.account, path, entity.name), facts)
+            return Resource(arn(entity.kind, entity.account, path, entity.name), facts, given)
 
         await self.decide(find)
         if tags:

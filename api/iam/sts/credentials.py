@@ -36,10 +36,7 @@ async def get_session_token(request: IamRequest) -> str:
     """GetSessionToken: credentials with the same rights. No policy need allow it, but one may deny it."""
     most = ROOT_SESSION_S_MAX if request.caller.kind == "root" else USER_SESSION_S_MAX
     duration_s = request.number("DurationSeconds", min(_DURATION_S, most), DURATION_S_MIN, USER_SESSION_S_MAX)
-    _require_long_term(request)
-    decision = decide(request.caller, "sts:GetSessionToken", "*", request.facts)
-    if decision.by == "statement" and not decision.allowed:
-        raise refusal(request.caller, "sts:GetSessionToken", "*", str(decision))
+    require_own_session(request, "sts:GetSessionToken")
     return await credentials(request, min(duration_s, most))
 
 
@@ -75,6 +72,15 @@ async def requested_attributes(request: IamRequest) -> Attributes:
     if attributes.actions:  # older API processes would ignore them, and a Deny that rests on them
         await request.services.meta.require_level(3, "A session with tags or a source identity")
     return attributes
+
+
+def require_own_session(request: IamRequest, *actions: str) -> None:
+    """Raises Refused (AccessDenied) if the caller has temporary credentials, or a policy denies one of the actions."""
+    _require_long_term(request)
+    for action in actions:
+        decision = decide(request.caller, action, "*", request.facts)
+        if decision.by == "statement" and not decision.allowed:
+            raise refusal(request.caller, action, "*", str(decision))
 
 
 def _require_long_term(request: IamRequest) -> None:

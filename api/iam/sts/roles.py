@@ -19,6 +19,7 @@ from api.iam.sts.claims import USER_INFO, open_claims, why_not_trusted
 from api.iam.sts.credentials import DURATION_S_MIN, credentials, requested_attributes, session_name
 from api.iam.sts.session_policies import session_policies
 from api.iam.sts.web_identity import Issuers
+from api.iam.sts.without_role import assume_own_rights, names_no_role
 from api.s3.protocol.xml import element, group, optional
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import SESSION_S_MAX, SESSION_S_MIN, Entity, Role
@@ -36,6 +37,7 @@ class RoleHandlers:
 
     accounts: Accounts
     issuers: Issuers
+    like_minio: bool
 
     def table(self) -> Operations:
         """The operations by action."""
@@ -48,6 +50,8 @@ class RoleHandlers:
 
     async def assume(self, request: IamRequest) -> str:
         """AssumeRole."""
+        if await names_no_role(request, self.accounts, like_minio=self.like_minio):
+            return await assume_own_rights(request)
         facts = {"sts:externalid": request.given["ExternalId"]} if "ExternalId" in request.given else {}
         name = session_name("RoleSessionName", request.text("RoleSessionName"))
 

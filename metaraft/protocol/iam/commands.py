@@ -272,7 +272,9 @@ class ChangeAccessKey(Command[Done], frozen=True, tag="change_access_key"):
     expires_ms: int | None = None
     description: str | None = None
     policy: str | None = None
+    sealed_secret: bytes | None = None
 
+    added: ClassVar = {"sealed_secret": 4}
     level_min, heavy, grows = 2, False, False
 
 

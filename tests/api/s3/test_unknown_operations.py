@@ -2,9 +2,7 @@
 
 import pytest
 
-from api.s3.minio_admin import is_admin_call
 from tests.api.s3.dialect_client import MemoryDialect
-from tests.api.s3.messages import message
 
 OBJECT_QUERIES = ["annotation", "annotation&annotationName=note", "newConfiguration", "metadataTable", "new=1", "acl2="]
 BUCKET_QUERIES = ["metadataAnnotationTable", "annotation", "newConfiguration", "new=1", "prefix=a", "versionId=null"]
@@ -83,16 +81,6 @@ async def test_only_headers_without_an_effect_are_ignored(header: str, value: st
     answer = await s3.send("PUT", b"/another", b"", [(header.encode(), value.encode())])
     assert answer.status == status
     assert (await s3.call("HEAD", "/another")).status == (200 if status == 200 else 404)
-
-
-async def test_the_minio_admin_api_is_refused_in_its_own_format() -> None:
-    s3 = with_bucket()
-    signed = "AWS4-HMAC-SHA256 Credential=KEY/20261219/{}/s3/aws4_request, SignedHeaders=host, Signature=0"
-    answer = await s3.call("GET", "/minio/admin/v3/info", authorization=signed.format(""))
-    assert (answer.status, answer.headers["content-type"]) == (501, "application/json")
-    assert b"`trilith status`" in answer.body
-    for_s3 = {"authorization": signed.format("us-east-1")}
-    assert not is_admin_call(message("GET", "/minio/admin/v3/info", for_s3))  # a key in a bucket `minio`
 
 
 async def test_a_put_with_a_content_range_is_refused() -> None:

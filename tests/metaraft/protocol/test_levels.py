@@ -120,6 +120,7 @@ FIELDS_OF_2 = {
     **{kind.__name__: [*kind.__struct_fields__] for kind in (*ACCESS_COMMANDS, SetAcl)},
     **{kind.__name__: [*kind.__struct_fields__] for kind in (Entity, Grant, Group, KeyUse, ManagedPolicy)},
     **{kind.__name__: [*kind.__struct_fields__] for kind in (PolicyVersion, Role)},
+    "ChangeAccessKey": ["access_key", "active", "expires_ms", "description", "policy"],
 }
 
 FIELDS_OF_3 = {
@@ -307,6 +308,7 @@ FIELDS_OF_4 = {
     "DropGarbage": ["horizon", "chunks", "epoch"],
     "GarbageChunk": ["scheme", "chunk_id", "holders"],
     "SignOut": ["owner", "session", "expires_s"],
+    "ChangeAccessKey": ["sealed_secret"],
     "Target": ["virtual_host", "losses", "format"],
     "StartBackup": ["destination", "host", "full", "scheduled"],
     "ReportBackup": ["destination", "revision", "progress", "ended", "code", "message"],
@@ -410,14 +412,15 @@ def level_in_bb3c8c7(command: Any) -> int:
 
 
 def is_of_level_4(value: Any) -> bool:
-    """Whether a value has a struct or uses a field that dbe15e1d does not know. All such fields are false by
-    default, except a target's format."""
-    if isinstance(value, Target) and value.format == "aws":
-        value = msgspec.structs.replace(value, format="")
+    """Whether a value has a struct or uses a field that dbe15e1d does not know."""
     if not isinstance(value, msgspec.Struct):
         return isinstance(value, tuple) and any(map(is_of_level_4, value))
     added = FIELDS_OF_4.get(type(value).__name__)
-    uses_added = added == [*value.__struct_fields__] or any(getattr(value, name) for name in added or ())
+    fields = [field for field in msgspec.structs.fields(value) if field.name in added] if added else []
+    uses_added = added == [*value.__struct_fields__] or any(
+        getattr(value, one.name) != (one.default_factory() if callable(one.default_factory) else one.default)
+        for one in fields
+    )
     return uses_added or is_of_level_4(msgspec.structs.astuple(value))
 
 

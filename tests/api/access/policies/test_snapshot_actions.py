@@ -54,7 +54,7 @@ def test_older_programs_get_no_policy_that_names_these_actions(kind):
 
 def test_of_the_named_policies_only_those_of_administrators_read_the_past():
     reading = {name for name, (_, text) in DOCUMENTS.items() if parse(text, "identity").allowing(READ)}
-    assert reading == {"AdministratorAccess", "ClusterAdministrator"}
+    assert reading == {"AdministratorAccess", "ClusterAdministrator", "consoleAdmin"}
 
 
 def test_the_right_past_extends_other_rights_and_is_no_part_of_all():

@@ -1,0 +1,143 @@
+"""The entry point of MinIO's admin API: authenticates a call, decrypts its body, and writes results and errors as JSON.
+
+The paths look like keys in a bucket `minio`. Calls are signed like S3 requests, but with an empty region, which no S3
+client sends. The body is read and decrypted only after the signature was verified.
+"""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import cached_property
+from urllib.parse import parse_qs
+
+import msgspec
+import trio
+
+from api.access.call import Call
+from api.access.keyring import KnownKey
+from api.access.principal import common_facts
+from api.http.messages import Request, Response
+from api.iam.dialect import BODY_BYTES_MAX
+from api.minio_admin.encryption import Cipher
+from api.minio_admin.request import AdminRequest, Components, Route, Routes
+from api.native.bodies import read_whole
+from api.s3.auth.authentication import match_key
+from api.s3.auth.claims import ClaimV4
+from api.s3.auth.signature import parse, verify
+from api.s3.auth.signed_body import open_body
+from api.s3.protocol.errors import STATUS, s3_code
+from cluster.errors import Refused, TrilithError, suppress_refused
+
+_PATHS = (b"/minio/admin/", b"/minio/kms/")
+_EMPTY_REGION = "//s3/aws4_request"
+_JSON = ("content-type", "application/json")
+
+_ERRORS = {
+    "AlreadyApplied": (400, "XMinioAdminPolicyChangeAlreadyApplied"),
+    "GroupNotEmpty": (400, "XMinioAdminGroupNotEmpty"),
+    "KeyExists": (400, "XMinioIAMServiceAccountNotAllowed"),
+    "NoSuchAccessKey": (404, "XMinioInvalidIAMCredentials"),
+    "NoSuchGroup": (404, "XMinioAdminNoSuchGroup"),
+    "NoSuchPolicy": (404, "XMinioAdminNoSuchPolicy"),
+    "NoSuchUser": (404, "XMinioAdminNoSuchUser"),
+    "PolicyInUse": (400, "XMinioIAMPolicyInUse"),
+}
+"""The status and MinIO's code for the errors that its clients distinguish. The others have the codes of S3."""
+
+_COMMANDS = {
+    "kms": "kms",
+    "idp": "settings",
+    "config": "settings",
+    "heal": "check",
+    "trace": "trace",
+    "tier": "class",
+    "remote-target": "target",
+    "replication": "replication",
+    "pools": "disk",
+    "rebalance": "disk",
+    "import-iam": "import iam",
+    "export": "export",
+}
+"""The command of `trilith` that replaces a call, by a part of the call's path."""
+
+
+def is_admin_call(path: bytes, headers: Mapping[str, str]) -> bool:
+    """Whether a request is meant for this API."""
+    return path.startswith(_PATHS) and _EMPTY_REGION in headers.get("authorization", "")
+
+
+class AdminDialect:
+    """Handles the calls. Its methods never raise a TrilithError."""
+
+    def __init__(self, parts: Components) -> None:
+        self._parts = parts
+        self._cipher = Cipher()
+
+    async def handle(self, request: Request) -> Response:
+        """The response to a request, also for an error."""
+        try:
+            return await self._dispatch(request)
+        except TrilithError as error:
+            return self.error(error, request.request_id, request.method, request.path)
+
+    def error(self, error: TrilithError, request_id: str, _method: str, _path: bytes) -> Response:
+        """The response for an error. `mc` recognizes a missing right by the message; the audit log has the reason."""
+        status, code = _ERRORS.get(error.code) or (STATUS[s3_code(error)], s3_code(error))
+        message = "Access Denied." if code == "AccessDenied" else error.message
+        body = msgspec.json.encode({"Code": code, "Message": message, "RequestId": request_id})
+        return Response(status, (_JSON, ("x-error-code", code)), body, length=len(body), error_code=code)
+
+    @cached_property
+    def _routes(self) -> Routes:
+        from api.minio_admin import access_keys, groups, policies, storage, users
+
+        return access_keys.ROUTES | groups.ROUTES | policies.ROUTES | storage.ROUTES | users.ROUTES
+
+    async def _dispatch(self, request: Request) -> Response:
+        name = request.path.decode("latin-1").removeprefix("/minio/admin/v3/").removeprefix("/minio/admin/v4/")
+        route = self._routes.get(f"{request.method} {name}")
+        if route is None:
+            command = next((command for part, command in _COMMANDS.items() if part in name), "status")
+            advice = f"Use `trilith {command}` instead; `trilith --help` lists all commands."
+            raise Refused("NotImplemented", f"This server does not have this call of MinIO's admin API. {advice}")
+        request.notes.operation = request.notes.action = f"minio:{name}"
+        key, request = await self._authenticate(request)
+        services = self._parts.iam
+        call = Call(key.principal, request.deadline, request.request_id, notes=request.notes)
+        if key.principal.name != services.keyring.root:
+            request.notes.refuse(reason := "MinIO's admin API serves only the account of the root key")
+            raise Refused("AccessDenied", reason)
+        began = trio.current_time()
+        body = await read_whole(request, BODY_BYTES_MAX)
+        if route.decrypts:
+            body = await self._cipher.decrypt(key.secret, body)
+        call.note_answered(began)
+        facts = common_facts(request, services.now()) | {"aws:requestedregion": services.region}
+        query = parse_qs(request.query.decode("latin-1"))
+        result = await _run(route, AdminRequest(query, body, call, facts, self._parts))
+        if result is None:
+            return Response(route.status, length=0)
+        data = msgspec.json.encode(result)
+        if route.encrypts:
+            data = await self._cipher.encrypt(key.secret, data)
+        return Response(route.status, (_JSON,), data, length=len(data))
+
+    async def _authenticate(self, request: Request) -> tuple[KnownKey, Request]:
+        """The key, and the request with a body that is verified while it is read."""
+        # The parser of S3 refuses an empty region and repeated parameters. The signature still covers both.
+        header = request.headers["authorization"].replace(_EMPTY_REGION, "/-/s3/aws4_request")
+        parsed = parse(replace(request, query=b"", headers={**request.headers, "authorization": header}))
+        if not isinstance(parsed, ClaimV4):
+            raise Refused("AccessDenied", "the call has no signature of Version 4")
+        claim, services = replace(parsed, scope=parsed.scope._replace(region="")), self._parts.iam
+        key, verified = await match_key(
+            services.keyring, claim, lambda secret: verify(claim, request, secret, services.now()), request
+        )
+        return key, replace(request, body=open_body(request, verified.payload, verified.chunk_key))
+
+
+async def _run(route: Route, request: AdminRequest) -> object:
+    """Scripts that run at the same time may each find that an entity is missing, and then that its key is missing."""
+    for _ in range(2):
+        with suppress_refused("EntityAlreadyExists", "KeyExists"):
+            return await route.handler(request)
+    return await route.handler(request)

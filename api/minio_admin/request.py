@@ -1,0 +1,152 @@
+"""A call of MinIO's admin API as handlers get it.
+
+A call is a sequence of IAM's actions, each with its own decision. A call that fails in the middle can be repeated.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field, replace
+
+from api.access.authority import Authority
+from api.access.authorizer import Authorizer
+from api.access.call import Call
+from api.access.principal import Context, Facts
+from api.iam.protocol.arns import word_for
+from api.iam.protocol.request import ITEMS_MAX, IamRequest, Services
+from api.operations.operations import Operations
+from api.operator.schema import StatusFacts
+from cluster.errors import Refused, suppress_refused
+from cluster.text import decode_json
+from metaraft.protocol.command_and_query import Query
+from metaraft.protocol.iam.model import Entity, EntityKind, Group, ManagedPolicy, User
+from metaraft.protocol.iam.queries import EntityFound, GetEntity, ListEntities, ListMembers
+
+
+@dataclass(frozen=True, slots=True)
+class Components:
+    """What handlers use."""
+
+    iam: Services
+    authorizer: Authorizer
+    operations: Operations
+    status: Callable[[], Awaitable[StatusFacts]]
+
+
+@dataclass(slots=True)
+class AdminRequest:
+    """An authenticated call from the account of the root key. `call` belongs to its present action."""
+
+    query: Mapping[str, list[str]]
+    body: bytes = field(repr=False)
+    call: Call
+    facts: Facts
+    parts: Components
+
+    @property
+    def root(self) -> str:
+        """The root key, which is also the canonical id of the account."""
+        return self.parts.iam.keyring.root
+
+    @property
+    def context(self) -> Context:
+        """The condition keys, for decisions outside IAM."""
+        return Context(str(self.facts["aws:sourceip"]), lambda: self.facts)
+
+    def text(self, name: str) -> str:
+        """A parameter that must be there. Raises Refused (InvalidArgument)."""
+        if name not in self.query:
+            raise Refused("InvalidArgument", f"the parameter {name} is missing")
+        return self.query[name][0]
+
+    def enables(self) -> bool:
+        """The parameter `status`. Raises Refused (InvalidArgument)."""
+        if (status := self.text("status")) not in ("enabled", "disabled"):
+            raise Refused("InvalidArgument", f"status is {status[:40]!r}; it must be enabled or disabled")
+        return status == "enabled"
+
+    def json[T](self, shape: type[T]) -> T:
+        """The body. Raises Refused (InvalidArgument)."""
+        try:
+            return decode_json(self.body, shape)
+        except ValueError as error:
+            raise Refused("InvalidArgument", f"the body is not valid: {error}") from None
+
+    def entity(self, kind: EntityKind, name: str) -> Entity:
+        """An entity of the account."""
+        return Entity(kind, self.root, name)
+
+    def iam(self, action: str, **given: str) -> IamRequest:
+        """Begin the next action, as a request for a handler of IAM. Raises Refused (AccessDenied)."""
+        session = self.call.principal.session
+        if session is not None and not session.has_own_rights:
+            self.call.notes.refuse(reason := "session credentials of a user cannot call IAM")
+            raise Refused("AccessDenied", reason)
+        self.call = replace(self.call, authority=Authority())
+        return IamRequest(action, given, self.call, self.facts, self.parts.iam)
+
+    async def require_for_all(self, *actions: str) -> None:
+        """Raises Refused (AccessDenied) unless the caller may do these actions of IAM with all entities."""
+        for action in actions:
+            await self.iam(action).authorize_arn()
+
+    async def administer(self, action: str, resource: str = "*") -> None:
+        """Raises Refused (AccessDenied) unless the caller has this action of administrators."""
+        self.call.notes.attempt(action, resource)
+        await self.parts.authorizer.administrators.require(action, self.call, self.context)
+
+    async def read[A](self, query: Query[A]) -> A:
+        """Run a query, without a decision."""
+        return await self.call.read(self.parts.iam.meta, query)
+
+    async def find(self, kind: EntityKind, name: str) -> EntityFound | None:
+        """The entity with exactly this name, without a decision. IAM ignores the letter case and MinIO does not, so a
+        call for `Ann` must not change `ann`."""
+        with suppress_refused("NoSuchEntity"):
+            found = await self.read(GetEntity(self.entity(kind, name)))
+            return found if found.entity.name == name else None
+        return None
+
+    async def get(self, kind: EntityKind, name: str, *actions: str) -> EntityFound:
+        """An entity, if the caller may read it and do the `actions` with it. Raises Refused (AccessDenied; NoSuchUser,
+        NoSuchGroup or NoSuchPolicy)."""
+        for action in (f"Get{word_for(kind)}", *actions):
+            await self.iam(action).authorize(self.entity(kind, name))
+        if (found := await self.find(kind, name)) is None:
+            raise Refused(f"NoSuch{word_for(kind)}", f"the {kind} {name[:128]!r} does not exist")
+        return found
+
+    async def existing(self, kind: EntityKind, name: str) -> EntityFound:
+        """An entity that the next action decides about. If it is missing, raises as `get`."""
+        return await self.find(kind, name) or await self.get(kind, name)
+
+    async def entities(self, kind: EntityKind) -> list[User | Group | ManagedPolicy]:
+        """All users, groups or policies, without a decision."""
+        return await self._pages(lambda after: ListEntities(kind, self.root, after=after, limit=ITEMS_MAX))
+
+    async def members(self, entity: Entity) -> list[User | Group | ManagedPolicy]:
+        """The users of a group, or the users and groups with a policy, without a decision."""
+        with suppress_refused("NoSuchEntity"):  # a built-in policy is stored when it is first attached
+            return await self._pages(lambda after: ListMembers(entity, after=after, limit=ITEMS_MAX))
+        return []
+
+    async def _pages(self, query: Callable[[str], ListEntities | ListMembers]) -> list[User | Group | ManagedPolicy]:
+        found: list[User | Group | ManagedPolicy] = []
+        after: str | None = ""
+        while after is not None:
+            page = await self.read(query(after))
+            found += [*page.users, *page.groups, *page.policies]
+            after = page.next_after
+        return [one for one in found if one.account == self.root]
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """A handler, which returns a value for JSON or None, and whether the request and the response are encrypted."""
+
+    handler: Callable[[AdminRequest], Awaitable[object]]
+    decrypts: bool = False
+    encrypts: bool = False
+    status: int = 200
+
+
+type Routes = dict[str, Route]
+"""By the method and the end of the path, such as `PUT add-user`."""
