@@ -79,7 +79,7 @@ api.cli < api.cli.bucket_snapshots < api.cli.objects, api.cli.jobs
 api.operations.permissions < api.operations.jobs < api.native, api.steward
 api.operations.jobs < api.operator.status
 api.operations.jobs < api.operations.inventory < api.native, api.s3.protocol, api.steward
-api.cli.local < api.cli.settings
+api.cli.local < api.cli.settings, api.cli.minio_server
 api.steward < api.admin < api.admin.check < api.admin.disks < api.admin.hosts < api.cli
 api.admin.disks, api.operator < api.operator.maintenance < api
 api.admin.check < api.backup, api.recovery < api.cli

@@ -30,9 +30,16 @@ from cluster.process import end_with_parent
 
 
 def private_bytes(pid: int) -> int:
-    """Memory that only this process has: without mapped files (proc(5), statm)."""
+    """Resident memory of a process without mapped files (proc(5), statm). It includes what forks share."""
     resident, shared = map(int, Path(f"/proc/{pid}/statm").read_text().split()[1:3])
     return (resident - shared) * os.sysconf("SC_PAGE_SIZE")
+
+
+def proportional_bytes(pid: int, field: str = "Pss") -> int:
+    """Resident memory of a process, with each shared page divided among its processes, so that a sum counts it once.
+    The field `Pss_Anon` leaves out mapped files (proc(5), smaps_rollup)."""
+    words = Path(f"/proc/{pid}/smaps_rollup").read_text().split()
+    return int(words[words.index(f"{field}:") + 1]) * 1024
 
 
 class Roles:

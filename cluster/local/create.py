@@ -42,6 +42,7 @@ from cluster.config import (
 from cluster.disk import sync_directory, write_file
 from cluster.errors import Refused
 from cluster.limits import UNIX_PATH_BYTES_MAX
+from cluster.local.forks import as_fork, prepare_forks
 from cluster.local.hints import recover
 from cluster.local.hosts import is_this_host
 from cluster.local.public import CERTIFICATE, PublicAccess, has_authority, provide
@@ -105,8 +106,9 @@ class Origin:
         return (self.setup and self.setup.secrets(self.cluster_key)) or Secrets()
 
 
-def create(directory: Path, shape: Shape, origin: Origin | None = None) -> Config:
-    """Create a cluster in `directory` and return its configuration. Only one caller at a time (see `locked`).
+def create(directory: Path, shape: Shape, origin: Origin | None = None, *, forks: bool = False) -> Config:
+    """Create a cluster in `directory` and return its configuration. Only one caller at a time (see `locked`). A process
+    that goes on as the supervisor saves time with `forks`.
 
     Raises Refused (ClusterExists, BadConfig, BadFolder, FolderNotEmpty, InsecureListen, BadKeys, BadName,
     PrepareFailed; with an origin also NoKeys, NoClusterKey, KeyDiffers).
@@ -133,7 +135,7 @@ def create(directory: Path, shape: Shape, origin: Origin | None = None) -> Confi
         if origin is not None:
             write_restored(directory, origin.facts)
         _create_keys(config, shape, origin)
-        _prepare_all(draft, config, origin)
+        _prepare_all(draft, config, origin, forks=forks and prepare_forks())
     except BaseException:
         _clear_interrupted(draft)
         raise
@@ -340,7 +342,7 @@ def _create_keys(config: Config, shape: Shape, origin: Origin | None) -> None:
             identity.make_node_certificate(folder, node.name, role_of(node))
 
 
-def _prepare_all(draft: Path, config: Config, origin: Origin | None) -> None:
+def _prepare_all(draft: Path, config: Config, origin: Origin | None, *, forks: bool) -> None:
     """Let each role prepare its folder, as many at once as there are cores. Raises Refused (PrepareFailed)."""
     nodes = [node for node in config.nodes if isinstance(node, MemberConfig | ChunkdConfig)]
     tie = end_with_parent()
@@ -356,7 +358,7 @@ def _prepare_all(draft: Path, config: Config, origin: Origin | None) -> None:
                     stdin=subprocess.DEVNULL,
                     stdout=subprocess.PIPE,
                     stderr=subprocess.STDOUT,
-                    preexec_fn=tie,  # noqa: PLW1509 - only calls prctl, looked up before the fork
+                    preexec_fn=as_fork(command) if forks else tie,  # noqa: PLW1509 - `tie` only calls prctl
                 )
                 started.append((node.name, stack.enter_context(process)))
             for name, process in started:

@@ -17,7 +17,7 @@ Rules:
   next supervisor.
 * Other programs read a node's state from files: NAME.stopped means stopped on request, and NAME.ready means ready.
 * A bad request file or a bad configuration never ends the supervisor. It reports the error and continues.
-* Roles are started as modules by name (`python -P -m ROLE`); the supervisor imports none of them.
+* Roles are started as modules by name (`python -P -m ROLE`). A node's first process may be a fork (`forks`).
 * The lock file shows that a supervisor runs. The children end with their supervisor, and the next supervisor waits for
   those that are still ending.
 * A full disk or a closed terminal does not end the supervisor. Output that cannot be written is dropped.
@@ -42,6 +42,7 @@ from cluster.errors import Refused
 from cluster.exit_codes import NOT_RESTARTED, RoleExit
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints
 from cluster.local.exits import End, describe_exit, is_ready, readable, wait_for_exit
+from cluster.local.forks import as_fork, prepare_forks
 from cluster.local.hosts import local_nodes_only
 from cluster.local.role_logs import last_reason, set_aside
 from cluster.log import get_logger
@@ -94,6 +95,7 @@ class Child:
     given_up: int | None = None  # the exit code after which it is not restarted
     failure: str = ""  # why it is not expected to become ready
     process: subprocess.Popen[bytes] | None = None
+    forked: tuple[subprocess.Popen[bytes], int] | None = None  # a result of `_start` that is not supervised yet
     was_ready: bool = False  # since its last start
     stopping: trio.Event = field(default_factory=trio.Event)
     wanted: trio.Event = field(default_factory=trio.Event)  # an operator requests a start
@@ -213,6 +215,14 @@ class Supervisor:
         """Names of the children that are not restarted, or were stopped on request."""
         return frozenset(child.name for child in self.children if child.given_up is not None or child.paused)
 
+    def fork_children(self) -> None:
+        """Start the children as forks, where that is possible. Call it just before the `trio.run` of `running`."""
+        for child in self.children if prepare_forks() else ():
+            with contextlib.suppress(OSError):  # `running` tries again, and reports the error
+                if read_pid(self._pid_file(child.name)) is None:
+                    child.forked = self._start(child.command, self.log_file(child.name), forks=True)
+                    child.process = child.forked[0]
+
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Keep all processes running; when the context is left, end them in order and wait for them."""
@@ -254,7 +264,7 @@ class Supervisor:
         for suffix in (READY_SUFFIX, STOPPED_SUFFIX):
             self._mark(child, suffix, there=False)
         while not child.stopping.is_set():
-            if child.paused:
+            if child.paused and child.forked is None:
                 self._mark(child, STOPPED_SUFFIX, there=True)
                 child.failure = f"{child.name} is stopped, as requested"
                 self._report(child.failure)
@@ -264,7 +274,7 @@ class Supervisor:
                 backoff = timings.restart_backoff_min_s
                 continue
             lacked_data = await self._has_data(child.node) is False  # a mount may come between the refusal and the exit
-            if child.stopping.is_set() or child.paused:
+            if child.stopping.is_set() or (child.paused and child.forked is None):
                 continue
             started = trio.current_time()
             end = await self._run_once(child)
@@ -409,7 +419,8 @@ class Supervisor:
         if not child.stopping.is_set():
             child.wanted = trio.Event()
         try:
-            child.process, ready = self._start(child.command, log_file)
+            child.process, ready = child.forked or self._start(child.command, log_file)
+            child.forked = None
         except OSError as error:  # out of processes, memory or files: may work later
             await trio.lowlevel.checkpoint()
             return error
@@ -438,9 +449,10 @@ class Supervisor:
             if not child.stopping.is_set() and not child.paused:
                 child.wanted = trio.Event()
 
-    def _start(self, command: list[str], log_file: Path) -> tuple[subprocess.Popen[bytes], int]:
+    def _start(self, command: list[str], log_file: Path, *, forks: bool = False) -> tuple[subprocess.Popen[bytes], int]:
         """Start a process; returns it, and the pipe to which it writes when it is ready. Raises OSError."""
         ready, ready_writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+        first_step = as_fork(command, ready_writer) if forks else self._end_with_parent
         # Start the child in the main thread, because it ends with the thread that forks it. Give it its own process
         # group, so that only the supervisor gets Ctrl-C from the terminal.
         try:
@@ -454,7 +466,7 @@ class Supervisor:
                     env={**os.environ, READY_VARIABLE: str(ready_writer)},
                     pass_fds=(ready_writer,),
                     process_group=0,
-                    preexec_fn=self._end_with_parent,  # noqa: PLW1509 - only calls prctl, looked up before the fork
+                    preexec_fn=first_step,  # noqa: PLW1509 - beside other threads it only calls prctl
                 )
         except OSError:
             os.close(ready)

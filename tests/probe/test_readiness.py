@@ -54,8 +54,8 @@ def start_without(host, *names, **options):
 
 def with_exiting(role, folder):
     """The environment in which the processes of a role exit at once."""
-    exits = f"import os, sys\nif {role!r} in sys.orig_argv:\n    print('out of order', flush=True)\n    os._exit(70)"
-    (folder / "sitecustomize.py").write_text(exits)
+    exits = f"{role!r} in sys.orig_argv and (print('out of order', flush=True), os._exit(70))"
+    (folder / "sitecustomize.py").write_text(f"import os, sys\nsys.addaudithook(lambda *_: {exits})")  # forks too
     return os.environ | {"PYTHONPATH": str(folder)}
 
 

@@ -183,12 +183,14 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], **shape: Any
 def run_in_foreground(folder: Path, shape: dict[str, Any], steps: Sequence[foreground.Step] = ()) -> None:
     """Run this host until a signal. `shape` has the options of `trilith up`."""
     with locked(folder / RUN_NAME), _supervisor_log(folder):
-        while _run_host(folder, shape, steps):
+        is_first = True
+        while _run_host(folder, shape, steps, forks=is_first):
+            is_first = False
             (folder / RUN_NAME / PID_FILE).touch()  # its time tells when the processes have read their settings
     say("stopped")
 
 
-def _run_host(folder: Path, shape: dict[str, Any], steps: Sequence[foreground.Step]) -> bool:
+def _run_host(folder: Path, shape: dict[str, Any], steps: Sequence[foreground.Step], *, forks: bool) -> bool:
     """Run the processes of this host. Returns whether they are to start again."""
     change = None
     if (folder / FILE_NAME).exists() and (change := pending_change(stored := load(folder / FILE_NAME))):
@@ -206,6 +208,8 @@ def _run_host(folder: Path, shape: dict[str, Any], steps: Sequence[foreground.St
         say(_without_steward(whole))
     with reserved_ports(config.api) as ports, foreground.socket_folders(config):
         supervisor = Supervisor(config, say=say, ports=ports)
+        if forks:
+            supervisor.fork_children()
         try:
             return trio.run(foreground.run, supervisor, whole, config, folder, change, steps)
         except* (OSError, TrilithError) as errors:
@@ -300,7 +304,7 @@ def _config(folder: Path, shape: dict[str, Any]) -> Config:
     """
     refuse_unfinished_recovery(folder)
     if not (folder / FILE_NAME).exists():
-        return create(folder, new_shape(shape))
+        return create(folder, new_shape(shape), forks=True)
     config = _with_chunkds(load(folder / FILE_NAME), shape.get("chunkds"))
     _check_first_start(config, shape)
     if shape.get("member_dir"):

@@ -115,10 +115,11 @@ def _open(folders: Sequence[Path], given: dict[str, Any]) -> Config:
         check_same_disks(config := load(first / FILE_NAME), folders)
         return config
     if len(folders) == 1:
-        return change_settings(create(first, shape_of(given, members=1, chunkds=1, apis=1)), _SMALL_RESERVE, write=True)
+        config = create(first, shape_of(given, members=1, chunkds=1, apis=1), forks=True)
+        return change_settings(config, _SMALL_RESERVE, write=True)
     disks = tuple(str(folder / f"chunk-{number}") for number, folder in enumerate(folders, 1))
     spread = given | {"disks": disks, "member_dir": tuple(map(str, folders))}
-    return create(first, shape_of(spread, members=3 if len(folders) >= 3 else 1, chunkds=len(disks)))
+    return create(first, shape_of(spread, members=3 if len(folders) >= 3 else 1, chunkds=len(disks)), forks=True)
 
 
 def _follow_variables(config: Config, key: Credentials | None, values: dict[str, Any]) -> Config:

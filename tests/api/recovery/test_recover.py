@@ -39,7 +39,7 @@ LOG = log_of(
 
 @pytest.fixture(autouse=True)
 def no_processes(monkeypatch):
-    def prepare_all(_draft, config, origin):
+    def prepare_all(_draft, config, origin, **_):
         for node in config.member:
             member_folder.prepare(config, node) if origin is None else prepare_from(origin.snapshot, config, node)
 

@@ -15,7 +15,7 @@ def test_the_default_fits_the_memory_of_a_container(tmp_path, monkeypatch):
 
 
 def test_processes_are_added_with_keys_and_removed_from_the_end(tmp_path, monkeypatch):
-    monkeypatch.setattr(create, "_prepare_all", lambda *_: None)
+    monkeypatch.setattr(create, "_prepare_all", lambda *_, **__: None)
     config = set_apis(create.create(tmp_path, create.Shape(transport="tcp", apis=2, port=9500)), 4)
     assert [api.name for api in config.api] == ["api-1", "api-2", "api-1-2", "api-1-3"]
     assert {api.object_listen for api in config.api} == {"127.0.0.1:9500"}

@@ -21,7 +21,7 @@ from tests.api.whole_cluster import make_config
 @pytest.fixture
 def unprepared(monkeypatch: pytest.MonkeyPatch) -> None:
     """`init` starts no processes that prepare folders."""
-    monkeypatch.setattr(create, "_prepare_all", lambda *_: None)
+    monkeypatch.setattr(create, "_prepare_all", lambda *_, **__: None)
 
 
 @pytest.mark.usefixtures("unprepared")
