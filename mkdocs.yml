@@ -46,6 +46,7 @@ nav:
           - temporary-credentials.md
           - ldap.md
           - quotas.md
+          - load.md
       - Protect data:
           - undo.md
           - snapshots.md

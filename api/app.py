@@ -16,6 +16,8 @@ from api.access.authorizer import Authorizer
 from api.access.bearer import Authenticator
 from api.access.key_uses import KeyUses
 from api.access.keyring import Keyring
+from api.admission.places import WAIT_S, Places
+from api.admission.rates import RateLimiter
 from api.console.console import console_blueprint, is_console, port_error
 from api.console.gate import Gate
 from api.console.issuers import IssuerSignIn
@@ -72,6 +74,7 @@ from api.operator.process import Process
 from api.operator.quotas import quotas_blueprint
 from api.operator.status.handler import Status, status_blueprint
 from api.operator.targets import notifications_blueprint, targets_blueprint
+from api.operator.trace import trace_blueprint
 from api.operator.users import users_blueprint
 from api.origin.addresses import own_listener
 from api.origin.calls import POLLED, RegisterCalls
@@ -134,6 +137,7 @@ class ObjectApp(DataPath):
     object: PortApp
     connections: Connections
     request_limit: RequestLimit
+    rates: RateLimiter
     router: Router
     edges: Registry
     edge_gate: EdgeGate
@@ -249,14 +253,15 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
         return ObjectPort(logins.slowed(handler), errors, limits, ids, deadline_s=deadline_s, **options)
 
     connections, limit = Connections(limits, router.error), RequestLimit(limits, config.timings)
-    port = new_port(
-        edge_gate.handle,
-        router.error,
-        admit=edge_gate.admit,
-        polled=POLLED,
-        stalled=lambda: len(connections.stalls) + operations.feeds.waiting + edges.waiting,
-        requests_max=lambda: limit.requests_max,
+    places = Places(
+        limits,
+        lambda: limit.requests_max,
+        lambda: len(connections.stalls) + operations.feeds.waiting + edges.waiting,
+        wait_s=WAIT_S,
+        connections=connections.open,
     )
+    data.nodes.workers.limited = places.rates.reached
+    port = new_port(edge_gate.handle, router.error, admit=edge_gate.admit, polled=POLLED, places=places)
     checks = Health(data.nodes, process, Replicated(config.copies), config.path(config.run) / STARTING_FILE)
     health = partial(health_blueprint, checks, ids, config, process)
     return ObjectApp(
@@ -264,6 +269,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
         object=PortApp(port, health("object"), router.is_s3),
         connections=connections,
         request_limit=limit,
+        rates=places.rates,
         router=router,
         edges=edges,
         edge_gate=edge_gate,
@@ -286,7 +292,9 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     status, key_problems = parts.status, parts.key_problems
     events, traffic = History(status.read), Traffic(parts.counters, nodes)
     ports = {"object": (parts.object.port, parts.connections)}
-    siblings = Siblings(config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events))
+    siblings = Siblings(
+        config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events, parts.rates)
+    )
     metrics = Metrics(config, name, status, siblings)
     links = Links(config.s3.public_url, parts.process.ports, Regions(config.s3.region).of(None))
     blueprints = [
@@ -299,6 +307,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         openapi_blueprint(),
         quotas_blueprint(parts.operations.quotas, config.limits),
         status_blueprint(status),
+        trace_blueprint(nodes, config),
         targets_blueprint(Targets(meta, parts.sealer, examine), config.limits),
         notifications_blueprint(Notifications(meta, parts.sealer), config.limits),
         users_blueprint(Users(meta, keyring, parts.authorizer, parts.sealer), meta, config.limits),
@@ -323,7 +332,8 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         return is_console(request.path) or await metrics.has_token(request)
 
     app = operator_app(authenticator, administrators, blueprints, SUBJECTS, is_exempt)
-    port = parts.new_port(_with_server(app.respond), port_error, polled=(b"/status", b"/metrics"))
+    places = Places(config.limits, rates=parts.rates)
+    port = parts.new_port(_with_server(app.respond), port_error, polled=(b"/status", b"/metrics"), places=places)
     connections = Connections(config.limits, lambda error, request_id, _scope: error_response(error, request_id))
     ports["operator"] = port, connections
     return Apps(

@@ -12,7 +12,9 @@ import trio
 
 from api.access.call import Call
 from api.access.principal import Principal
+from api.admission.rates import BURST_S
 from api.app import Apps, compose
+from api.data.relay import Topic
 from api.host_sync.follower import HostSync
 from api.host_sync.restarts import wait_for_restart
 from api.server.certificates import Certificate
@@ -21,6 +23,7 @@ from api.server.lifetime import await_signal, begin_shutdown
 from api.server.public_port import open_public_port
 from api.server.server import serve
 from api.server.sockets import BatchListener, address_of, bind
+from api.trace.recorder import Recorder
 from api.workers.worker import Worker, run_workers
 from cluster.config import ApiConfig, Config
 from cluster.errors import suppress_refused
@@ -146,6 +149,8 @@ async def start_services(nursery: trio.Nursery, apps: Apps, config: Config, me: 
         await nursery.start(service.run)
     for task in (apps.reader.notes, apps.audit, apps.keys, apps.siblings):
         nursery.start_soon(task.run)
+    nursery.start_soon(Recorder(apps.nodes, (apps.object.port, apps.operator.port)).run)
+    nursery.start_soon(apps.rates.run, Topic(apps.nodes, "rates", BURST_S).exchange)
     step, log = partial(_make_default_bucket, apps, config), partial(_log.info, "default_bucket_not_made")
     worker = Worker("default_bucket", step, config.timings.reconnect_s, log=log)
     nursery.start_soon(run_workers, [worker], config.timings, apps.nodes.workers)

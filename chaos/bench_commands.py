@@ -22,6 +22,7 @@ from chaos.bench import (
     comparison,
     edge,
     edge_eviction,
+    fairness,
     hosts,
     large_database,
     listings,
@@ -436,6 +437,29 @@ def measure_overload(seconds: float) -> None:
         trio.run(functools.partial(overload.run, folder, seconds=seconds, say=click.echo))
 
 
+@click.command("fairness")
+@click.option(
+    "--release",
+    type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
+    help="The source tree of another release to compare with.",
+)
+@click.option(
+    "--busy", type=click.Choice(fairness.LOADS), multiple=True, help="What the busy user does (default: all)."
+)
+@click.option("--connections", type=_COUNT, default=1000, show_default=True, help="Connections of the busy user.")
+@click.option("--seconds", type=_SECONDS, default=10.0, show_default=True, help="Length of each scenario.")
+def measure_fairness(release: Path | None, busy: tuple[str, ...], connections: int, seconds: float) -> None:
+    """Measure one user's single client beside a busy user.
+
+    Exits with 1 if that client is refused, or if its p99 is over a fifth of its p99 on the other release.
+    """
+    if release is not None and not (release / "trilith.py").is_file():
+        raise click.UsageError(f"{release} is no source tree of Trilith")
+    with _temporary_folder(None) as folder:
+        is_fair = trio.run(fairness.run, folder, release, busy or fairness.LOADS, connections, seconds, click.echo)
+    sys.exit(0 if is_fair else 1)
+
+
 @click.command("listings")
 @click.option("--few", default=10_000, show_default=True, help="Keys in the small bucket.")
 @click.option("--many", default=1_000_000, show_default=True, help="Keys in the large bucket.")
@@ -510,6 +534,7 @@ COMMANDS: tuple[click.Command, ...] = (
     measure_mirrors,
     measure_snapshots,
     measure_overload,
+    measure_fairness,
     measure_replacement,
     measure_listings,
     measure_access_checks,

@@ -14,6 +14,7 @@ from chunkd.pollers import Pollers
 from chunkd.protocol import messages
 from chunkd.protocol.messages import Method
 from chunkd.protocol.patience import WAIT_SHARE, part_of
+from chunkd.relay import Relay
 from chunkd.requests import check_disk, chunk_name, chunk_names, decode, space_of
 from chunkd.store.short_chunks import ShortChunks
 from chunkd.store.store import Store
@@ -61,6 +62,7 @@ class ChunkServer:
         store.packs.note_level(config.founding_level)
         self._short = ShortChunks()
         self._pollers = Pollers(config, node)
+        self._relay = Relay(self._store.seen.boot)
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled; reports its address when ready. Raises DiskGone."""
@@ -78,6 +80,7 @@ class ChunkServer:
             Method.NOTE_READ: self._note_read,
             Method.STATUS: self._status,
             Method.WORKER_REPORTS: self._worker_reports,
+            Method.RELAY: self._exchange,
             Method.PRESENT: self._present,
             Method.FILES: self._files,
             Method.SET_CAPACITY: self._set_capacity,
@@ -255,12 +258,17 @@ class ChunkServer:
                 verifier=self._verifier.status(),
                 packs=self._store.compaction.usage(),
                 loading=loading,
+                is_traced=self._relay.has(messages.TRACE_TOPIC, trio.current_time()),
             )
         )
 
     async def _worker_reports(self, request: Request) -> bytes:
         decode(request, messages.StatusRequest)
         return _encode(self._pollers.worker_reports(trio.current_time()))
+
+    async def _exchange(self, request: Request) -> bytes:
+        body = decode(request, messages.RelayRequest)
+        return _encode(self._relay.exchange(body, request.peer.name, trio.current_time()))
 
     # ---- upkeep
 

@@ -176,11 +176,13 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
 class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
     """The audit log of the API processes. They write JSON lines to `directory`, and post them to `webhook`. The webhook
-    is an HTTP URL, which may have a user and a password for Basic authentication."""
+    is an HTTP URL, which may have a user and a password for Basic authentication. With `reads`, allowed reads are
+    logged too."""
 
     enabled: bool = True
     directory: str = "audit"
     webhook: str = ""
+    reads: bool = False
 
 
 class MetricsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):

@@ -41,6 +41,8 @@ metaraft.storage < metaraft.members
 chunkd.protocol < chunkd.store < chunkd
 api.http < api.encryption < api.access, api.data
 api.http, api.outbound, api.workers < api.server
+api.data, api.server < api.trace < api.operator
+api.http < api.admission < api.access, api.server
 api.data.coding, api.workers < api.data
 api.operations < api.operations.transactions < api.native, api.s3.protocol
 api.data < api.host_sync < api.operator, api.steward

@@ -34,6 +34,7 @@ from api.access.policies.document import Policy
 from api.access.policies.folders import decide_folder
 from api.access.policies.listings import READS, decide_listing
 from api.access.principal import Context, Facts, Principal, account_id, denied, tag_facts
+from api.admission.places import current_ticket
 from api.http.messages import Notes
 from api.http.records import record
 from api.http.version_ids import which_id
@@ -59,6 +60,9 @@ _COPY_SOURCE = "s3:x-amz-copy-source"
 _BUCKET_TAGS = ("aws:resourcetag/", "s3:buckettag/")
 
 _DENIALS = ("AccessDenied", "Unauthorized")
+
+_UNLIMITED = ("rest:GET limits", "rest:PUT limits")
+"""A bucket's limits can be read and changed while its clients use them up."""
 
 MISSING = ("NoSuchKey", "NoSuchVersion")
 """The codes for an object that does not exist."""
@@ -109,11 +113,14 @@ class Authorizer:
         is_folder: bool = False,
     ) -> None:
         """Raises Refused (Unauthorized, AccessDenied, InvalidCredentials, NoSuchBucket, MISSING) if the caller may not
-        do it; Unavailable."""
+        do it; Unavailable. Only an allowed request counts against the rate limits of its bucket."""
         check = Check(action, bucket, key, context, version, new, upload, is_folder=is_folder)
         call.context = context
         decide_for = partial(self._require, check)
         call.authority.add(self._meta, decide_for, await decide_for(call))
+        for row in call.rows.values():
+            if row.rates and call.notes.operation not in _UNLIMITED and (ticket := current_ticket.get()) is not None:
+                ticket.limit(("bucket", row.name), row.rates)
 
     async def allows(self, action: str, name: ObjectName, call: Call, context: Context) -> bool:
         """As `require`, for a right that the request can do without. The logs do not show a refusal."""

@@ -13,6 +13,7 @@ import hmac
 
 from api.access.keyring import Keyring
 from api.access.principal import ANONYMOUS, Principal
+from api.admission.places import current_ticket
 from api.http.messages import Notes, Request
 from cluster.errors import Refused
 
@@ -52,13 +53,17 @@ class Authenticator:
         return known.principal
 
     async def sender(self, request: Request) -> Principal:
-        """The principal of a request. Raises as `authenticate`."""
+        """The principal of a request, once the request has its place. Raises as `authenticate`."""
         authorization, token = request.headers.get("authorization"), request.headers.get(SESSION_HEADER)
         if authorization is not None and token is not None:
-            return await self._role(authorization, token, request)
-        return await self.authenticate(
-            authorization, deadline=request.deadline, trace_id=request.request_id, notes=request.notes
-        )
+            principal = await self._role(authorization, token, request)
+        else:
+            principal = await self.authenticate(
+                authorization, deadline=request.deadline, trace_id=request.request_id, notes=request.notes
+            )
+        if (ticket := current_ticket.get()) is not None:
+            await ticket.enter(request, principal)
+        return principal
 
     async def _role(self, authorization: str, token: str, request: Request) -> Principal:
         access_key, _, secret = pair(authorization).partition(":")

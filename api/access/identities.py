@@ -93,7 +93,8 @@ def user_arn(user: User) -> str:
 
 def principal_of(key: AccessKey, user: User, caller: Caller | None = None) -> Principal:
     """The principal of a key. `caller` None: the user is an account of its own, without policies."""
-    return Principal(user.owner, "user", user.display_name or user.name, key.access_key, identity=caller)
+    shown = user.display_name or user.name
+    return Principal(user.owner, "user", shown, key.access_key, identity=caller, sender=user.name, rates=user.rates)
 
 
 def identity_of(found: IdentityFound) -> Principal:
@@ -155,7 +156,8 @@ def role_session(found: RoleIdentityFound, session: Session) -> Principal:
         facts=facts,
         incarnation=incarnation_of(role),
     )
-    return Principal(role.account, "user", f"{role.name}/{session.name}", identity=caller, session=session)
+    shown, sender = f"{role.name}/{session.name}", f"{session.provider} {dict(session.claims).get('sub', role.role_id)}"
+    return Principal(role.account, "user", shown, identity=caller, session=session, sender=sender)
 
 
 def ldap_session(account: str, session: Session, user: LdapUser, policies: tuple[Attached, ...]) -> Principal:
@@ -172,7 +174,7 @@ def ldap_session(account: str, session: Session, user: LdapUser, policies: tuple
         session_policies=tuple(compiled(document, "identity") for document in session.policies),
         facts={"aws:userid": name, "ldap:username": user.name, "ldap:user": user.dn, **_session_facts(session)},
     )
-    return Principal(account, "user", name, identity=caller, session=session)
+    return Principal(account, "user", name, identity=caller, session=session, sender=name)
 
 
 def _session_facts(session: Session) -> dict[str, str | tuple[str, ...]]:

@@ -184,7 +184,8 @@ class Keyring:
         if not session.parent:
             return KnownKey(principal, session.secret, found.access_revision)
         parent = await self.marked(session.parent, session.mark, deadline, trace_id)
-        principal = replace(principal, subjects=found.subjects + parent.principal.subjects)
+        user = parent.principal
+        principal = replace(principal, subjects=found.subjects + user.subjects, sender=user.sender, rates=user.rates)
         return KnownKey(principal, session.secret, found.access_revision, expires_at=parent.expires_at)
 
     async def marked(
@@ -282,7 +283,7 @@ class Keyring:
 
 
 def _root(access_key: str, secret: str) -> KnownKey:
-    return KnownKey(Principal(access_key, "root", "root", secret=secret), secret)
+    return KnownKey(Principal(access_key, "root", "root", secret=secret, sender="root key"), secret)
 
 
 def _gone() -> Refused:

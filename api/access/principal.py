@@ -15,6 +15,7 @@ from api.http.records import record
 from api.http.timestamps import iso_second
 from cluster.errors import Refused
 from metaraft.protocol.iam.changes import Subjects
+from metaraft.protocol.iam.rates import Rates
 
 type Facts = Mapping[str, str | tuple[str, ...]]
 """Values of condition keys, by the key in lower case."""
@@ -46,6 +47,10 @@ class Principal:
     identity: Caller | None = field(default=None, repr=False, compare=False)
     session: Session | None = field(default=None, repr=False)
     subjects: Subjects = field(default=(), repr=False, compare=False)
+    sender: str = field(default="", compare=False)
+    """The user whose share of an API process its requests use, with that user's `rates`. All keys and sessions of a
+    user have the same sender, and no caller can choose it."""
+    rates: Rates | None = field(default=None, compare=False)
 
     @property
     def caller(self) -> Caller:

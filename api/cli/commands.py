@@ -182,6 +182,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "certificate": Lazy(".settings.certificate:certificate", "Replace the TLS certificate that clients see."),
         "check": Lazy(".check.command:check", "Verify that the disks have all objects, and repair them."),
         "import": Lazy(".importing.command:main", "Copy buckets and users from another S3 store."),
+        "trace": Lazy(".monitoring.trace:trace", "Print the requests of all hosts as they end."),
         "metrics": Lazy(".monitoring.commands:metrics", "Print the configuration for Prometheus and Grafana."),
         "level": Lazy(".metadata.level:level", "Show the feature level, or raise it after an upgrade."),
         "clock": Lazy(".metadata.clock:clock", "Show or confirm the time by which retention ends."),

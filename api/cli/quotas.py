@@ -1,4 +1,4 @@
-"""The options that set a quota, and the line that shows one. Buckets and users share them."""
+"""The options that set quotas and rate limits, and the lines that show them. Buckets and users share them."""
 
 from collections.abc import Callable
 
@@ -6,17 +6,18 @@ import click
 
 from api.cli.options import Size
 from api.client.progress import shown
-from api.native.schema import QuotaEntry
-from cluster.text import human_bytes
+from api.native.schema import RATE_BYTES_MIN, QuotaEntry, RateLimits
+from cluster.text import human_bytes, plural
 
 _NONE = 0
 """The value of an option that removes its limit."""
 
 
 class _Limit(click.ParamType[int]):
-    """A limit above 0, or the word `none`."""
+    """A limit of at least `least`, or the word `none`. `rule` says so in the error."""
 
-    def __init__(self, number: click.ParamType[int]) -> None:
+    def __init__(self, number: click.ParamType[int], rule: str = "a quota must be above 0", least: int = 1) -> None:
+        self._rule, self._least = rule, least
         self.name, self._number = number.name, number
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> int:
@@ -24,8 +25,8 @@ class _Limit(click.ParamType[int]):
         if value.strip().lower() == "none":
             return _NONE
         limit = self._number.convert(value, param, ctx)
-        if limit < 1:
-            self.fail("a quota must be above 0; `none` removes it", param, ctx)
+        if limit < self._least:
+            self.fail(f"{self._rule}; `none` removes it", param, ctx)
         return limit
 
 
@@ -54,3 +55,25 @@ def describe_quota(quota: QuotaEntry) -> str:
         share = 100 * quota.objects // quota.objects_max
         limits.append(f"{quota.objects:,} of {quota.objects_max:,} objects ({share} %)")
     return f"quota{f' of all buckets of {shown(quota.name)}' if quota.kind == 'user' else ''}: {', '.join(limits)}"
+
+
+def takes_rates[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    """Options of the rate limits. The command passes them to `rates_body`."""
+    number = _Limit(click.INT, "a rate limit must be above 0")
+    amount = _Limit(Size(), f"a rate limit must be at least {human_bytes(RATE_BYTES_MIN)}", RATE_BYTES_MIN)
+    requests = click.option("--limit-requests", type=number, help="Most requests a second, or none.")
+    size = click.option("--limit-bytes", type=amount, help="Most bytes a second, such as 50MiB, or none.")
+    return requests(size(function))
+
+
+def rates_body(limit_requests: int | None, limit_bytes: int | None) -> dict[str, int | None]:
+    """The fields of a request that changes rate limits; empty if no option was given."""
+    given = {"requests_per_s": limit_requests, "bytes_per_s": limit_bytes}
+    return {name: value or None for name, value in given.items() if value is not None}
+
+
+def describe_rates(rates: RateLimits) -> str:
+    """One line for the rate limits."""
+    limits = [plural(rates.requests_per_s, "request")] if rates.requests_per_s else []
+    limits += [human_bytes(rates.bytes_per_s)] if rates.bytes_per_s else []
+    return f"at most {' and '.join(limits)} a second" if limits else "no rate limit"

@@ -2,7 +2,7 @@
 
 Rules:
 * The lent memory never exceeds `limits.transfer_memory_bytes_max`. A wait for memory is bounded, and ends in
-  Unavailable (SlowDown). Waiting tasks are served in order.
+  Unavailable (SlowDown). Callers share the pool, and each part of it, by the rules of `cluster.fairness`.
 * Small buffers take an upload's first bytes, so that a slow client does not hold 8 MiB for them. A download needs at
   least one small buffer. Small buffers take at most half of the pool.
 * Piece buffers are for downloads while memory is plentiful, and take at most a quarter.
@@ -16,7 +16,6 @@ to disk straight from them.
 """
 
 import mmap
-from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -24,6 +23,7 @@ import outcome
 import trio
 
 from cluster.errors import Refused, Unavailable
+from cluster.fairness import FairQueue, current_caller, is_within_share
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
 from cluster.rpc.shared_memory import SharedMemory
 
@@ -47,10 +47,11 @@ class Buffer:
     so a loan that never uses `view` can account for bytes that are held elsewhere.
     """
 
-    __slots__ = ("_memory", "_pool", "_reusable", "_users", "_view", "size")
+    __slots__ = ("_memory", "_pool", "_reusable", "_users", "_view", "caller", "size")
 
-    def __init__(self, pool: "BufferPool", size: int) -> None:
+    def __init__(self, pool: "BufferPool", size: int, caller: str) -> None:
         self.size = size
+        self.caller = caller
         self._pool = pool
         self._users = 1
         self._memory: mmap.mmap | None = None
@@ -94,26 +95,27 @@ class Buffer:
         self._users -= 1
         if not self._users:
             memory, self._memory, self._view = self._memory, None, None
-            self._pool._returned(self.size, memory if self._reusable else None)
+            self._pool._returned(self.size, self.caller, memory if self._reusable else None)
 
 
 class _Kind:
     """The buffers of one size: bytes that may be lent, unused mappings, waiting tasks."""
 
-    def __init__(self, size: int, bytes_max: int, waiting: "_Queue | None" = None) -> None:
+    def __init__(self, size: int, bytes_max: int, waiting: "_Queue") -> None:
         self.size = size
         self.bytes_max = bytes_max
         self.lent = 0
         self.spare: list[mmap.mmap] = []
         self.unused = 0  # how many mappings at the start of `spare` were not needed since the last trim
-        self.waiting: _Queue = OrderedDict() if waiting is None else waiting
+        self.held: dict[str, int] = {}  # bytes by caller
+        self.waiting = waiting
 
     def take_spare(self) -> mmap.mmap:
         self.unused = min(self.unused, len(self.spare) - 1)
         return self.spare.pop()
 
 
-type _Queue = OrderedDict[trio.lowlevel.Task, _Kind]
+type _Queue = FairQueue[tuple[trio.lowlevel.Task, _Kind]]
 
 
 class BufferPool:
@@ -129,9 +131,10 @@ class BufferPool:
             raise Refused("BadConfig", text)
         self._wait_s = wait_s
         self.bytes_max = total
-        self._small = _Kind(SMALL_BYTES, total // 2)
-        self._large = _Kind(CHUNK_BYTES, total)
-        self._piece = _Kind(PIECE_BYTES, total // 4)
+        self._held: dict[str, int] = {}  # bytes by caller
+        self._small = _Kind(SMALL_BYTES, total // 2, FairQueue(self._held))
+        self._large = _Kind(CHUNK_BYTES, total, FairQueue(self._held))
+        self._piece = _Kind(PIECE_BYTES, total // 4, FairQueue(self._held))
         self._kinds = {kind.size: kind for kind in (self._small, self._piece, self._large)}
         self.on_shortage: Callable[[], None] = lambda: None
         self.lent_bytes = 0
@@ -139,23 +142,23 @@ class BufferPool:
     @property
     def waiting(self) -> int:
         """How many tasks wait for a whole-chunk buffer."""
-        return len(self._large.waiting)
+        return self._large.waiting.length
 
     async def acquire(self, size: int) -> Buffer:
         """A buffer of SMALL_BYTES, PIECE_BYTES, or CHUNK_BYTES or more, with the caller as its only user.
 
         Raises Unavailable (SlowDown) if no buffer became free within `wait_s`.
         """
-        kind = self._kind(size)
-        if not kind.waiting and self._has_room(kind):
-            return self._lend(kind)
+        kind, caller = self._kind(size), current_caller.get()
+        if (not kind.waiting.length or self._is_next(kind, caller)) and self._has_room(kind, caller):
+            return self._lend(kind, caller)
         task = trio.lowlevel.current_task()
-        kind.waiting[task] = kind
+        kind.waiting.add(caller, (task, kind))
         if size >= CHUNK_BYTES:
             self.on_shortage()
 
         def abort(_raise: object) -> trio.lowlevel.Abort:
-            del kind.waiting[task]
+            kind.waiting.remove(caller, (task, kind))
             return trio.lowlevel.Abort.SUCCEEDED
 
         lent: Buffer | None = None
@@ -164,7 +167,7 @@ class BufferPool:
         if lent is None:
             raise Unavailable(
                 "SlowDown",
-                f"all {self.bytes_max} bytes of transfer memory were in use for {self._wait_s:g} s",
+                f"none of the {self.bytes_max} bytes of transfer memory was free for this caller in {self._wait_s:g} s",
                 retry_after_s=1.0,
                 limit={"transfer_memory_bytes_max": self.bytes_max},
             )
@@ -172,8 +175,8 @@ class BufferPool:
 
     def maybe_acquire_nowait(self, size: int) -> Buffer | None:
         """A buffer, if there is one at once and no task waits."""
-        kind = self._kind(size)
-        return self._lend(kind) if not kind.waiting and self._has_room(kind) else None
+        kind, caller = self._kind(size), current_caller.get()
+        return self._lend(kind, caller) if not kind.waiting.length and self._has_room(kind, caller) else None
 
     async def trim(self) -> None:
         """Return the mappings to the system that were not needed since the last call."""
@@ -193,16 +196,28 @@ class BufferPool:
             self._kinds[size] = _Kind(size, self.bytes_max, self._large.waiting)
         return self._kinds[size]
 
-    def _has_room(self, kind: _Kind) -> bool:
-        return kind.lent + kind.size <= kind.bytes_max and self.lent_bytes + kind.size <= self.bytes_max
+    def _is_next(self, kind: _Kind, caller: str) -> bool:
+        """Whether a caller holds less than all callers that wait."""
+        return self._held.get(caller, 0) < self._held.get(kind.waiting.first()[0], 0)
 
-    def _lend(self, kind: _Kind) -> Buffer:
+    def _has_room(self, kind: _Kind, caller: str) -> bool:
+        free, free_of_kind = self.bytes_max - self.lent_bytes, kind.bytes_max - kind.lent
+        if kind.size > min(free, free_of_kind):
+            return False
+        return self.lent_bytes < free_of_kind // 2 or (
+            is_within_share(caller, self._held.get(caller, 0), free)
+            and is_within_share(caller, kind.held.get(caller, 0), free_of_kind)
+        )
+
+    def _lend(self, kind: _Kind, caller: str) -> Buffer:
+        for held in (self._held, kind.held):
+            held[caller] = held.get(caller, 0) + kind.size
         kind.lent += kind.size
         self.lent_bytes += kind.size
         for each in self._kinds.values():
             while each.spare and self.lent_bytes + self._spare_bytes() - kind.size * bool(kind.spare) > self.bytes_max:
                 each.take_spare()
-        return Buffer(self, kind.size)
+        return Buffer(self, kind.size, caller)
 
     def _map(self, size: int) -> mmap.mmap:
         kind = self._kinds[size]
@@ -216,13 +231,21 @@ class BufferPool:
     def _spare_bytes(self) -> int:
         return sum(len(kind.spare) * kind.size for kind in self._kinds.values())
 
-    def _returned(self, size: int, memory: mmap.mmap | None) -> None:
+    def _returned(self, size: int, caller: str, memory: mmap.mmap | None) -> None:
         kind = self._kinds[size]
         kind.lent -= size
         self.lent_bytes -= size
+        for held in (self._held, kind.held):
+            if left := held.pop(caller) - size:
+                held[caller] = left
         if memory is not None:
             kind.spare.append(memory)
-        for each in (self._large, self._small, self._piece):  # whole chunks first: those tasks need no more memory
-            while each.waiting and self._has_room(next(iter(each.waiting.values()))):
-                task, wanted = each.waiting.popitem(last=False)
-                trio.lowlevel.reschedule(task, outcome.Value(self._lend(wanted)))
+        kinds = [each for each in (self._large, self._small, self._piece) if each.waiting.length]
+        # Among the tasks of one caller whole chunks stay first, because those tasks need no more memory.
+        for each in sorted(kinds, key=lambda one: self._held.get(one.waiting.first()[0], 0)):
+            while each.waiting.length:
+                first, (task, wanted) = each.waiting.first()
+                if not self._has_room(wanted, first):
+                    break
+                each.waiting.remove(first, (task, wanted))
+                trio.lowlevel.reschedule(task, outcome.Value(self._lend(wanted, first)))

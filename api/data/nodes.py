@@ -124,6 +124,7 @@ class Nodes:
         self._timings = config.timings
         self.space = SpaceView(meta, config)
         self.workers = WorkerStates()  # of this process; each poll carries them
+        self.traced = trio.lowlevel.ParkingLot()  # woken by each status that shows a reader of a trace
         self.polls = PollSchedule(config.timings.reconnect_s, self._skip_poll)
         self._latencies = defaultdict[bytes, LatencyEstimate](
             partial(LatencyEstimate, config.limits.chunk_connections_max)
@@ -215,6 +216,17 @@ class Nodes:
     def last_status(self, node: ChunkClient) -> NodeStatus | None:
         """The last status that was received on the node's present connection."""
         return self._status.get(node.disk_id) if self._status_connection.get(node.disk_id) == node.connections else None
+
+    def known_apis(self) -> set[str]:
+        """The API processes of all hosts, as their daemons have last reported them. A phrase stands for the processes
+        of a host that has never responded."""
+        reports = {disk_id: status.pollers for disk_id, status in self._status.items() if disk_id in self._nodes}
+        hosts = {disk_id: host_of_disk(disk) for disk_id, disk in self._disks.items() if disk_id in self._nodes}
+        unknown = set(hosts.values()) - {
+            "",
+            *(hosts.get(disk_id) for disk_id, report in reports.items() if report.heard),
+        }
+        return {f"host {host}" for host in unknown}.union(*(report.apis for report in reports.values()))
 
     def targets(self, space: SpaceInfo) -> WriteTargets:
         """The zones and the placement of the disks of a space."""
@@ -498,6 +510,8 @@ class Nodes:
             _log.info("node_state", node=node.name, state=status.state, reason=status.reason)
         self._status[node.disk_id] = status
         self._status_connection[node.disk_id] = connection
+        if status.is_traced:
+            self.traced.unpark_all()
         return status
 
     async def _introduce(self, node: ChunkClient, boot: bytes) -> None:

@@ -29,11 +29,12 @@ WAIT_S = 1.0
 class ClusterWorkers:
     """The workers by the name of their process, with Unix times on this host's clock. Nothing is known of a process
     that is missing. `steward` is the process that works under the newest lease, if one is known, and `garbage` is
-    its backlog."""
+    its backlog. `limited` is as in `WorkerStates`, for all processes."""
 
     by_process: dict[str, list[WorkerState]]
     steward: str | None
     garbage: GarbageState | None = None
+    limited: tuple[tuple[str, str], ...] = ()
 
 
 async def read_workers(nodes: Nodes) -> ClusterWorkers:
@@ -56,7 +57,8 @@ async def read_workers(nodes: Nodes) -> ClusterWorkers:
     epoch, steward = max((one.epoch, name) for name, one in found.items())
     # A steward with an older epoch has been replaced, and has not noticed that yet.
     by_process = {name: one.states for name, one in sorted(found.items()) if one.epoch in (0, epoch)}
-    return ClusterWorkers(by_process, steward, found[steward].garbage) if epoch else ClusterWorkers(by_process, None)
+    limited = tuple(sorted({each for one in found.values() for each in one.limited}))
+    return ClusterWorkers(by_process, steward if epoch else None, found[steward].garbage if epoch else None, limited)
 
 
 def _decode(encoded: bytes, sent_at: float) -> WorkerStates:

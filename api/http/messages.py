@@ -44,6 +44,9 @@ SINGLE_HEADERS = frozenset(
 )
 """Headers that are not lists: a repeated one is ambiguous and refused (RFC 9110 5.3)."""
 
+POLLS = frozenset(f"operator:{subject}" for subject in ("events", "metrics", "status", "trace", "traffic"))
+"""The operations that monitors and the console repeat constantly."""
+
 _READ = re.compile(
     "amz-sdk-.*|authorization|cache-control|content-.*|date|.*digest|expect|expires|host|idempotency-key|if-.*|origin"
     "|range|transfer-encoding|x-forwarded-proto|x-(?:amz|copy|metadata)-.*|x-trilith-replica"
@@ -118,6 +121,8 @@ class Notes:
     objects: list[ObjectNote] | None = None
     cache_tags: tuple[int, ...] = ()
     """The tags under which an edge may keep the response; none if it may not."""
+    login: str = ""
+    """The name of the user whose key is behind the request. `user` may be a display name, or a role's session."""
 
     def attempt(self, action: str, resource: str) -> None:
         """Note what the request is about. The first call counts: later ones are for further rights that it needs."""

@@ -23,6 +23,7 @@ from api.native.schema import (
     ObjectStored,
     PartEntry,
     QuotaEntry,
+    RateLimits,
     RewritePlan,
     Rewriting,
     UploadEntry,
@@ -35,6 +36,7 @@ from api.operations.values import PartStored, Written, shown_version, upload_id
 from metaraft.protocol.classes import STANDARD, class_name
 from metaraft.protocol.compression import NO_COMPRESSION
 from metaraft.protocol.encryption import MODE_NAMES, Encryption
+from metaraft.protocol.iam.rates import Rates
 from metaraft.protocol.locks import BucketLock, Lock
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Coded, PartHead, Replicated, Scheme, Upload
 from metaraft.protocol.queries.buckets import BucketFound
@@ -210,6 +212,12 @@ def rewrite_plan(plan: Plan, bytes_per_s: int, horizon_s: float) -> RewritePlan:
         survives_disks=plan.disks,
         survives_zone=plan.survives_zone,
     )
+
+
+def rate_limits(rates: Rates | None) -> RateLimits:
+    """The rate limits of a bucket or a user."""
+    rates = rates or Rates()
+    return RateLimits(rates.requests_per_s or None, rates.bytes_per_s or None)
 
 
 def quota_entry(quota: Quota, upload_bytes: int = 0) -> QuotaEntry:

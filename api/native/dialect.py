@@ -81,7 +81,11 @@ _KEY_IN_QUERY = frozenset(
     {"s3:PutObject", "s3:ListMultipartUploadParts", "s3:AbortMultipartUpload", "s3:RestoreObject", *_OF_LOCKS}
 )
 
-_OF_ADMINISTRATORS = {"quota": "trilith:ManageQuotas", "replication": "trilith:ManageTargets"}
+_OF_ADMINISTRATORS = {
+    "quota": "trilith:ManageQuotas",
+    "limits": "trilith:ManageQuotas",
+    "replication": "trilith:ManageTargets",
+}
 """The actions that give a PUT the powers of the root key."""
 
 _BY_PARAMETER = {"prefix": "s3:prefix", "delimiter": "s3:delimiter", "limit": "s3:max-keys"}
@@ -214,7 +218,7 @@ class NativeDialect:
         """Mark the call as an operator's if it is one. Raises Refused (AccessDenied) if a quota's is not."""
         with suppress_refused("AccessDenied"):
             await self._authorizer.administrators.require(_OF_ADMINISTRATORS[target], call, context)
-        if target == "quota":
+        if target in ("quota", "limits"):
             require_operator(call)  # first, because the refusal of an action of S3 suggests that it would suffice
 
     async def _authorize(
@@ -335,6 +339,10 @@ def compose_native(
                 "PUT": ("s3:PutBucketPolicy", buckets.put_access, ()),
             },
             "quota": {"GET": ("s3:ListBucket", quotas.get, ()), "PUT": ("s3:PutBucketPolicy", quotas.put, ())},
+            "limits": {
+                "GET": ("s3:ListBucket", quotas.get_rates, ()),
+                "PUT": ("s3:PutBucketPolicy", quotas.put_rates, ()),
+            },
             "copies": {
                 "GET": ("s3:ListBucket", buckets.get_copies, ()),
                 "PUT": ("s3:PutReplicationConfiguration", buckets.put_copies, ()),

@@ -1,4 +1,4 @@
-"""Handlers for the quota of a bucket."""
+"""Handlers for the quota and the rate limits of a bucket."""
 
 from msgspec import UNSET, UnsetType
 
@@ -8,12 +8,12 @@ from api.native.bodies import json_response
 from api.native.request import NativeRequest
 from api.openapi.operations import described
 from api.operations.operations import Operations
-from metaraft.protocol.commands.quotas import SetQuota
+from metaraft.protocol.commands.quotas import SetQuota, SetRates
 from metaraft.protocol.quotas import UNLIMITED, QuotaKind
 
 
 class QuotaHandlers:
-    """Requests on the quota of a bucket."""
+    """Requests on the quota and the rate limits of a bucket."""
 
     def __init__(self, operations: Operations) -> None:
         self._buckets = operations.buckets
@@ -33,6 +33,25 @@ class QuotaHandlers:
         body = await request.json(schema.QuotaChange, 'like {"bytes_max": 1073741824}', what)
         await self._quotas.set(quota_command("bucket", request.bucket, body), request.call)
         return await self.get(request)
+
+    @described("get_rate_limits", returns=schema.RateLimits)
+    async def get_rates(self, request: NativeRequest) -> Response:
+        """The rate limits of the bucket."""
+        found = await self._buckets.find(request.bucket, request.call)
+        return json_response(200, descriptions.rate_limits(found.bucket.rates))
+
+    @described("put_rate_limits", body=schema.RateLimits, returns=schema.RateLimits)
+    async def put_rates(self, request: NativeRequest) -> Response:
+        """Change the rate limits that the body names. Null removes a limit."""
+        what = f"rate limits: requests_per_s from 1 and bytes_per_s from {schema.RATE_BYTES_MIN}, or null"
+        body = await request.json(schema.RateLimits, 'like {"requests_per_s": 100}', what)
+        await self._quotas.set(rates_command("bucket", request.bucket, body), request.call)
+        return await self.get_rates(request)
+
+
+def rates_command(kind: QuotaKind, name: str, change: schema.RateLimits) -> SetRates:
+    """The command for the body of a request."""
+    return SetRates(kind, name, _limit(change.requests_per_s), _limit(change.bytes_per_s))
 
 
 def quota_command(kind: QuotaKind, name: str, change: schema.QuotaChange) -> SetQuota:

@@ -18,6 +18,7 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/encryption                    the encryption of its new objects
     /buckets/{bucket}/encryption/existing           encrypts its other objects too
     /buckets/{bucket}/quota                         its quota
+    /buckets/{bucket}/limits                        its rate limits
     /buckets/{bucket}/lifecycle                     its lifecycle rules
     /buckets/{bucket}/lifecycle/plan                what given rules would delete or move
     /buckets/{bucket}/replication                   its replication rules, and the lag of each target
@@ -92,6 +93,7 @@ type Target = Literal[
     "verification",
     "policy",
     "quota",
+    "limits",
     "restore",
     "retention",
     "schedules",
@@ -129,6 +131,7 @@ _IN_BUCKET: dict[bytes, Target] = {
     b"changes": "changes",
     b"encryption": "encryption",
     b"quota": "quota",
+    b"limits": "limits",
     b"lifecycle": "lifecycle",
     b"lifecycle/plan": "plan",
     b"replication": "replication",

@@ -227,6 +227,19 @@ class QuotaChange(msgspec.Struct, forbid_unknown_fields=True):
     objects_max: _Limit | msgspec.UnsetType | None = msgspec.UNSET
 
 
+RATE_BYTES_MIN = 65536
+"""The lowest limit of bytes a second. A download pauses after each MiB, and clients give up after a minute."""
+
+
+class RateLimits(msgspec.Struct, forbid_unknown_fields=True):
+    """The rate limits of a bucket or a user. None is no limit. In a change, a limit that is left out stays."""
+
+    requests_per_s: _Limit | msgspec.UnsetType | None = msgspec.UNSET
+    bytes_per_s: Annotated[int, msgspec.Meta(ge=RATE_BYTES_MIN, le=2**63 - 1)] | msgspec.UnsetType | None = (
+        msgspec.UNSET
+    )
+
+
 class BucketCopies(msgspec.Struct):
     """The number of replicas of each chunk. `converting`: objects stored before the last change may still have another
     number. `disks`: how many disks there are; with fewer than `copies`, that many replicas are missing. A bucket

@@ -9,6 +9,7 @@ from api.access.call import Call
 from api.feed.watch import FeedWatch
 from api.operations.commits import commit, read
 from cluster.errors import Refused, Unavailable
+from cluster.fairness import FairSlots, current_caller
 from cluster.limits import Limits
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.feeds import SwitchFeed
@@ -27,7 +28,7 @@ class Feeds:
 
     def __init__(self, meta: Metadata, limits: Limits, clock: Callable[[], float], read_s: float) -> None:
         self._meta = meta
-        self._waiting_max = limits.watchers_max
+        self._slots = FairSlots(lambda: limits.watchers_max)
         self._clock = clock
         self._read_s = read_s
         self._watch = FeedWatch(meta, read_s)
@@ -80,12 +81,13 @@ class Feeds:
                 await self._wait(bucket, found.cursor, until)
 
     async def _wait(self, bucket: Bucket, cursor: int, until: float) -> None:
-        if len(self._waits) >= self._waiting_max:
-            message = f"{self._waiting_max} requests wait for changes; try again"
-            raise Unavailable("SlowDown", message, limit={"watchers_max": self._waiting_max}, retry_after_s=1)
+        if not self._slots.take_nowait(caller := current_caller.get()):
+            message = f"{self._slots.taken} requests wait for changes; try again"
+            raise Unavailable("SlowDown", message, limit={"watchers_max": self._slots.most()}, retry_after_s=1)
         with trio.move_on_after(max(0.0, until - self._clock())) as scope:
             self._waits.add(scope)
             try:
                 await self._watch.wait(bucket.bucket_id, cursor)
             finally:
                 self._waits.remove(scope)
+                self._slots.release(caller)

@@ -3,23 +3,26 @@
 from api.access.call import Call
 from api.operations.buckets import Buckets
 from api.operations.commits import commit, read
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.quotas import SetQuota
+from metaraft.protocol.commands.quotas import SetQuota, SetRates
+from metaraft.protocol.iam.model import Entity
+from metaraft.protocol.iam.queries import GetEntity
+from metaraft.protocol.iam.rates import Rates
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.quotas import CheckRoom, GetQuotas, ListQuotas, QuotasFound
 from metaraft.protocol.quotas import Quota
 
 
 class Quotas:
-    """Operations on quotas."""
+    """Operations on quotas and rate limits."""
 
     def __init__(self, meta: Metadata, buckets: Buckets) -> None:
         self._meta = meta
         self._buckets = buckets
 
-    async def set(self, change: SetQuota, call: Call) -> None:
+    async def set(self, change: SetQuota | SetRates, call: Call) -> None:
         """Raises Refused (AccessDenied, LevelTooLow, and the refusals of the command)."""
         require_operator(call)
         await commit(self._meta, change, call, call.commit_key("SetQuota", "", change.name, change))
@@ -32,6 +35,13 @@ class Quotas:
         pairs = zip(found.quotas, found.upload_bytes, strict=True)
         return {quota: size for quota, size in pairs if quota.kind == "bucket" or bucket.name not in call.guest_in}
 
+    async def rates_of_user(self, name: str, call: Call) -> Rates | None:
+        """The rate limits of a user. Raises Refused (NoSuchUser)."""
+        with suppress_refused("NoSuchEntity"):
+            if user := (await read(self._meta, GetEntity(Entity("user", "", name)), call)).user:
+                return user.rates
+        raise Refused("NoSuchUser", f"there is no user {name[:80]!r}")
+
     async def list(self, deadline: float) -> list[Quota]:
         """All quotas. Raises Unavailable."""
         return await all_quotas(MetaCalls(self._meta, until=deadline))
@@ -41,7 +51,8 @@ def require_operator(call: Call) -> None:
     """Raises Refused (AccessDenied) unless the caller may change quotas."""
     if not call.is_operator:
         raise Refused(
-            "AccessDenied", "only the root key may change a quota, and administrators with trilith:ManageQuotas"
+            "AccessDenied",
+            "only the root key may change a quota or a rate limit, and administrators with trilith:ManageQuotas",
         )
 
 

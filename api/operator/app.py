@@ -34,6 +34,7 @@ SUBJECTS: Subjects = {
     b"openapi.json": (b"/openapi.json",),
     b"status": (b"/status",),
     b"targets": (b"/targets",),
+    b"trace": (b"/trace",),
     b"users": (b"/users", b"/keys"),
 }
 """The valid first segments of paths.

@@ -1,10 +1,10 @@
-"""The quotas of users on the operator port, as JSON."""
+"""The quotas and rate limits of users on the operator port, as JSON."""
 
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.native.descriptions import quota_entry
-from api.native.quotas import quota_command
-from api.native.schema import QuotaChange, QuotaList
+from api.native.descriptions import quota_entry, rate_limits
+from api.native.quotas import quota_command, rates_command
+from api.native.schema import QuotaChange, QuotaList, RateLimits
 from api.openapi.operations import described
 from api.operations.quotas import Quotas
 from api.operator.adapter import NO_STORE
@@ -29,6 +29,20 @@ def quotas_blueprint(quotas: Quotas, limits: Limits) -> Blueprint:
         call, body = begin("admin:SetQuota"), await read_body(QuotaChange, limits)
         await quotas.set(quota_command("user", name, body), call)
         return await listed(name, call.deadline)
+
+    @blueprint.get("/users/<name:name>/limits")
+    @described(action="trilith:ReadUsers", returns=RateLimits)
+    async def get_user_rate_limits(name: str) -> ResponseReturnValue:
+        """The rate limits of a user."""
+        return jsonify(rate_limits(await quotas.rates_of_user(name, begin("admin:GetRateLimits")))), NO_STORE
+
+    @blueprint.put("/users/<name:name>/limits")
+    @described(action="trilith:ManageQuotas", body=RateLimits, returns=RateLimits)
+    async def change_user_rate_limits(name: str) -> ResponseReturnValue:
+        """Change the rate limits that the body names. Null removes a limit."""
+        call, body = begin("admin:SetRateLimits"), await read_body(RateLimits, limits)
+        await quotas.set(rates_command("user", name, body), call)
+        return jsonify(rate_limits(await quotas.rates_of_user(name, call))), NO_STORE
 
     async def listed(user: str, deadline: float) -> ResponseReturnValue:
         found = [quota for quota in await quotas.list(deadline) if (quota.kind, quota.name) == ("user", user)]

@@ -9,7 +9,7 @@ from typing import Any, Literal, Self
 import msgspec
 
 from api.access.rights import Grant, Right
-from api.native.schema import QuotaEntry
+from api.native.schema import QuotaEntry, RateLimits
 from api.operations.replication.states import LinkState
 from api.origin.schema import EdgeFacts
 from chunkd.protocol.messages import PackUsage, VerifierStatus
@@ -619,6 +619,7 @@ class DetailedUserEntry(UserEntry):
     keys: tuple[KeyDetails, ...] = ()
     grants: tuple[Grant, ...] = ()
     quota: QuotaEntry | None = None
+    limits: RateLimits | msgspec.UnsetType = msgspec.UNSET
 
 
 class UserPage[T: UserEntry](msgspec.Struct):

@@ -26,7 +26,7 @@ from api.access.rights import Grant, Rights, rights_of
 from api.http.messages import parse_query
 from api.http.timestamps import iso_time, parse_iso_ms
 from api.native.bodies import read_whole
-from api.native.descriptions import quota_entry
+from api.native.descriptions import quota_entry, rate_limits
 from api.native.headers import idempotency_key, page_limit
 from api.openapi.operations import described
 from api.operations.quotas import all_quotas
@@ -158,7 +158,8 @@ async def _page(users: Users, meta: AccessMetadata, query: dict[str, str], call:
             more = True
             break
         details = await read_details(meta, user, access_keys, call)
-        entries.append(DetailedUserEntry(*facts, *details, quotas.get(user.name)))
+        rates = rate_limits(user.rates) if user.rates else msgspec.UNSET
+        entries.append(DetailedUserEntry(*facts, *details, quotas.get(user.name), rates))
     return UserPage(entries, entries[-1].name if more and entries else None)
 
 

@@ -1,5 +1,5 @@
 """The audit log: one JSON line for each request that was refused for lack of rights, or that may have changed
-something.
+something. With `audit.reads` every other request gets a line too, except for the polls of monitors and edges.
 
 Lines go to a file, and to a webhook if one is configured. Each destination has its own queue and task, so it delays
 neither a request nor the other destination. A failed post is repeated. Lines that do not fit a queue, that the file
@@ -18,7 +18,7 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.http.messages import Notes, Request
+from api.http.messages import POLLS, Notes, Request
 from api.http.timestamps import iso_time
 from api.outbound.http import Service
 from api.outbound.retry_after import retry_after_s
@@ -37,7 +37,8 @@ FILES = 5
 """Files that are kept, the current one included."""
 
 QUEUE_MAX = 10_000
-"""Lines that wait for one destination (chosen: some seconds of the busiest process)."""
+"""Lines that wait for one destination (chosen: some seconds of the busiest process). Allowed reads may fill half of
+the queue, so that they leave room for changes and refusals."""
 
 QUEUED_OBJECTS_MAX = 50_000
 """Objects in all queued lines of one destination (chosen: 50 of the largest DeleteObjects, about 50 MiB with the
@@ -63,6 +64,7 @@ LOSS_SHOWN_S = 3600.0
 
 _REJECTING = frozenset({400, 413, 422})
 _OF_EDGES = frozenset({"EdgeCall", "EdgePoll"})
+_UNLOGGED = _OF_EDGES | POLLS
 _READING = frozenset({"GET", "HEAD", "OPTIONS"})
 _REFUSED = frozenset({401, 403})
 
@@ -116,6 +118,7 @@ class AuditLog:
         wait_resumed: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         self._now = now
+        self._has_reads = config.reads
         self._destinations: list[_Destination] = []
         if config.enabled:
             self._destinations.append(_Destination("file", partial(_append, folder / f"{name}.jsonl")))
@@ -128,11 +131,12 @@ class AuditLog:
     def note(self, request: Request, status: int, code: str) -> None:
         """Queue the line of a request, if it needs one."""
         is_read = request.method in _READING or request.notes.operation in _OF_EDGES
-        if not self._destinations or (is_read and status not in _REFUSED):
+        is_optional = is_read and status not in _REFUSED
+        if not self._destinations or (is_optional and (not self._has_reads or request.notes.operation in _UNLOGGED)):
             return
         line = _line(request, request.notes, status, code, self._now())
         for destination in self._destinations:
-            destination.put_nowait(line)
+            destination.put_nowait(line, QUEUE_MAX // 2 if is_optional else QUEUE_MAX)
 
     async def run(self) -> None:
         """Write until cancelled; what is queued then is still written."""
@@ -163,9 +167,9 @@ class _Destination:
         self._is_failing = False
         self._lost, self._lost_at = 0, -math.inf
 
-    def put_nowait(self, line: Line) -> None:
+    def put_nowait(self, line: Line, queue_max: int) -> None:
         objects = self._queued_objects + len(line.objects)
-        if len(self._queue) >= QUEUE_MAX or objects > QUEUED_OBJECTS_MAX:
+        if len(self._queue) >= queue_max or objects > QUEUED_OBJECTS_MAX:
             self._dropped += 1
             self._note_loss(1)
             return

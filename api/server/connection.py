@@ -75,7 +75,7 @@ class Connection:
     ) -> None:
         self._stream = stream
         self._app = app
-        self._connections = connections
+        self.connections = connections
         self.limits = connections.limits
         self.sender = Sender(stream, connections.stalls)
         self._ids = ids
@@ -91,6 +91,7 @@ class Connection:
         self.client = self.server = ("", 0)
         self.scheme = "https" if isinstance(stream, trio.SSLStream) else "http"
         self.tls_version = ""
+        self.caller = ""  # of its last request
 
     async def run(self) -> None:
         """Serve the connection until it closes. Never raises errors caused by the client."""
@@ -101,12 +102,12 @@ class Connection:
             await trio.aclose_forcefully(stream)
             return
         address = self.sender.address = self.client[0]
-        full = self._connections.refusal(address)
+        full = self.connections.refusal(address)
         if full is not None:
-            await reject_connection(stream, self._connections.refuse(full, next(self._ids), address))
+            await reject_connection(stream, self.connections.refuse(full, next(self._ids), address))
             await trio.aclose_forcefully(stream)
             return
-        self._connections.add(self, address)
+        self.connections.add(self, address)
         try:
             with self._scope:
                 if isinstance(stream, trio.SSLStream):
@@ -124,7 +125,8 @@ class Connection:
         except Exception:  # noqa: BLE001 - must not end the process
             _log.exception("connection_failed")
         finally:
-            self._connections.discard(self, address)
+            self.connections.discard(self, address)
+            self.connections.unclaim(self.caller)
             await trio.aclose_forcefully(stream)
 
     def close_if_idle(self) -> None:
@@ -141,7 +143,7 @@ class Connection:
         try:
             head = await self._head()
         except Refused as error:
-            response = self._connections.refuse(error, next(self._ids), self.client[0], bytes(self._buffer))
+            response = self.connections.refuse(error, next(self._ids), self.client[0], bytes(self._buffer))
             await self.sender.send(response)
             await lingering_close(self._stream)
             return False
@@ -274,6 +276,16 @@ class _Exchange:
             "state": ConnectionState({}),
             "extensions": {},
         }
+
+    def claim(self, caller: str) -> None:
+        connection = self._connection
+        if caller != connection.caller:
+            connection.connections.unclaim(connection.caller)
+            connection.caller = ""
+            if (error := connection.connections.claim(caller, self.peer)) is not None:
+                self.close = True
+                raise error
+            connection.caller = caller
 
     def has_bytes(self) -> bool:
         # In a chunked body, buffered bytes may be only part of a size line.

@@ -3,7 +3,7 @@
 A client stalls when it reads nothing for STALL_S, as a proxy with full buffers, a paused download or a paused player
 does. A stall may last for hours, so a stalled connection must not hold resources that others need. Its buffers are
 released, and it does not count as a request in progress. When a limit is exceeded or a new client needs room, the
-connection that has stalled longest is closed first. `api.server.port` enforces the limit on concurrent requests.
+connection that has stalled longest is closed first. `api.admission.places` limits the concurrent requests.
 """
 
 import ssl
@@ -19,6 +19,7 @@ from api.http.conditions import http_date
 from api.http.messages import Response
 from api.server.http1 import final_response, outline
 from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.fairness import is_within_share
 from cluster.limits import KIB, Limits
 from cluster.log import get_logger
 
@@ -155,6 +156,7 @@ class Connections:
         self._error_response = error_response
         self.open: set[Closable] = set()
         self._addresses: Counter[str] = Counter()
+        self._callers: Counter[str] = Counter()
         self.refused: Counter[str] = Counter()  # requests, by error code
 
     def refusal(self, address: str) -> TrilithError | None:
@@ -194,6 +196,26 @@ class Connections:
         self._addresses[address] -= 1
         if not self._addresses[address]:
             del self._addresses[address]
+
+    def claim(self, caller: str, address: str) -> TrilithError | None:
+        """Count an open connection for a caller, or return the error if that would exceed the caller's share of a cap.
+
+        Stalled connections count as free, because a new connection closes one of them.
+        """
+        for name, most, used in (
+            ("connections_max", self.limits.connections_max, len(self.open)),
+            ("connections_per_address_max", self.limits.connections_per_address_max, self._addresses[address]),
+        ):
+            others = max(0, used - 1 - len(self.stalls))
+            if not is_within_share(caller, min(self._callers[caller], others), max(1, most - others)):
+                return _over(name, most)
+        self._callers[caller] += 1
+        return None
+
+    def unclaim(self, caller: str) -> None:
+        """Undo `claim`. Does nothing for the empty name."""
+        if left := self._callers.pop(caller, 1) - 1:
+            self._callers[caller] = left
 
     def close_idle(self, graceful_s: float) -> None:
         """Close connections that wait for a request, and those whose clients have read nothing for `graceful_s`."""

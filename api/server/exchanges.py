@@ -36,6 +36,10 @@ class Exchange(Protocol):
     def scope(self) -> HTTPScope:
         """The head of the request in the terms of ASGI."""
 
+    def claim(self, caller: str) -> None:
+        """Count the connection for a caller. Raises Unavailable (SlowDown) if the caller has too many connections, and
+        then closes this one after the response."""
+
     def has_bytes(self) -> bool:
         """Whether `receive` will not wait."""
 
@@ -71,6 +75,9 @@ class AsgiExchange:
         self._receive = receive
         self._send: Callable[[Any], Awaitable[None]] = send  # a body may be any buffer
         self._start: dict[str, object] | None = None
+
+    def claim(self, caller: str) -> None:
+        """Does nothing, because ASGI does not show connections."""
 
     def has_bytes(self) -> bool:
         """False, because ASGI does not tell."""

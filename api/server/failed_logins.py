@@ -4,13 +4,13 @@ After some failed authentications, the response to each further failure from the
 succeed are never delayed, so other clients behind the same proxy are not affected.
 """
 
-import ipaddress
 from collections import OrderedDict
 from math import exp2
 
 import trio
 
 from api.http.messages import Handler, Request, Response
+from api.http.networks import network_of
 
 CODES = frozenset({"InvalidAccessKeyId", "InvalidClientTokenId", "InvalidCredentials", "SignatureDoesNotMatch"})
 """Errors of a request whose key or signature is wrong."""
@@ -53,19 +53,10 @@ class FailedLogins:
 
     def failed(self, client: str, now: float) -> float:
         """Count a failure. Returns how many seconds the response waits."""
-        address = _network(client)
+        address = network_of(client)
         count, at = self._counts.pop(address, (0.0, now))
         count = count * exp2((at - now) / HALF_LIFE_S) + 1
         self._counts[address] = count, now
         if len(self._counts) > ADDRESSES_MAX:
             self._counts.popitem(last=False)
         return min(self._delay_s_max, 0.1 * (count - FREE)) if count > FREE else 0.0
-
-
-def _network(client: str) -> str:
-    """The address, or for IPv6 the network of 64 bits that a single client usually has."""
-    try:
-        address = ipaddress.ip_address(client.partition("%")[0])
-    except ValueError:
-        return client
-    return str(ipaddress.ip_network((address, 64), strict=False)) if address.version == 6 else client

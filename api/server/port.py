@@ -1,17 +1,19 @@
 """Turns the exchanges of a server into `Request` and `Response` values, with the limits and the logs of a port.
 
 Bodies are pulled from and pushed to the server piece by piece, so both directions have back-pressure. A request body
-that stalls or is too slow ends the request; only the time spent waiting for the client counts. Requests over the cap on
-requests in flight are refused before anything is read.
+that stalls or is too slow ends the request; only the time spent waiting for the client counts. A request needs a place
+(`api.admission.places`) before its body is read or its download begins.
 """
 
 from collections.abc import Awaitable, Callable, Container, Iterator, Mapping
 from contextlib import aclosing
 from typing import TYPE_CHECKING
 
+import msgspec
 import trio
 from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, HTTPScope
 
+from api.admission.places import FREE_BYTES, Places, Ticket, current_ticket
 from api.http.counters import RequestCounters
 from api.http.messages import NO_BODY, Handler, Notes, Request, Response, Returnable, parse_headers
 from api.server.connection_limits import ClientGone, ErrorResponse
@@ -19,6 +21,7 @@ from api.server.exchanges import AsgiExchange, Exchange
 from api.server.forwarded import TrustedProxies
 from api.server.request_log import RequestLog
 from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.fairness import OWN_WORK, current_caller
 from cluster.limits import Limits
 from cluster.log import get_logger
 
@@ -34,12 +37,29 @@ _NO_PROXIES = TrustedProxies(())
 _log = get_logger("http")
 
 
+class Ended(msgspec.Struct, frozen=True):
+    """A request that has ended, for the observer of a port."""
+
+    request_id: str
+    client: str
+    method: str
+    path: bytes
+    notes: Notes
+    status: int
+    code: str
+    seconds: float
+    received_bytes: int
+    sent_bytes: int
+
+
 class TimedBody:
-    """A request's body as an async iterator. Raises Refused (RequestTimeout, IncompleteBody)."""
+    """A request's body as an async iterator. Raises Refused (RequestTimeout, IncompleteBody), Unavailable
+    (SlowDown)."""
 
-    __slots__ = ("_counters", "_exchange", "_limits", "_received", "_waited", "total")
+    __slots__ = ("_counters", "_exchange", "_limits", "_received", "_ticket", "_waited", "total")
 
-    def __init__(self, exchange: Exchange, limits: Limits, counters: RequestCounters) -> None:
+    def __init__(self, exchange: Exchange, limits: Limits, counters: RequestCounters, ticket: Ticket) -> None:
+        self._ticket = ticket
         self._counters = counters
         self._exchange = exchange
         self._limits = limits
@@ -51,7 +71,9 @@ class TimedBody:
         return self
 
     async def __anext__(self) -> bytes:
-        exchange = self._exchange
+        exchange, ticket = self._exchange, self._ticket
+        if not ticket.caller:
+            await ticket.enter()
         while not exchange.body_read:
             if exchange.has_bytes():  # no wait, so no timer
                 data, waited = await exchange.receive(), 0.0
@@ -68,6 +90,9 @@ class TimedBody:
             if data is None:
                 raise Refused("IncompleteBody", f"the connection ended after {self.total} bytes of the body")
             self._measure(len(data), waited)
+            if ticket.limits or (self.total > FREE_BYTES and ticket.places.is_shared):
+                # The response waits for the last piece, so that the wait does not use up the request's deadline.
+                await ticket.pace(len(data), self.total - len(data), may_refuse=True, may_wait=not exchange.body_read)
             if data:
                 return data
         raise StopAsyncIteration
@@ -98,8 +123,7 @@ class ObjectPort:
         ids: Iterator[str],
         *,
         deadline_s: float,
-        stalled: Callable[[], int] = lambda: 0,
-        requests_max: Callable[[], int] | None = None,
+        places: Places | None = None,
         audit: Callable[[Request, int, str], object] = lambda _request, _status, _code: None,
         origin: Callable[[str, str, Mapping[str, str]], tuple[str, str]] = _NO_PROXIES.origin,
         admit: Callable[[Request], Awaitable[Request]] | None = None,
@@ -107,12 +131,10 @@ class ObjectPort:
         counters: RequestCounters | None = None,
         spans: "SpanExporter | None" = None,
     ) -> None:
-        """`stalled` returns the number of requests whose clients do not read.
+        """`audit` is called with each request that has ended, its status and its error code.
 
-        Such requests cost nothing, and `requests_max` returns how many others may be in progress (default:
-        `limits.requests_in_flight_max`). `audit` is called with each request that has ended, its status and its error
-        code. `origin` takes the address and scheme of the connection and the headers, and returns the client's address
-        and scheme. `admit` returns the request that is handled and logged. `polled` has the paths that monitors read
+        `origin` takes the address and scheme of the connection and the headers, and returns the client's address and
+        scheme. `admit` returns the request that is handled and logged. `polled` has the paths that monitors read
         constantly; their successes are not logged. `counters` are those of the process. `spans` gets a span for every
         request.
         """
@@ -121,16 +143,20 @@ class ObjectPort:
         self._limits = limits
         self._ids = ids
         self._deadline_s = deadline_s
-        self._stalled = stalled
         self._audit = audit
         self._origin = origin
         self._admit = admit
         self._polled = polled
-        self.requests_max = requests_max or (lambda: limits.requests_in_flight_max)
+        self.places = places or Places(limits)
         self._request_log = RequestLog()
         self._spans = spans
+        self.observer: Callable[[Ended], None] | None = None  # gets each request that is logged
         self._counters = counters or RequestCounters()
-        self.in_flight = 0
+
+    @property
+    def in_flight(self) -> int:
+        """The number of requests that have a place."""
+        return self.places.slots.taken
 
     async def __call__(self, scope: HTTPScope, receive: ASGIReceiveCallable, send: ASGISendCallable) -> None:
         """Serve one request of an ASGI server."""
@@ -140,18 +166,21 @@ class ObjectPort:
         """Serve one request. Raises ClientGone."""
         began = trio.current_time()
         request_id = next(self._ids)
-        reply, notes, client = _Reply(exchange, request_id, self._counters), Notes(), exchange.peer
+        ticket = Ticket(self.places, began, exchange.claim)
+        reply, notes, client = _Reply(exchange, request_id, self._counters, ticket), Notes(), exchange.peer
         request: Request | None = None
         span = None if self._spans is None else self._spans.begin(request_id, exchange.method, exchange.headers)
-        self.in_flight += 1
+        current_ticket.set(ticket)
         try:
-            most = self.requests_max()
-            if self.in_flight > most and self.in_flight - self._stalled() > most:
-                raise _too_many(most)
-            request = self._request(exchange, request_id, began, notes)
+            request = self._request(exchange, request_id, ticket, notes)
+            if not self.places.wait_s or not ("authorization" in request.headers or b"Signature=" in request.query):
+                await ticket.enter(request)
             if self._admit is not None:
                 request = await self._admit(request)
-            await reply.send(await self._handler(request))
+            response = await self._handler(request)
+            if not ticket.caller and (response.status >= 400 or request.method in ("GET", "HEAD", "OPTIONS")):
+                await ticket.enter()  # its credentials were wrong, or were not checked
+            await reply.send(response)
         except TrilithError as error:
             await self._failed(reply, error)
         except ClientGone:
@@ -161,7 +190,10 @@ class ObjectPort:
             _log.exception("handler_failed", request_id=request_id)
             await self._failed(reply, _internal_error())
         finally:
-            self.in_flight -= 1
+            if ticket.has_place:
+                self.places.slots.release(ticket.caller)
+            current_ticket.set(None)
+            current_caller.set(OWN_WORK)
             status, code, seconds = reply.status, reply.code, trio.current_time() - began
             self._counters.ended(notes.operation, status, code, reply.started_at and reply.started_at - began, seconds)
             if status != 200 or exchange.path not in self._polled:
@@ -170,6 +202,11 @@ class ObjectPort:
                 self._request_log.request(
                     request_id, method, path, status, reply.sent, seconds, code, client=client, user=user
                 )
+                if self.observer is not None:
+                    read = request.body.total if request and isinstance(request.body, TimedBody) else 0
+                    self.observer(
+                        Ended(request_id, client, method, path, notes, status, code, seconds, read, reply.sent)
+                    )
             if span is not None and self._spans is not None:
                 self._spans.end(span, request_id, notes.operation, status, code)
             if request is not None:
@@ -182,33 +219,36 @@ class ObjectPort:
             raise ClientGone(error.code) from error
         await reply.send(self._error_response(error, reply.request_id, reply.exchange.scope))
 
-    def _request(self, exchange: Exchange, request_id: str, began: float, notes: Notes) -> Request:
+    def _request(self, exchange: Exchange, request_id: str, ticket: Ticket, notes: Notes) -> Request:
         headers = parse_headers(exchange.headers)
         length = None if "transfer-encoding" in headers else int(headers.get("content-length", 0))
         client, scheme = self._origin(exchange.peer, exchange.scheme, headers)
-        body = NO_BODY if length == 0 else TimedBody(exchange, self._limits, self._counters)
-        method, path, query, deadline = exchange.method, exchange.path, exchange.query, began + self._deadline_s
+        body = NO_BODY if length == 0 else TimedBody(exchange, self._limits, self._counters, ticket)
+        method, path, query = exchange.method, exchange.path, exchange.query
+        ticket.client, deadline = client, ticket.began + self._deadline_s
         tls = exchange.tls_version if client == exchange.peer else ""
         return Request(method, path, query, headers, body, length, client, request_id, deadline, scheme, notes, tls)
 
 
-class _Reply:
+class _Reply(msgspec.Struct):
     """Sends the response to one request, and records what the request log needs."""
 
-    __slots__ = ("_counters", "code", "exchange", "request_id", "sent", "started", "started_at", "status")
-
-    def __init__(self, exchange: Exchange, request_id: str, counters: RequestCounters) -> None:
-        self._counters = counters
-        self.exchange = exchange
-        self.request_id = request_id
-        self.started = False
-        self.started_at: float | None = None
-        self.status = self.sent = 0
-        self.code = ""
+    exchange: Exchange
+    request_id: str
+    counters: RequestCounters
+    ticket: Ticket
+    started: bool = False
+    started_at: float | None = None
+    status: int = 0
+    sent: int = 0
+    code: str = ""
 
     async def send(self, response: Response) -> None:
-        exchange = self.exchange
+        exchange, ticket = self.exchange, self.ticket
+        is_download = exchange.method == "GET"  # other requests have had their effect, and cannot be refused
         if response.stream is None or exchange.method == "HEAD":
+            if ticket.limits and response.status < 300 and exchange.method != "HEAD":
+                await ticket.pace(len(response.body), 0, may_refuse=is_download)
             self._start(response)
             await exchange.send(response.body, more=False)
             self._count(len(response.body))
@@ -222,9 +262,11 @@ class _Reply:
                         await exchange.send_late(headers)
             take_back = pieces.take_back if isinstance(pieces, Returnable) else None
             async for piece in pieces:  # the head is sent only once the first bytes are verified
+                size = len(piece)  # a piece that is taken back is released
+                if ticket.limits or (self.sent + size > FREE_BYTES and ticket.places.is_shared):
+                    await ticket.pace(size, self.sent, may_refuse=is_download)
                 if not self.started:
                     self._start(response)
-                size = len(piece)  # a piece that is taken back is released
                 self._count(size - await exchange.send(piece, more=True, take_back=take_back))
             if not self.started:
                 self._start(response)
@@ -241,7 +283,7 @@ class _Reply:
 
     def _count(self, size: int) -> None:
         self.sent += size
-        self._counters.sent_bytes += size
+        self.counters.sent_bytes += size
 
 
 def _internal_error() -> Unavailable:
@@ -250,12 +292,3 @@ def _internal_error() -> Unavailable:
 
 def _too_slow(message: str, limit: dict[str, int | float | str]) -> Refused:
     return Refused("RequestTimeout", message, limit=limit)
-
-
-def _too_many(most: int) -> Unavailable:
-    return Unavailable(
-        "SlowDown",
-        f"{most} requests are in progress; try again",
-        limit={"requests_in_flight_max": most},
-        retry_after_s=1,
-    )

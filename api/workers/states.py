@@ -65,6 +65,8 @@ class WorkerStates(msgspec.Struct, array_like=True):
     epoch: int = 0
     encoded_at: float = 0.0
     garbage: GarbageState | None = None
+    limited: list[tuple[str, str]] = []
+    """The kinds and names of the users and buckets whose rate limits have just refused requests."""
 
     def add(self, name: str) -> WorkerState:
         self.states.append(WorkerState(name))

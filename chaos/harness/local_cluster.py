@@ -32,9 +32,10 @@ NO_STATE = {"XDG_STATE_HOME": os.devnull}
 
 class LocalCluster:
     """`trilith up --detach` in `folder`, by default with one API process, however large the machine is; a context
-    manager that stops the cluster."""
+    manager that stops the cluster. With `source` it runs the program in that source tree."""
 
-    def __init__(self, folder: Path, *options: str) -> None:
+    def __init__(self, folder: Path, *options: str, source: Path | None = None) -> None:
+        self._source = source
         self.folder = folder
         self._options = ("--apis", "1", *options)  # the last one counts
 
@@ -66,6 +67,8 @@ class LocalCluster:
     def command(self, *arguments: str, check: bool = True, **options: Any) -> subprocess.CompletedProcess[str]:
         """Run `trilith ...` and return its output."""
         line = [sys.executable, "-P", "-m", "api.cli.main", *arguments]
+        if self._source is not None:
+            options["env"] = {**options.get("env", os.environ), "PYTHONPATH": str(self._source)}
         return subprocess.run(line, capture_output=True, text=True, check=check, **options)  # noqa: S603 - ourselves
 
     def up(self) -> None:

@@ -536,6 +536,10 @@ class ChunkClient:
         """The reports of the processes that poll the daemon. An earlier release refuses (NoSuchMethod)."""
         return await self._call(Method.WORKER_REPORTS, messages.StatusRequest(), list[WorkerReport], deadline, "", 1)
 
+    async def relay(self, request: messages.RelayRequest, *, deadline: float) -> messages.RelayPage:
+        """Exchange messages with other processes. An earlier release refuses (NoSuchMethod)."""
+        return await self._call(Method.RELAY, request, messages.RelayPage, deadline, "", 1)
+
     # ---- frames
 
     async def _results(

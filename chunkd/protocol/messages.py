@@ -49,6 +49,12 @@ BATCH_CHUNKS_MAX = 256
 BATCH_BYTES_MAX = 4 * MIB
 """The limits of a batch that is copied with one sync (chosen)."""
 
+RELAY_KEPT_S = 10.0
+"""How long the relay keeps a message (chosen)."""
+
+TRACE_TOPIC = "trace"
+"""The topic in which the readers of traces announce themselves."""
+
 type ChunkId = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 type ChunkIds = Annotated[tuple[ChunkId, ...], msgspec.Meta(max_length=IDS_MAX)]
 type Batch = Annotated[tuple[ChunkId, ...], msgspec.Meta(max_length=BATCH_CHUNKS_MAX)]
@@ -84,6 +90,7 @@ class Method(IntEnum):
     WORKER_REPORTS = 21
     COPY_MANY = 24
     GET_MANY = 25
+    RELAY = 26
 
 
 class PutRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -330,6 +337,34 @@ class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
     workers: bytes
 
 
+class RelayRequest(msgspec.Struct, frozen=True, array_like=True):
+    """Add `body`, unless it is empty, to the topic `to`. Then read `topic` after the `boot` and `last` of a page."""
+
+    to: Annotated[str, msgspec.Meta(max_length=64)] = ""
+    body: Annotated[bytes, msgspec.Meta(max_length=4 * MIB)] = b""
+    topic: str = ""
+    boot: bytes = b""
+    after: Count = 0
+
+
+class Relayed(msgspec.Struct, frozen=True, array_like=True):
+    """A message that the process `sender` has added `age_s` ago."""
+
+    sender: str
+    age_s: float
+    body: bytes
+
+
+class RelayPage(msgspec.Struct, frozen=True, array_like=True):
+    """Messages up to the number `last`. `has_gap`: some may have been lost since the previous page."""
+
+    boot: bytes
+    last: int
+    messages: list[Relayed]
+    has_gap: bool
+    more: bool
+
+
 class CorruptReplica(msgspec.Struct, frozen=True, array_like=True):
     """A replica that is in quarantine or missing."""
 
@@ -412,3 +447,5 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     verifier: VerifierStatus = msgspec.field(default_factory=VerifierStatus)
     packs: PackUsage = PackUsage()
     loading: bool = False
+    is_traced: bool | None = None
+    """Whether its relay has a message in `TRACE_TOPIC`. None: its release has no relay."""

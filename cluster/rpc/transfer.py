@@ -17,6 +17,7 @@ import trio
 
 from cluster.config import Address
 from cluster.errors import OutcomeUnknown, TrilithError, Unavailable
+from cluster.fairness import FairSlots, current_caller
 from cluster.identity import NodeIdentity
 from cluster.limits import KIB, Limits, Timings
 from cluster.rpc import trace_context
@@ -337,7 +338,7 @@ class TransferPool:
         self._limits = limits
         self._timings = timings
         self._idle: list[TransferStream] = []
-        self._free_slots = trio.Semaphore(limits.chunk_connections_max)
+        self.slots = FairSlots(lambda: limits.chunk_connections_max)
         self._closed = False
 
     @asynccontextmanager
@@ -382,17 +383,14 @@ class TransferPool:
             self._idle.pop(0).close()
 
     def free_slot(self) -> None:
-        """Undo `take_slot`."""
-        self._free_slots.release()
+        """Undo `take_slot`, in a task of the same caller."""
+        self.slots.release(current_caller.get())
 
     async def take_slot(self, deadline: float = inf) -> None:
         """Count one more transfer, also one that needs no connection of its own. Raises Unavailable (Overloaded)."""
-        if self._free_slots.value:  # only a wait needs a scope
-            self._free_slots.acquire_nowait()
+        if self.slots.take_nowait(caller := current_caller.get()):
             return
-        with trio.move_on_at(min(deadline, trio.current_time() + self._timings.transfer_idle_s)) as scope:
-            await self._free_slots.acquire()
-        if scope.cancelled_caught:
+        if not await self.slots.take(caller, min(deadline, trio.current_time() + self._timings.transfer_idle_s)):
             limit: dict[str, int | float | str] = {"chunk_connections_max": self._limits.chunk_connections_max}
             message = f"too many transfers with {self._peer} are in progress"
             raise Unavailable("Overloaded", message, retry_after_s=1.0, limit=limit)

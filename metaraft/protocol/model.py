@@ -14,6 +14,7 @@ from metaraft.protocol.clock import Clock
 from metaraft.protocol.compression import NO_COMPRESSION, Compression, Frames
 from metaraft.protocol.encryption import BucketEncryption, Encryption
 from metaraft.protocol.iam.model import Acl
+from metaraft.protocol.iam.rates import Rates
 from metaraft.protocol.locks import BucketLock, Lock
 from metaraft.protocol.replication import Delivery, Replicas, VersionOrigin
 
@@ -405,6 +406,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     busy: tuple[str, ...] = ()
     """The prefixes whose keys only a running job may change."""
     compression: Compression = NO_COMPRESSION
+    rates: Rates | None = None
 
     added: ClassVar = {
         "region": 2,
@@ -421,6 +423,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
         "history_ms": 3,
         "busy": 3,
         "compression": 4,
+        "rates": 4,
     }
 
 

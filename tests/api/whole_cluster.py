@@ -297,3 +297,12 @@ def refused(answer: HttpResponse, status: int, code: str) -> dict[str, object]:
     assert len(str(error["message"])) > 10
     assert error["request_id"] == answer.headers["x-request-id"]
     return error
+
+
+async def start_api(cluster: WholeCluster, name: str) -> Apps:
+    """Start a further API of a cluster that was configured with `apis`. It ends with the cluster."""
+    me = NodeIdentity(cluster.config.cluster_id, name)
+    apps = compose(cluster.config, name, me, Credentials(ACCESS, SECRET), CLUSTER_KEY)
+    await start_services(cluster._nursery, apps, cluster.config, me)
+    await apps.nodes.wait_answered()
+    return apps

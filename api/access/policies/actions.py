@@ -137,6 +137,7 @@ _TABLE: dict[tuple[str, ResourceType], str] = {
     ("trilith", "cluster"): """
         ManageDisks RunChecks
         ManageNamedKeys ManageQuotas ManageTargets ManageUsers ReadNamedKeys ReadStatus ReadTargets ReadUsers
+        TraceRequests
     """,
 }
 

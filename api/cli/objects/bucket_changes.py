@@ -13,7 +13,7 @@ from api.cli.objects.caching import set_caching, takes_caching
 from api.cli.objects.compression import set_compression, takes_compression
 from api.cli.objects.rewrites import encrypt_existing, takes_rewrite
 from api.cli.objects.watch import switch_feed
-from api.cli.quotas import quota_body, takes_quota
+from api.cli.quotas import quota_body, rates_body, takes_quota, takes_rates
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 
@@ -45,6 +45,7 @@ def takes_changes[**P, R](function: Callable[P, R]) -> Callable[P, R]:
         takes_compression,
         takes_rewrite,
         takes_quota,
+        takes_rates,
     )
     for option in reversed(options):
         function = option(function)
@@ -72,6 +73,8 @@ class Changes:
     existing: bool = False
     quota: int | None = None
     quota_objects: int | None = None
+    limit_requests: int | None = None
+    limit_bytes: int | None = None
 
     def __post_init__(self) -> None:
         if self.copies is not None and self.coded is not None:
@@ -125,4 +128,6 @@ class Changes:
             )
         if self.existing and self.encrypt:
             encrypt_existing(client, bucket)
+        if rates := rates_body(self.limit_requests, self.limit_bytes):  # last, so that it slows no other change
+            found["limits"] = put("limits", rates)
         return found

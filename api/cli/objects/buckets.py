@@ -18,7 +18,7 @@ from api.cli.objects.rewrites import describe_rewriting, show_plan
 from api.cli.objects.watch import describe_feed
 from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster
 from api.cli.output import Skipped, print_json, say
-from api.cli.quotas import describe_quota
+from api.cli.quotas import describe_quota, describe_rates
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, multipart, names
 from api.client.http import Client, Response, decode
@@ -26,7 +26,7 @@ from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.client.removal import removing
 from api.native.bucket_snapshots_schema import Past
-from api.native.schema import BucketCaching, BucketFeed, ObjectEntry, QuotaEntry, VersionEntry
+from api.native.schema import BucketCaching, BucketFeed, ObjectEntry, QuotaEntry, RateLimits, VersionEntry
 from api.operations.names import check_bucket
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.text import human_bytes, plural
@@ -228,8 +228,10 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
     """Show the usage, the quota, the copies or the coding, and the access mode of bucket NAME."""
     with client_of(directory, endpoint) as client:
         found = decode(client.call("GET", bucket_path(name)), dict[str, Any])
-        with suppress_refused("NoSuchPath"):  # an older release has no quotas
+        with suppress_refused("NoSuchPath"):  # an older release has no quotas or no rate limits
             found |= decode(client.call("GET", f"{bucket_path(name)}/quota"), dict[str, Any])
+            if any((rates := _if_allowed(client, f"{bucket_path(name)}/limits")).values()):
+                found["limits"] = rates
         found |= _if_allowed(client, f"{bucket_path(name)}/access")
         if found.get("feed"):
             found["feed"] = _if_allowed(client, f"{bucket_path(name)}/feed") or {"feed": True, "switched": True}
@@ -342,6 +344,8 @@ def _print_caching(found: dict[str, Any]) -> None:
 def _print_quotas(found: dict[str, Any]) -> None:
     for quota in msgspec.convert(found.get("quotas", []), list[QuotaEntry]):
         click.echo(f"  {describe_quota(quota)}")
+    if "limits" in found:
+        click.echo(f"  {describe_rates(msgspec.convert(found['limits'], RateLimits))}")
 
 
 def _print_access(found: dict[str, Any]) -> None:

@@ -9,7 +9,7 @@ import click
 from api.cli.grammar import Renamed, Verbs
 from api.cli.options import TEXT, operator_client, reaches_operator
 from api.cli.output import print_json, say
-from api.cli.quotas import describe_quota, quota_body, takes_quota
+from api.cli.quotas import describe_quota, describe_rates, quota_body, rates_body, takes_quota, takes_rates
 from api.cli.users.keys import (
     PairsRights,
     all_users,
@@ -24,7 +24,7 @@ from api.cli.users.keys import (
 )
 from api.client.http import decode
 from api.client.progress import shown
-from api.native.schema import QuotaList
+from api.native.schema import QuotaList, RateLimits
 
 
 @click.group(cls=Verbs, unlisted={"key": key})
@@ -85,6 +85,7 @@ def add(
 @click.argument("name", type=TEXT)
 @takes_rights
 @takes_quota
+@takes_rates
 @reaches_operator
 def change(
     name: str,
@@ -92,23 +93,28 @@ def change(
     rights: tuple[list[str], ...],
     quota: int | None,
     quota_objects: int | None,
+    limit_requests: int | None,
+    limit_bytes: int | None,
     directory: str | None,
     endpoint: str | None,
     as_json: bool,
 ) -> None:
-    """Change the rights or the quota of user NAME.
+    """Change the rights, the quota or the rate limits of user NAME.
 
     --bucket and --rights replace the user's rights. Its policies and groups stay in force, and a warning names them. A
-    quota is for all buckets of a user with an account of its own.
+    quota is for all buckets of a user with an account of its own. Rate limits are for all requests of the user.
     """
     body, limits = rights_body(buckets, rights), quota_body(quota, quota_objects)
-    if bool(body) == bool(limits):
-        raise click.UsageError("give --bucket and --rights, or else --quota or --quota-objects")
+    rates = rates_body(limit_requests, limit_bytes)
+    if bool(body) == bool(limits or rates):
+        raise click.UsageError("give --bucket and --rights, or else --quota or --quota-objects, or a rate limit")
     path = f"/users/{quote(name, safe='')}"
     with operator_client(directory, endpoint) as client:
         if limits:
             body["quotas"] = decode(client.send_json("PUT", f"{path}/quota", limits), QuotaList).quotas
-        else:
+        if rates:
+            body["limits"] = decode(client.send_json("PUT", f"{path}/limits", rates), RateLimits)
+        if not (limits or rates):
             response = client.send_json("PUT", path, body)
             response.body()
             if warning := response.headers.get("x-warning"):
@@ -120,6 +126,8 @@ def change(
     click.echo(f"changed {shown(name)}")
     for each in body.get("quotas", ()):
         click.echo(f"  {describe_quota(each)}")
+    if rates:
+        click.echo(f"  {describe_rates(body['limits'])}")
 
 
 @user.command("list")
@@ -137,6 +145,8 @@ def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
             click.echo(shown(f"{each.name}{shown_name}  {rights if each.keys else 'no key'}  {each.arn}".rstrip()))
             if each.quota is not None:
                 click.echo(f"  {describe_quota(each.quota)}")
+            if each.limits:
+                click.echo(f"  {describe_rates(each.limits)}")
             for access_key in each.keys:
                 click.echo(shown(f"  {'  '.join(key_facts(access_key))}"))
 

@@ -19,6 +19,7 @@ import { Policies } from "./pages/policies.js";
 import { Settings } from "./pages/settings/settings.js";
 import { SignIn, isReturning } from "./pages/sign_in.js";
 import { Targets } from "./pages/targets.js";
+import { Trace } from "./pages/cluster/trace.js";
 import { Users } from "./pages/users.js";
 import { call, may, onEnd } from "./parts/api.js";
 import { Problem, useLoaded } from "./parts/fields.js";
@@ -43,6 +44,7 @@ const PAGES = {
   groups: { title: "Groups", icon: "group", view: Groups, needs: "ReadUsers" },
   policies: { title: "Policies", icon: "policy", view: Policies, needs: "ReadUsers" },
   cluster: { title: "Cluster", icon: "host", view: Cluster, needs: "ReadStatus" },
+  requests: { title: "Requests", icon: "search", view: Trace, needs: "TraceRequests" },
   targets: { title: "Targets", icon: "send", view: Targets, needs: "ReadTargets" },
   edges: { title: "Edges", icon: "globe", view: Edges, needs: "ReadStatus" },
   encryption: { title: "Encryption", icon: "key", view: Keys, needs: "ReadNamedKeys" },

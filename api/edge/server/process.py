@@ -16,6 +16,7 @@ import trio
 from hypercorn.typing import HTTPScope
 from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4
 
+from api.admission.places import Places
 from api.edge.cache.cache import Cache
 from api.edge.cache.forwarder import Forwarder
 from api.edge.cache.store import Store
@@ -126,7 +127,8 @@ async def _serve(
 
     new_port = partial(ObjectPort, limits=limits, ids=ids, deadline_s=WAIT_S, polled=(*CHECKS, b"/metrics"))
     origin = TrustedProxies(settings.trusted_proxies).origin
-    port = new_port(route, errors, stalled=lambda: len(connections.stalls), origin=origin, counters=counters)
+    places = Places(limits, idle=lambda: len(connections.stalls))
+    port = new_port(route, errors, places=places, origin=origin, counters=counters)
     plain = BatchListener(settings.port)
     listener: Listener = plain if settings.tls is None else trio.SSLListener(plain, settings.tls, https_compatible=True)
     start = partial(serve, "own", ids=ids, stopping=stopping, graceful_s=GRACEFUL_S)

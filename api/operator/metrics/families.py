@@ -18,6 +18,7 @@ _BOUNDS = (*map(str, DURATIONS_S), "+Inf")
 _PORTS: tuple[Row[Port], ...] = (
     ("trilith_http_requests_in_progress", "Requests in progress.", lambda port: port.requests),
     ("trilith_http_requests_in_progress_max", "Above it requests get SlowDown.", lambda port: port.requests_max),
+    ("trilith_http_requests_waiting", "Requests that wait for a place.", lambda port: port.waiting),
     ("trilith_http_connections", "Open connections of clients.", lambda port: port.connections),
     ("trilith_http_connections_max", "Above it connections are refused.", lambda port: port.connections_max),
     ("trilith_http_stalled_connections", "Connections whose clients do not read.", lambda port: port.stalled),
@@ -70,6 +71,10 @@ def of_processes(found: Mapping[str, ProcessMetrics | None]) -> Iterator[Metric]
     refused = {(*labels, error): count for labels, port in ports for error, count in port.refused.items()}
     yield from _series("trilith_http_refused_total", "Refused unread.", ("port", "error"), refused)
     yield from gauges(("process",), _BUFFERS, [((process.name,), process) for process in processes])
+    limited = {(one.name, *row[:3]): row[3] for one in processes for row in one.limited}
+    yield from _series("trilith_rate_limit_refused_total", "Requests over a limit.", ("kind", "name", "limit"), limited)
+    delays = {(one.name, kind, name): value for one in processes for kind, name, value in one.delayed_s}
+    yield from _series("trilith_rate_limit_delay_seconds_total", "Waits of transfers.", ("kind", "name"), delays)
     latencies = {(one.name, disk): value for one in processes for disk, value in one.latencies_s.items()}
     yield from _series("trilith_disk_latency_seconds", "Time to the first byte of recent reads.", ("disk",), latencies)
     events = {(one.name, kind): count for one in processes for kind, count in one.events.items()}

@@ -49,6 +49,7 @@ class Port(msgspec.Struct):
     connections_max: int
     stalled: int
     refused: dict[str, int]
+    waiting: int = 0
 
 
 class Buffers(msgspec.Struct):
@@ -70,3 +71,7 @@ class ProcessMetrics(msgspec.Struct):
     buffers: Buffers
     latencies_s: dict[str, float]
     events: dict[str, int] = {}
+    limited: list[tuple[str, str, str, int]] = []
+    """The requests that a rate limit has refused, by kind, name and limit."""
+    delayed_s: list[tuple[str, str, float]] = []
+    """The time that transfers have waited for a rate limit, by kind and name."""

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 
+from api.admission.rates import RateLimiter
 from api.data.buffers import BufferPool
 from api.data.nodes import Nodes
 from api.http.counters import RequestCounters
@@ -19,6 +20,7 @@ def metrics_reader(
     buffers: BufferPool,
     nodes: Nodes,
     events: History,
+    rates: RateLimiter,
 ) -> Callable[[], ProcessMetrics]:
     """A function that returns the present metrics. `ports` is keyed by name, and the caller may add ports later."""
     program = __version__
@@ -32,6 +34,8 @@ def metrics_reader(
             buffers=Buffers(buffers.lent_bytes, buffers.bytes_max, buffers.waiting),
             latencies_s={node.name: node.latency_s for node in nodes.status()},
             events=dict(events.counts),
+            limited=[(*key, count) for key, count in rates.refused.items()],
+            delayed_s=[(*key, seconds) for key, seconds in rates.delayed_s.items()],
         )
 
     return read
@@ -40,9 +44,10 @@ def metrics_reader(
 def _port(app: ObjectPort, connections: Connections) -> Port:
     return Port(
         requests=app.in_flight,
-        requests_max=app.requests_max(),
+        requests_max=app.places.slots.most(),
         connections=len(connections.open),
         connections_max=connections.limits.connections_max,
         stalled=len(connections.stalls),
         refused=dict(connections.refused),
+        waiting=app.places.slots.waiting.length,
     )

@@ -32,12 +32,14 @@ _QUOTAS: tuple[Row[Quota], ...] = (
 
 
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
-    """Report the quotas that are nearly full, the fullest first."""
+    """Report the quotas that are nearly full, the fullest first, and the rate limits that are reached."""
     quotas = await all_quotas(survey.calls)
     for one in sorted((one for one in quotas if one.share >= NEARLY_FULL), key=lambda one: -one.share):
         is_size = one.used.bytes >= NEARLY_FULL * one.limit.bytes > 0
         text = f"the quota of {one.kind} {one.name} is {int(100 * one.share)} % full"
         report.add("advice", text, one.kind, "set", one.name, "--quota" if is_size else "--quota-objects", "LIMIT")
+    for kind, name in survey.workers.limited:
+        report.add("advice", f"the rate limit of {kind} {name} refuses requests", "trace", f"--{kind}", name)
     report.measure(_QUOTAS, quotas, kind="kind", name="name")
     usage = {}
     for bucket in ("", *survey.config.metrics.buckets):

@@ -12,6 +12,7 @@ from typing import Protocol
 
 from api.access.keyring import KnownKey
 from api.access.principal import ANONYMOUS
+from api.admission.places import current_ticket
 from api.http.messages import Request, RequestBody
 from api.s3.auth.claims import Claim, ClaimV2, signature_of
 from api.s3.auth.payload import payload_of
@@ -86,6 +87,8 @@ class SignatureAuthentication:
 
     async def _verify(self, claim: Claim | None, request: Request, bucket: str | None) -> Authenticated:
         if claim is None:
+            if (ticket := current_ticket.get()) is not None:
+                await ticket.enter(request)
             body = open_body(request, payload_of(request.headers), None)
             return Authenticated(ANONYMOUS, SignedPayload(body), request)
         known, verified = await match_key(
@@ -105,17 +108,21 @@ async def match_key[T](
     keys: Keys, claim: Claim | PostClaim, check: Callable[[str], T], request: Request
 ) -> tuple[KnownKey, T]:
     """The key of a claim, and the result of `check` for its secret. `check` may run more than once. Notes the
-    access key for the logs if it exists: an unknown one may be a secret in the wrong place.
+    access key for the logs if it exists: an unknown one may be a secret in the wrong place. A request that passes
+    then waits for its place.
 
     Raises what `check` raises for the current secret; Refused (InvalidAccessKeyId, InvalidToken, ExpiredToken,
     InvalidCredentials), Unavailable, Corrupt.
     """
-    access_key = claim.access_key
+    access_key, ticket = claim.access_key, current_ticket.get()
     if claim.token:
         deadline, trace_id = request.deadline, request.request_id
         found = await keys.open_session(access_key, claim.token, deadline=deadline, trace_id=trace_id)
         request.notes.access_key = access_key
-        return found, check(found.secret)
+        checked = check(found.secret)
+        if ticket is not None:
+            await ticket.enter(request, found.principal)
+        return found, checked
     passed: list[T] = []
     refused: list[Refused] = []
 
@@ -138,6 +145,8 @@ async def match_key[T](
     )
     if known is not None:
         request.notes.access_key = access_key
+        if ticket is not None:
+            await ticket.enter(request, known.principal)
         return known, passed[-1]
     if await keys.find(access_key, deadline=request.deadline, trace_id=request.request_id) is None:
         text = "The AWS Access Key Id you provided does not exist in our records."

@@ -12,6 +12,7 @@ from api.s3.protocol import xml
 from api.s3.protocol.checksums import expected_digests, is_checked
 from api.s3.protocol.request import Payload, S3Request
 from cluster.errors import Refused, Unavailable
+from cluster.fairness import current_caller, is_within_share
 from cluster.limits import KIB, MIB
 
 DOCUMENT_BYTES_MAX = 256 * KIB
@@ -27,6 +28,7 @@ class DocumentMemory:
     def __init__(self, most: int) -> None:
         self._most = most
         self._bytes = 0
+        self._held: dict[str, int] = {}  # bytes by caller
 
     @contextmanager
     def buffer(self) -> Iterator[bytearray]:
@@ -36,10 +38,14 @@ class DocumentMemory:
             yield data
         finally:
             self._bytes -= len(data)
+            if left := self._held.pop(caller := current_caller.get(), 0) - len(data):
+                self._held[caller] = left
 
     def append(self, data: bytearray, piece: bytes) -> None:
         """Append bytes to a buffer. Raises Unavailable (SlowDown)."""
-        if self._bytes + len(piece) > self._most:
+        caller, free = current_caller.get(), self._most - self._bytes
+        held = self._held.get(caller, 0)
+        if len(piece) > free or not is_within_share(caller, held, free):
             raise Unavailable(
                 "SlowDown",
                 f"documents that are being read have {self._bytes} bytes; try again",
@@ -47,6 +53,7 @@ class DocumentMemory:
                 retry_after_s=1,
             )
         self._bytes += len(piece)
+        self._held[caller] = held + len(piece)
         data += piece
 
 

@@ -1,4 +1,4 @@
-"""The command that sets a quota."""
+"""The commands that set quotas and rate limits."""
 
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.quotas import QuotaKind
@@ -17,3 +17,14 @@ class SetQuota(Command[Done], frozen=True, tag="set_quota"):
     objects_max: int | None = None
 
     level_min, heavy, grows = 3, True, False
+
+
+class SetRates(Command[Done], frozen=True, tag="set_rates"):
+    """Change the rate limits that are not None; 0 removes one. Refused: NoSuchBucket, NoSuchUser, InvalidArgument."""
+
+    kind: QuotaKind
+    name: str
+    requests_per_s: int | None = None
+    bytes_per_s: int | None = None
+
+    level_min, heavy, grows = 4, False, False

@@ -5,11 +5,11 @@ The rules are divided into **subjects**. A subject is a name, whether or not any
 | subject | covers |
 |---|---|
 | access key | its existence, secret, status, expiry and policy |
-| user | its row: path, tags, groups, boundary, attached and inline policies |
+| user | its row: path, tags, groups, boundary, rate limits, attached and inline policies |
 | group, role | its row, its attached and inline policies; a role's trust policy and boundary |
 | managed policy | its row and the documents of its versions |
 | instance profile | its row, with its role's name |
-| bucket | its existence and owner, policy, ACL, ownership and public access block |
+| bucket | its existence and owner, policy, ACL, ownership, public access block and rate limits |
 | named key | its row: versions, state and users |
 | edge | its removal |
 

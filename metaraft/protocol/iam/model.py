@@ -14,6 +14,8 @@ from typing import ClassVar, Literal
 
 import msgspec
 
+from metaraft.protocol.iam.rates import Rates
+
 # ---- ACLs and bucket settings
 
 type Permission = Literal["FULL_CONTROL", "READ", "READ_ACP", "WRITE", "WRITE_ACP"]
@@ -159,8 +161,9 @@ class User(msgspec.Struct, frozen=True, array_like=True):
     groups: tuple[str, ...] = ()
     boundary: str = ""
     tags: dict[str, str] = {}
+    rates: Rates | None = None
 
-    added: ClassVar = {"account": 2, "path": 2, "attached": 2, "groups": 2, "boundary": 2, "tags": 2}
+    added: ClassVar = {"account": 2, "path": 2, "attached": 2, "groups": 2, "boundary": 2, "tags": 2, "rates": 4}
 
     @property
     def owner(self) -> str:

@@ -11,6 +11,7 @@ from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBu
 from metaraft.protocol.commands.edges import RemoveEdge, SetCaching
 from metaraft.protocol.commands.feeds import SetSubscriptions, SwitchFeed
 from metaraft.protocol.commands.jobs import StartJob
+from metaraft.protocol.commands.quotas import SetRates
 from metaraft.protocol.iam import commands as access
 from metaraft.protocol.iam.changes import (
     Subjects,
@@ -35,6 +36,8 @@ def changed_subjects(command: Command[object]) -> Subjects:  # mypy needs second
             return (bucket_subject(name),)
         case StartJob(new_bucket=CreateBucket(name=name)):
             return (bucket_subject(name),)
+        case SetRates(kind=kind, name=name):
+            return (bucket_subject(name) if kind == "bucket" else user_subject(name),)
         case RemoveEdge(name=name):
             return (edge_subject(name),)
         case access.AddUser(user=user, key=key):

@@ -137,7 +137,7 @@ def join_account(writer: Writer, space: int, command: JoinAccount) -> Result:
         return refused("NoSuchUser", f"there is no user {command.name!r}")
     if old.account or command.account in ("", old.canonical_id, command.canonical_id):
         return refused("BadUser", f"only a user with an account of its own can join another one, and not {old.name!r}")
-    new = User(old.name, command.canonical_id, old.display_name, old.email, account=command.account)
+    new = User(old.name, command.canonical_id, old.display_name, old.email, account=command.account, rates=old.rates)
     if reason := _invalid_user(writer, new):
         return refused("BadUser", reason)
     if taken := namesakes(writer, new):

@@ -15,7 +15,7 @@ MEANINGS = """
 --admin-port          | the number of the operator port                 | backup edge init recover up
 --all                 | all, not only the usual part                    | settings status target
 --apis                | the number of API processes                     | backup init join server up
---bucket              | the bucket that it is limited to                | group key policy target user
+--bucket              | the bucket that it is limited to                | group key policy target trace user
 --bypass              | override governance retention                   | bucket lock rm
 --ca                  | the authorities of a server                     | login notification target
 --cancel              | end the work that the command has begun         | disk replication
@@ -43,6 +43,8 @@ MEANINGS = """
 --json                | print JSON                                      | *
 --keep                | the number of saved states that stay            | backup bucket
 --key                 | a key of `trilith kms`                          | bucket cp put
+--limit-bytes         | most bytes a second                             | bucket user
+--limit-requests      | most requests a second                          | bucket user
 --login               | the name for signing in at a target             | notification target
 --lose-chunks         | accept the loss of data                         | backup disk host
 --lose-encrypted      | accept the loss of encrypted objects            | backup recover
@@ -77,6 +79,7 @@ MEANINGS = """
 --tls-name            | a further name in the certificate for clients   | autojoin backup host init up
 --to                  | the state that objects are brought to           | bucket lifecycle
 --transport           | how the processes of a host talk                | backup init up
+--user                | the user whose requests are meant               | policy trace
 --version-id          | a version of an object                          | cat cp get lock rm share stat tag thaw
 --versions            | also former versions and delete markers         | inventory ls
 --yes                 | do not ask for confirmation                     | *

@@ -343,7 +343,7 @@ async def test_a_slow_client_keeps_no_connection_and_gets_every_byte(
             async for piece in pieces:
                 read += piece
                 if len(read) <= PIECE_BYTES * 4:
-                    await until(lambda: sum(client._pool._free_slots.value for client in w.clients) >= 3 * 32)
+                    await until(lambda: not any(client._pool.slots.taken for client in w.clients))
                 assert bytes(piece) == data[len(read) - len(piece) : len(read)]
         assert read == data
         await all_returned(w)

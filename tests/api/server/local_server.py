@@ -10,6 +10,7 @@ import pytest
 import trio
 from hypercorn.typing import HTTPScope
 
+from api.admission.places import Places
 from api.http.messages import Request, Response
 from api.native.errors import error_response
 from api.server.connection_limits import Connections, ErrorResponse, Listener
@@ -123,7 +124,9 @@ async def edge(
 
     ids = request_ids()
     connections = Connections(values, error_answer)
-    app = ObjectPort(answer, error_answer, values, ids, deadline_s=5, stalled=connections.stalls.__len__)
+    app = ObjectPort(
+        answer, error_answer, values, ids, deadline_s=5, places=Places(values, idle=connections.stalls.__len__)
+    )
     bound = bind("127.0.0.1:0", shared=False)
     stopping = trio.Event()
 

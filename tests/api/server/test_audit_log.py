@@ -54,6 +54,17 @@ async def written(log: AuditLog) -> None:
         nursery.cancel_scope.cancel()
 
 
+async def test_reads_are_logged_on_request_and_leave_room_for_changes(tmp_path, monkeypatch):
+    monkeypatch.setattr("api.server.audit_log.QUEUE_MAX", 4)
+    log, poll = AuditLog(AuditConfig(reads=True), tmp_path, "api-1"), request("GET")
+    poll.notes.operation = "operator:status"
+    for one in (poll, *map(request, ("HEAD", "GET", "GET", "GET", "PUT"))):
+        log.note(one, 200, "")
+    await written(log)
+    found = [(line["method"], line.get("dropped")) for line in lines(tmp_path / "api-1.jsonl")]
+    assert found == [("HEAD", None), ("GET", None), ("PUT", 2)]
+
+
 async def test_refused_and_changing_requests_have_a_line(tmp_path: Path) -> None:
     log = AuditLog(AuditConfig(), tmp_path / "audit", "api-1", lambda: 1.5)
     for method, status, code in (("GET", 200, ""), ("GET", 403, "AccessDenied"), ("PUT", 200, ""), ("HEAD", 404, "")):

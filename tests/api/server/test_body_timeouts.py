@@ -6,6 +6,7 @@ import pytest
 import trio
 import trio.testing
 
+from api.admission.places import Places, Ticket
 from api.http.counters import RequestCounters
 from api.server.exchanges import AsgiExchange
 from api.server.http1 import outline
@@ -16,7 +17,8 @@ from cluster.limits import Limits
 
 def timed(receive: Any, limits: Limits) -> TimedBody:
     scope = outline(b"PUT / HTTP/1.1") | {"client": None, "scheme": "http", "extensions": {}}
-    return TimedBody(AsgiExchange(scope, receive, None), limits, RequestCounters())
+    exchange = AsgiExchange(scope, receive, None)
+    return TimedBody(exchange, limits, RequestCounters(), Ticket(Places(limits), 0, exchange.claim))
 
 
 def body(pieces: list[tuple[float, bytes]], **limits: Any) -> TimedBody:

@@ -95,9 +95,7 @@ async def stalled(server: Edge, clock: SteadyClock, count: int) -> None:
 
 async def nothing_held(o: LocalOperations) -> None:
     """Wait until no memory and no daemon's connection is in use."""
-    await until(
-        lambda: not o.disks.budget.lent_bytes and not any(node._pool._free_slots.value < 32 for node in o.disks.clients)
-    )
+    await until(lambda: not o.disks.budget.lent_bytes and not any(node._pool.slots.taken for node in o.disks.clients))
 
 
 @pytest.fixture(params=["plain", "tls"])

@@ -88,6 +88,7 @@ ReportRepair          2  light  never      all
 ReportSlices          4  light  never      all
 CountUnderReplicated  2  light  never      all
 RaiseLevel            1  light  never      all
+SetRates              4  light  never      all
 SetQuota              3  heavy  never      all
 SignOut               4  light  never      all
 AddClass              3  heavy  never      all

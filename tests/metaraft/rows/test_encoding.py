@@ -89,7 +89,7 @@ Former=3 Heads=2 Snapshot=5 Schedule=2 Scheduled=3 Era=2 Timeline=7 SnapshotAdde
 BucketJob=16 JobDone=1 Scope=8 Point=3 Starter=3 Counts=8 Skip=3
 Queued=4 Goal=2 Draft=5 RewriteProgress=8
 Shares=2 HeldShare=3 Share=2 ShareGranted=3 TimeReserved=1
-Encryption=7 WrappedKey=4 BucketEncryption=4 Compression=3 Frames=2
+Encryption=7 WrappedKey=4 BucketEncryption=4 Compression=3 Rates=2 Frames=2
 Scan=7 SliceScan=4 Tally=16
 StorageClass=3 DefinedClass=4
 BackupRecord=7 BackupRun=10 BackupProgress=4 BackupSchedule=2

@@ -12,6 +12,7 @@ import { Rows } from "../parts/rows.js";
 import { Groups, Policies } from "./access/attached.js";
 import { NewKey } from "./access/own_keys.js";
 import { Quota } from "./settings/quota.js";
+import { RateLimits } from "./settings/rates.js";
 
 const RIGHTS = [
   ["read", "Read"],
@@ -121,6 +122,7 @@ function User({ user, session, onChange, onClose }) {
         ${user.rights?.length ? html`<ul class="plain">${user.rights.map((text) => html`<li>${text}</li>`)}</ul>` : html`<p class="soft">Nothing yet.</p>`}
       </section>
       ${user.arn.endsWith(":root") && html`<section><h3>Quota</h3><${Quota} path=${path("users", user.name, "quota")} kind="user" mayChange=${may(session, "ManageQuotas")} /></section>`}
+      <section><h3>Rate limits</h3><${RateLimits} path=${path("users", user.name, "limits")} mayChange=${may(session, "ManageQuotas")} /></section>
       ${accountOf(user.arn) === accountOf(session.arn) && html`
         <${Policies} kind="User" name=${user.name} mayChange=${mayChange} onChange=${onChange} />
         <${Groups} user=${user.name} mayChange=${mayChange} onChange=${onChange} />

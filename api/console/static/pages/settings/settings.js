@@ -18,6 +18,7 @@ import { OtherSites } from "./cors.js";
 import { Safeguards } from "./safeguards.js";
 import { Quota } from "./quota.js";
 import { Inventories } from "./inventory.js";
+import { RateLimits } from "./rates.js";
 import { Lifecycle } from "./lifecycle.js";
 import { Website } from "./website.js";
 import { Replication } from "./replication.js";
@@ -169,6 +170,7 @@ export function Settings({ route, session, status }) {
       <//>
       <${Group} name="Space">
         <${Section} title="Quota"><${Quota} path=${bucketPath(bucket, "/quota")} kind="bucket" mayChange=${may(session, "ManageQuotas")} /><//>
+        <${Section} title="Rate limits"><${RateLimits} path=${bucketPath(bucket, "/limits")} mayChange=${may(session, "ManageQuotas")} /><//>
         <${Compression} bucket=${bucket} />
         <${Lifecycle} bucket=${bucket} classes=${status.data?.classes} />
       <//>

@@ -1,0 +1,103 @@
+"""`trilith trace`: prints the requests of all hosts as they end."""
+
+import math
+import re
+import sys
+import time
+from collections.abc import Iterator
+
+import click
+import msgspec
+
+from api.cli.options import BUCKET, TEXT, operator_client, reaches_operator
+from api.cli.output import say
+from api.client.http import Client, decode
+from api.client.progress import shown
+from api.trace.schema import TracedRequest, TracePage
+from cluster.errors import Unavailable
+from cluster.exit_codes import CommandExit
+from cluster.text import human_bytes, plural, printable_json
+
+_RETRY_S = 1.0
+_UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000}
+
+
+def _milliseconds(_context: click.Context, _option: click.Parameter, value: str | None) -> str | None:
+    if value is None:
+        return None
+    if (given := re.fullmatch(r"(\d{1,6}(?:\.\d+)?) ?(ms|s|m)", value)) is None:
+        raise click.BadParameter(f"{value!r} is not like 200ms, 1.5s or 2m")
+    return str(round(float(given[1]) * _UNITS_MS[given[2]]))
+
+
+@click.command()
+@click.option("--bucket", type=BUCKET, help="Only requests to this bucket.")
+@click.option("--user", type=TEXT, help="Only requests of this user.")
+@click.option("--status", type=TEXT, metavar="LIST", help="Only responses with these statuses, such as 403,5xx.")
+@click.option(
+    "--slower-than", "ms_min", metavar="TIME", callback=_milliseconds, help="Only requests that took 200ms, 2s, ..."
+)
+@click.option("--seconds", type=click.FloatRange(min=0), help="End after this time (default: at Ctrl-C).")
+@reaches_operator
+def trace(
+    seconds: float | None, directory: str | None, endpoint: str | None, as_json: bool, **filters: str | None
+) -> None:
+    """Print the requests of all hosts as they end.
+
+    A line has the time, the API process, the client, the user, the status, the duration, the bytes of both bodies, and
+    the request. A warning says when requests are missing. With --json, each request is one line.
+    """
+    query = {name: value for name, value in filters.items() if value is not None}
+    is_complete, unreachable = True, set[str]()
+    with operator_client(directory, endpoint) as client:
+        for page in _pages(client, query, math.inf if seconds is None else seconds):
+            for request in page.requests:
+                click.echo(printable_json(msgspec.json.encode(request)) if as_json else _describe(request))
+            for name in sorted(unreachable.intersection(page.processes)):
+                say(f"{shown(name)} reports its requests")
+            for warning in _warnings(page, unreachable):
+                is_complete = False
+                say(f"warning: {shown(warning)}")
+            unreachable = unreachable.union(page.unreachable).difference(page.processes)
+    sys.exit(CommandExit.OK if is_complete else CommandExit.INCOMPLETE)
+
+
+def _pages(client: Client, query: dict[str, str], seconds: float) -> Iterator[TracePage]:
+    page = decode(client.call("GET", "/trace", query=query), TracePage)
+    say(f"tracing {shown(', '.join(page.processes)) or 'no process yet'}")
+    until, is_failing = time.monotonic() + seconds, False
+    yield page
+    while True:
+        is_last = time.monotonic() >= until  # one more page has the requests of the last moment
+        try:
+            page = decode(client.call("GET", "/trace", query=query | {"cursor": page.cursor}), TracePage)
+        except Unavailable as error:
+            if is_last:
+                raise
+            if not is_failing:
+                say(f"{shown(error.message)}; trying again")
+            is_failing = True
+            time.sleep(_RETRY_S)
+        else:
+            is_failing = False
+            yield page
+            if is_last:
+                return
+
+
+def _warnings(page: TracePage, known: set[str]) -> Iterator[str]:
+    for name in page.unreachable:
+        if name not in known:
+            yield f"the requests of {name} are missing: it is down, cannot be reached, or runs an earlier release"
+    for name, count in page.dropped.items():
+        yield f"{name} has dropped {plural(count, 'request')} from the trace; a filter helps"
+    if page.gap:
+        yield "requests may be missing here, because the trace was interrupted or was read too slowly"
+
+
+def _describe(one: TracedRequest) -> str:
+    size = human_bytes(one.received_bytes + one.sent_bytes)
+    who = f"{one.time}  {one.process}  {one.client}  {one.user or '-'}"
+    operation = "" if ":" in one.operation else one.operation  # method and path say as much outside of S3
+    what = "  ".join(filter(None, (f"{one.method} {one.path}", operation, one.code)))
+    return shown(f"{who}  {one.status}  {one.ms:8.1f} ms  {size:>10}  {what}")

@@ -1,0 +1,166 @@
+"""The latency of one user's single client, beside another user with many connections.
+
+The busy user runs in a process of its own, so that it does not delay the measuring client. It retries after the time
+that a 503 names. Both users sign for S3, and come from the same address.
+"""
+
+import os
+import random
+import resource
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from subprocess import PIPE
+
+import msgspec
+import trio
+
+from api.client.endpoint import Access
+from api.client.http import Client
+from chaos.bench.throughput import SMALL_BYTES, Figure
+from chaos.harness.http_client import Connection, ConnectionFailed
+from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.signing import Signer
+from cluster.limits import KIB, MIB
+
+LOADS = ("get", "put", "large-get", "large-put", "slow-put")
+
+LARGE_BYTES = 8 * MIB
+CHUNKED_BYTES = 64 * KIB
+"""The single client also reads an object of this size, which needs a buffer and a disk."""
+
+WARM_UP_S = 3.0
+PAUSE_S = 0.005
+"""Between two requests of the single client."""
+
+P99_SHARE_MAX = 0.2
+
+
+class Outcome(msgspec.Struct):
+    """`single` has the latencies of the single client with its retries, and `refused` the attempts that failed."""
+
+    single: Figure
+    refused: int
+    busy_per_s: float
+    busy_refused: int
+
+    def __str__(self) -> str:
+        return (
+            f"p50 {self.single.p50_ms:.0f} ms, p99 {self.single.p99_ms:.0f} ms of {self.single.operations} requests, "
+            f"{self.refused} refused; the busy user: {self.busy_per_s:.0f}/s, {self.busy_refused} refused"
+        )
+
+
+async def run(
+    folder: Path, other: Path | None, loads: Iterable[str], connections: int, seconds: float, say: Callable[[str], None]
+) -> bool:
+    """Measure this program and the source tree `other`. Returns whether the single client was never refused here, and
+    had at most `P99_SHARE_MAX` of its p99 there."""
+    is_fair, own = True, dict[str, Outcome]()
+    for source in (None, other) if other else (None,):
+        cluster = LocalCluster(folder / ("other" if source else "own"), source=source)
+        async with cluster.running():
+            busy, single = [await _add_user(cluster, name) for name in ("busy", "single")]
+            for load in loads:
+                found = await _measure(busy, single, load, connections, seconds)
+                if source is None:
+                    own[load], is_fair = found, is_fair and not found.refused
+                    say(f"{load}: {found}")
+                else:
+                    share = own[load].single.p99_ms / found.single.p99_ms
+                    is_fair = is_fair and share <= P99_SHARE_MAX
+                    say(f"{load} on {source}: {found}; this program has {share:.1%} of that p99")
+    return is_fair
+
+
+async def _add_user(cluster: LocalCluster, name: str) -> Access:
+    """A user with a bucket of its name, and three objects in it."""
+    access = replace(cluster.access(), access_key=name, secret_key=os.urandom(20).hex())
+    with Client(cluster.access(operator=True)) as client:
+        client.send_json("POST", "/users", {"name": name, "access_key": name, "secret_key": access.secret_key}).body()
+    connection = Connection(access, s3=True)
+    for path, size in (("", 0), ("/small", SMALL_BYTES), ("/chunked", CHUNKED_BYTES), ("/large", LARGE_BYTES)):
+        response = await connection.request("PUT", f"/{name}{path}", body=random.randbytes(size))
+        if response.status != 200:
+            raise RuntimeError(f"PUT returned {response.status}: {response.body!r}")
+    connection.close_nowait()
+    return access
+
+
+async def _measure(busy: Access, single: Access, load: str, connections: int, seconds: float) -> Outcome:
+    order = msgspec.json.encode((busy.endpoint, busy.secret_key, load, connections, WARM_UP_S + seconds))
+    connection, latencies, counts = Connection(single, s3=True), list[float](), Counter[str]()
+    requests = (("GET", "small", b""), ("GET", "chunked", b""), ("PUT", "new", bytes(SMALL_BYTES)))
+    async with trio.open_nursery() as nursery:
+        command = [sys.executable, "-P", "-m", __name__]
+        process = await nursery.start(partial(trio.run_process, command, stdin=order, stdout=PIPE))
+        await process.stdout.receive_some(1)
+        await trio.sleep(WARM_UP_S)
+        until = trio.current_time() + seconds
+        while (began := trio.current_time()) < until:
+            method, key, body = requests[len(latencies) % len(requests)]
+            while not await _attempt(connection, method, f"/single/{key}", body, counts):
+                pass  # without a pause, which would count as latency
+            latencies.append(trio.current_time() - began)
+            await trio.sleep(PAUSE_S)
+        done, refused = msgspec.json.decode(await process.stdout.receive_some())
+    connection.close_nowait()
+    return Outcome(Figure.of(load, 1, 0, latencies, seconds), counts["refused"], done / (WARM_UP_S + seconds), refused)
+
+
+async def _attempt(connection: Connection, method: str, path: str, body: bytes, counts: Counter[str]) -> bool:
+    """Send a request once, and return whether it has succeeded. Raises RuntimeError for other errors than 503."""
+    status, sent = 503, [body] if len(body) > SMALL_BYTES else body  # a list is neither hashed nor copied
+    with suppress(ConnectionFailed):
+        status = (await connection.request(method, path, body=sent, size=len(body), count_only=True)).status
+    if status not in (200, 503):
+        raise RuntimeError(f"{method} {path} returned {status}")
+    counts["done" if status == 200 else "refused"] += 1
+    return status == 200
+
+
+async def _slow_put(access: Access, path: str, counts: Counter[str]) -> None:
+    """Upload with 64 KiB a second, until the server closes the connection."""
+    host = access.endpoint.removeprefix("http://")
+    signature = Signer(access.access_key, access.secret_key, host).headers("PUT", path, None, "")
+    head = f"PUT {path} HTTP/1.1\r\nHost: {host}\r\nContent-Length: {1024 * MIB}\r\n{signature}\r\n"
+    name, _, port = host.rpartition(":")
+    with suppress(OSError, trio.BrokenResourceError):
+        async with await trio.open_tcp_stream(name, int(port)) as stream:
+            await stream.send_all(head.encode())
+            while True:
+                await trio.sleep(random.random())
+                await stream.send_all(bytes(32 * KIB))
+    counts["refused"] += 1
+
+
+async def _be_busy(endpoint: str, secret: str, load: str, connections: int, seconds: float) -> None:
+    """Write a space at the start, and the numbers of completed and refused requests at the end."""
+    access, counts = Access(endpoint, "busy", secret), Counter[str]()
+    body = random.randbytes({"put": SMALL_BYTES, "large-put": LARGE_BYTES}.get(load, 0))
+
+    async def client(number: int) -> None:
+        connection, key = Connection(access, s3=True), {"get": "small", "large-get": "large"}.get(load, number)
+        while True:
+            if load == "slow-put":
+                await _slow_put(access, f"/busy/{key}", counts)
+            elif await _attempt(connection, "PUT" if body else "GET", f"/busy/{key}", body, counts):
+                continue
+            await trio.sleep(random.uniform(1, 1.5))
+
+    os.write(1, b" ")
+    with trio.move_on_after(seconds):
+        async with trio.open_nursery() as nursery:
+            for number in range(connections):
+                nursery.start_soon(client, number)
+    os.write(1, msgspec.json.encode((counts["done"], counts["refused"])))
+
+
+if __name__ == "__main__":
+    _, _files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (_files_max, _files_max))
+    trio.run(_be_busy, *msgspec.json.decode(sys.stdin.buffer.read()))

@@ -1,0 +1,48 @@
+"""A caller leaves room for others, and the caller that holds least is served first."""
+
+from math import inf
+
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from cluster.fairness import OWN_WORK, FairSlots
+
+
+def fill(slots, caller):
+    return sum(slots.take_nowait(caller) for _ in range(1000))
+
+
+def test_each_greedy_caller_leaves_slots_for_the_next():
+    slots = FairSlots(lambda: 512)
+    assert [fill(slots, caller) for caller in "abcd"] == [456, 50, 6, 0]
+    assert fill(FairSlots(lambda: 512), OWN_WORK) == 512
+
+
+async def test_a_free_slot_goes_to_the_caller_that_holds_least(nursery):
+    slots = FairSlots(lambda: 4)
+    fill(slots, "busy")
+    for caller in ("busy", "busy", "late", "late"):
+        nursery.start_soon(slots.take, caller, inf)
+        await wait_all_tasks_blocked()
+    for _ in range(3):
+        slots.release("busy")
+    assert (slots.held, [*slots.waiting.callers]) == ({"busy": 2, "late": 2}, ["busy"])
+
+
+async def test_a_wait_that_ends_or_is_cancelled_holds_nothing(autojump_clock):
+    slots = FairSlots(lambda: 1)
+    fill(slots, "a")
+    assert not await slots.take("b", trio.current_time() + 5)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(slots.take, "b", inf)
+        await wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+        slots.release("a")  # goes to the task that is already cancelled
+    assert (slots.taken, slots.held, slots.waiting.callers) == (0, {}, {})
+
+
+async def test_a_waiting_task_gets_a_slot_that_has_become_idle(autojump_clock):
+    began = trio.current_time()
+    slots = FairSlots(lambda: 1, lambda: trio.current_time() > began)
+    fill(slots, "a")
+    assert await slots.take("a", inf)
