@@ -19,8 +19,8 @@ from api.s3.protocol.unsupported_headers import FORCE_DELETE
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.model import Which
 
-VERSIONS_MAX = 50_000
-"""Versions that one request deletes (chosen: its line in the audit log names each)."""
+VERSIONS_MAX = 20_000
+"""Versions that one request deletes (chosen: its line in the audit log names each, and must fit the queue)."""
 
 
 @dataclass(frozen=True, slots=True)
