@@ -69,6 +69,7 @@ nav:
       - Operate:
           - operating.md
           - laptop.md
+          - apply.md
           - containers.md
           - monitoring.md
           - upgrade.md

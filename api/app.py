@@ -32,6 +32,7 @@ from api.data.nodes import Nodes
 from api.data.reader import Reader
 from api.data.space import METADATA_SHARE
 from api.data.writer import Writer
+from api.declarations.routes import declarations_blueprint
 from api.events.notifications.buckets import Notifications
 from api.events.notifications.targets import Targets
 from api.http.counters import RequestCounters
@@ -301,6 +302,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         edges_blueprint(meta, config, lambda: own_listener(config, name, parts.process.ports["object"]), status.read),
         access_blueprint(parts.access, meta, config.oidc),
         classes_blueprint(meta, config),
+        declarations_blueprint(meta, config, parts.sealer, keyring.root),
         kms_blueprint(KeyAdministration(meta, parts.keys, key_problems), config.limits),
         maintenance_blueprint(config, meta, nodes, status.read),
         metrics_blueprint(metrics),

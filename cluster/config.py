@@ -307,7 +307,7 @@ def parse_toml(content: bytes, file: Path) -> dict[str, Any]:
 
 def checked(raw: dict[str, Any], file: Path) -> Config:
     """The configuration with these values, which come from `file`. Raises as `load`."""
-    reason = _use_present_names(raw) or _unknown_key(raw, Config, "") or _use_numbers(raw)
+    reason = _use_present_names(raw) or unknown_key(raw, Config, "") or _use_numbers(raw)
     try:
         config = msgspec.convert(raw, Config)
     except msgspec.ValidationError as error:
@@ -456,7 +456,7 @@ def _use_numbers(raw: dict[str, Any]) -> str | None:
     return None
 
 
-def _unknown_key(raw: dict[str, Any], struct: type[msgspec.Struct], where: str) -> str | None:
+def unknown_key(raw: dict[str, Any], struct: type[msgspec.Struct], where: str) -> str | None:
     """The error for the first key that the struct does not have, with the most similar key that it has."""
     fields = {field.name: field.type for field in msgspec.structs.fields(struct)}
     for key, value in raw.items():
@@ -471,18 +471,17 @@ def _unknown_key(raw: dict[str, Any], struct: type[msgspec.Struct], where: str) 
         items = value if isinstance(value, list) else [value]
         for item in items:
             if inner is not None and isinstance(item, dict):
-                found = _unknown_key(item, inner, f"{where}{key}.")
+                found = unknown_key(item, inner, f"{where}{key}.")
                 if found is not None:
                     return found
     return None
 
 
 def _struct_of(hint: Any) -> type[msgspec.Struct] | None:
-    """The struct in a field's type: the type itself, or the item of `tuple[X, ...]`."""
-    for candidate in (hint, *getattr(hint, "__args__", ())):
-        if isinstance(candidate, type) and issubclass(candidate, msgspec.Struct):
-            return candidate
-    return None
+    """The struct in a field's type: the type itself, or one inside a union or a container."""
+    if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
+        return hint
+    return next(filter(None, map(_struct_of, getattr(hint, "__args__", ()))), None)
 
 
 def dump(config: Config) -> str:

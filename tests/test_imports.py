@@ -35,6 +35,7 @@ metaraft.rows < metaraft.state.iam < metaraft.state
 metaraft.rows < metaraft.state.feed < metaraft.state
 metaraft.journal, metaraft.state, metaraft.query < metaraft.storage < metaraft.snapshot < metaraft.backup
 metaraft.state < metaraft.check
+metaraft.query, metaraft.state < metaraft.query.dispatch < metaraft.storage
 metaraft.backup < metaraft.mirror < metaraft.recovery, metaraft.server < metaraft
 metaraft.query < metaraft.direct < metaraft.storage
 metaraft.storage < metaraft.members
@@ -82,6 +83,8 @@ api.operations.permissions < api.operations.jobs < api.native, api.steward
 api.operations.jobs < api.operator.status
 api.operations.jobs < api.operations.inventory < api.native, api.s3.protocol, api.steward
 api.cli.local < api.cli.settings, api.cli.minio_server
+api.iam, api.operator, api.replication, api.s3.settings < api.declarations < api, api.cli.declarations
+api.cli < api.cli.declarations < api.cli.local
 api.steward < api.admin < api.admin.check < api.admin.disks < api.admin.hosts < api.cli
 api.admin.disks, api.operator < api.operator.maintenance < api
 api.admin.check < api.backup, api.recovery < api.cli

@@ -181,6 +181,8 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "settings": Lazy(".settings.settings:settings", "Show and change the settings of all hosts."),
         "certificate": Lazy(".settings.certificate:certificate", "Replace the TLS certificate that clients see."),
         "check": Lazy(".check.command:check", "Verify that the disks have all objects, and repair them."),
+        "apply": Lazy(".declarations.commands:apply", "Set up buckets, users, keys and targets from a file."),
+        "export": Lazy(".declarations.commands:export", "Print such a file for this cluster."),
         "import": Lazy(".importing.command:main", "Copy buckets and users from another S3 store."),
         "trace": Lazy(".monitoring.trace:trace", "Print the requests of all hosts as they end."),
         "metrics": Lazy(".monitoring.commands:metrics", "Print the configuration for Prometheus and Grafana."),

@@ -20,7 +20,7 @@ from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.commands.edges import SetCaching
 from metaraft.protocol.compression import Compression
-from metaraft.protocol.model import COPIES_MAX, Replicated, Scheme
+from metaraft.protocol.model import Scheme
 
 
 class NewScheme(msgspec.Struct, forbid_unknown_fields=True):
@@ -77,27 +77,19 @@ class BucketHandlers:
     async def _scheme(self, request: NativeRequest, what: str) -> Scheme | None:
         """The scheme in the body, if any. Raises Refused (InvalidArgument) if the disks cannot carry it."""
         body = await request.maybe_json(NewScheme, what) or NewScheme()
-        return await self._checked(body, request)
+        return await self._buckets.scheme(body.copies, body.coded, request.call)
 
-    async def _checked(self, body: NewScheme, request: NativeRequest) -> Scheme | None:
-        if body.copies is None:
-            return None if body.coded is None else await self._buckets.coding(body.coded, request.call)
-        if body.coded is not None:
-            raise Refused("InvalidArgument", "a bucket has either copies or a coding")
-        await self._check(body.copies, request)
-        return Replicated(body.copies)
+    async def _scheme_in_query(self, request: NativeRequest) -> Scheme | None:
+        copies, coded = request.query.get("copies"), request.query.get("coded")
+        if copies is not None and not (copies.isascii() and copies.isdigit() and len(copies) <= 9):
+            raise Refused("InvalidArgument", f"copies is {copies[:40]!r}; it must be a number")
+        return await self._buckets.scheme(None if copies is None else int(copies), coded, request.call)
 
-    async def _check(self, copies: int, request: NativeRequest) -> None:
-        """Raise Refused (InvalidArgument) for a number with which no write could succeed, because it needs most of the
-        replicas at once."""
-        disks = await self._buckets.disks(request.call)
-        copies_max = min(COPIES_MAX, max(1, 2 * disks - 1))
-        if not 1 <= copies <= copies_max:
-            raise Refused(
-                "InvalidArgument",
-                f"copies is {copies}; with {disks} disks it can be 1 to {copies_max}",
-                limit={"copies_max": copies_max},
-            )
+    @described()
+    async def plan_bucket(self, request: NativeRequest) -> Response:
+        """Check that the caller could create a bucket with this name and these copies or this coding: 204."""
+        await self._buckets.check_new(request.bucket, await self._scheme_in_query(request), request.call)
+        return Response(204)
 
     @described("get_bucket", returns=schema.BucketMetadata)
     async def get(self, request: NativeRequest) -> Response:
@@ -145,10 +137,7 @@ class BucketHandlers:
     @described("plan_rewrite", returns=schema.RewritePlan)
     async def plan(self, request: NativeRequest) -> Response:
         """What another number of replicas or a coding, or encrypting the existing objects, would take."""
-        query, copies = request.query, request.query.get("copies")
-        if copies is not None and not (copies.isascii() and copies.isdigit() and len(copies) <= 9):
-            raise Refused("InvalidArgument", f"copies is {copies[:40]!r}; it must be a number")
-        scheme = await self._checked(NewScheme(None if copies is None else int(copies), query.get("coded")), request)
+        query, scheme = request.query, await self._scheme_in_query(request)
         plan = await self._rewrites.plan(request.bucket, scheme, request.call, encrypt=flag(query, "encrypt"))
         bytes_per_s = self._limits.rewrite_bytes_per_s(plan.pool_disks)
         return json_response(200, descriptions.rewrite_plan(plan, bytes_per_s, self._horizon_s))

@@ -351,6 +351,7 @@ def compose_native(
                 "GET": ("s3:ListBucket", buckets.get_compression, ()),
                 "PUT": ("s3:PutReplicationConfiguration", buckets.put_compression, ()),
             },
+            "bucket_plan": {"GET": ("s3:CreateBucket", buckets.plan_bucket, ("copies", "coded"))},
             "copies_plan": {"GET": ("s3:ListBucket", buckets.plan, ("copies", "coded", "encrypt"))},
             "existing": {"PUT": ("s3:PutEncryptionConfiguration", buckets.encrypt_existing, ())},
             "encryption": {

@@ -6,6 +6,7 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /objects/{key}                                  an object of it
     /buckets                                        list buckets
     /buckets/{bucket}                               a bucket
+    /buckets/{bucket}/plan                          whether it could be created
     /buckets/{bucket}/objects                       list it
     /buckets/{bucket}/objects/{key}                 an object of it
     /buckets/{bucket}/search                        list its objects that meet conditions
@@ -63,6 +64,7 @@ type Target = Literal[
     "alias",
     "buckets",
     "bucket",
+    "bucket_plan",
     "caching",
     "compression",
     "changes",
@@ -118,6 +120,7 @@ _DEFAULT = DEFAULT_BUCKET.encode()
 _IN_BUCKET: dict[bytes, Target] = {
     b"objects": "listing",
     b"search": "search",
+    b"plan": "bucket_plan",
     b"versions": "versions",
     b"versioning": "versioning",
     b"policy": "policy",

@@ -33,7 +33,7 @@ from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.compression import COMPRESSION_LEVEL, Compression
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.locks import BucketLock
-from metaraft.protocol.model import Bucket, Coded, Replicated, Scheme, Upload
+from metaraft.protocol.model import COPIES_MAX, Bucket, Coded, Replicated, Scheme, Upload
 from metaraft.protocol.named_keys import DEFAULT_KEY
 from metaraft.protocol.queries.buckets import (
     BucketAccessFound,
@@ -134,6 +134,31 @@ class Buckets:
                 await self._meta.require_level(COMPRESSION_LEVEL, "compression")
                 return self._first_compression
         return None
+
+    async def check_new(self, name: str, scheme: Scheme | None, call: Call) -> None:
+        """Raises as `create` for a bucket's name and scheme, and creates nothing."""
+        check_bucket(name)
+        if scheme is None and self._coded not in ("", "auto"):
+            scheme = await self.coding(self._coded, call)
+        if isinstance(scheme, Coded):
+            await self._meta.require_level(3, "erasure coding")
+        with suppress_refused("NoSuchBucket"):
+            await self.find(name, call)
+            raise Refused("BucketAlreadyExists", f"there is a bucket {name!r} already; use `trilith bucket set`")
+
+    async def scheme(self, copies: int | None, coded: str | None, call: Call) -> Scheme | None:
+        """The scheme with this number of copies or this coding, if one is given. Raises Refused (InvalidArgument) if
+        no write could succeed with it: a write needs most of the replicas at once."""
+        if copies is None:
+            return None if coded is None else await self.coding(coded, call)
+        if coded is not None:
+            raise Refused("InvalidArgument", "a bucket has either copies or a coding")
+        disks = await self.disks(call)
+        copies_max = min(COPIES_MAX, max(1, 2 * disks - 1))
+        if not 1 <= copies <= copies_max:
+            message = f"copies is {copies}; with {disks} disks it can be 1 to {copies_max}"
+            raise Refused("InvalidArgument", message, limit={"copies_max": copies_max})
+        return Replicated(copies)
 
     async def coding(self, text: str, call: Call) -> Coded:
         """The scheme that `4+2` or `auto` names. Raises Refused (InvalidArgument), which names the schemes that the

@@ -24,6 +24,7 @@ SUBJECTS: Subjects = {
     b"backups": (b"/backups/",),
     b"checks": (b"/checks",),
     b"classes": (b"/classes",),
+    b"declaration": (b"/declaration",),
     b"disks": (b"/disks",),
     b"edges": (b"/edges",),
     b"hosts": (b"/hosts",),

@@ -16,6 +16,12 @@ existingSecret: ""
 #   trusted_proxies = ["10.0.0.0/8"]
 settings: ""
 
+# The file of `trilith apply` as text: buckets, users, keys and targets. Its secrets come from `env` or `volumes`.
+# apply: |
+#   [bucket.photos]
+#   versioning = true
+apply: ""
+
 storage:
   size: 100Gi
   className: ""  # default: that of Kubernetes

@@ -155,7 +155,7 @@ class Members:
             self.access_changes = self.access_changes.extended(access_revision, changed)
         answer = _decode_answer.decode(encoded)
         if isinstance(answer, Failed):
-            raise _failure(answer)
+            raise error_of(answer)
         return answer
 
     def state_time_ms(self, now: float) -> int:
@@ -335,7 +335,7 @@ class Commit[R]:
         if not isinstance(result, Failed):
             return cast(R, result)
         if result.code != "TooLate":
-            raise _failure(result)
+            raise error_of(result)
         if self._retries.may_have_happened:
             raise OutcomeUnknown("OutcomeUnknown", "an earlier attempt may have been applied; its result is gone")
         self._not_after_ms = None  # nothing was applied, and the state time is known now: retry with a new not_after
@@ -404,6 +404,7 @@ def majority_leader(statuses: Iterable[MemberStatus], slots: int) -> int | None:
     return next((leader for (_, leader), count in named.items() if count > slots // 2), None)
 
 
-def _failure(failed: Failed) -> Refused | Unavailable:
+def error_of(failed: Failed) -> Refused | Unavailable:
+    """The exception for a result of the state machine."""
     kind = Refused if failed.kind == "refused" else Unavailable
     return kind(failed.code, failed.message, detail=failed.detail)

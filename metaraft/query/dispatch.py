@@ -10,6 +10,7 @@ import msgspec
 from cluster.errors import UNDECODABLE, Refused
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol import queries
+from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.iam import queries as access
 from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.model import Bucket, RepairProgress, SpaceInfo, UnderReplicated, Usage
@@ -19,6 +20,7 @@ from metaraft.protocol.queries.feeds import ChangedFeedsFound, WatchFeeds
 from metaraft.protocol.queries.jobs import ListJobs, ListPairs
 from metaraft.protocol.queries.node_keys import GetNodeKeys
 from metaraft.protocol.queries.quotas import CheckRoom, GetQuotas, ListQuotas
+from metaraft.protocol.queries.rehearsal import Rehearse, Rehearsed
 from metaraft.protocol.queries.replication import GetReplication, ListBacklog, ListDifferences, ListLinks
 from metaraft.protocol.queries.rewrites import GetQueued, ListQueued, ListRewrites, SurveyBucket
 from metaraft.protocol.queries.sign_outs import GetSignOuts
@@ -76,6 +78,7 @@ from metaraft.rows.lookups import (
     rows_below,
     state_of,
 )
+from metaraft.rows.overlay import Overlay
 from metaraft.rows.pause import is_paused
 from metaraft.rows.rewrites import find_progress
 from metaraft.rows.savings import find_saving
@@ -92,12 +95,15 @@ from metaraft.rows.schema import (
     successor,
 )
 from metaraft.rows.sign_outs import sign_outs_of
+from metaraft.state.machine import rehearse
 
 _SETTING_NAME_CHARACTERS_MAX = 255  # far more than a name may have, and far less than the key of a row
 _SPACES = range(1 << 32)
 
 encode = msgspec.msgpack.Encoder().encode
 _decode_request = msgspec.msgpack.Decoder(queries.QueryRequest).decode
+_decode_query = msgspec.msgpack.Decoder(queries.AnyQuery).decode
+_decode_command = msgspec.msgpack.Decoder(AnyCommand).decode
 _decode_repair = msgspec.msgpack.Decoder(RepairProgress).decode
 _decode_under_replicated = msgspec.msgpack.Decoder(UnderReplicated).decode
 
@@ -260,6 +266,21 @@ def _find_orphans(rows: Reader, space: int, query: queries.chunks.FindOrphans, r
     return queries.chunks.OrphansFound(tuple(orphans), decode_space(row).horizon, needed, tuple(known))
 
 
+def _rehearse(rows: Reader, space: int, query: Rehearse, rows_max: int) -> QueryResult:
+    overlay = Overlay(rows, query.changes)
+    try:
+        if query.command:
+            result = encode(rehearse(overlay, space, _decode_command(query.command)))
+        else:
+            inner = _decode_query(query.query)
+            result = encode(_FUNCTIONS[type(inner)](overlay, space, inner, rows_max))
+    except Exception:  # noqa: BLE001 - a client's rows may break any invariant, and must not end the member
+        result = encode(
+            Failed("unavailable", "ChangedMeanwhile", "the metadata has changed during the check; try again")
+        )
+    return Rehearsed(result, overlay.written, tuple(overlay.read))
+
+
 def _in_bucket(
     read: Callable[[Reader, Bucket, Any, int], QueryResult],
 ) -> Callable[[Reader, int, Any, int], QueryResult]:
@@ -346,6 +367,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     CheckRoom: _in_bucket(quotas.check_room),
     ListQuotas: quotas.list_quotas,
     GetSignOuts: lambda rows, _space, query, _rows_max: sign_outs_of(rows, query.owner),
+    Rehearse: _rehearse,
     ListShares: list_shares,
     ListRewrites: rewrites.list_rewrites,
     ListQueued: _in_bucket(rewrites.list_queued),

@@ -304,6 +304,15 @@ def membership(rows: Reader) -> Membership | None:
     return None if row is None else _decode_membership(row)
 
 
+def rehearse(rows: Rows, space: int, command: commands.AnyCommand) -> Result:
+    """Apply one command outside the log, to rows that are never stored."""
+    counters = Counters(rows)
+    counters.envelope = Envelope(counters.state.level, space, b"", 0, command)
+    result = _apply(counters, space, command)
+    counters.flush()
+    return result
+
+
 class Machine:
     """Applies entries to `rows`. After an exception, abort the transaction and discard the machine."""
 

@@ -23,17 +23,8 @@ from api.cli.output import print_json, say
 from api.client.http import Client, decode
 from api.client.progress import shown
 from api.events.notifications.rules import is_supported
-from api.events.notifications.schema import RuleEntry, RuleList, TargetEntry
+from api.events.notifications.schema import EVENT_WORDS, RuleEntry, RuleList, TargetEntry, default_rule_id
 from cluster.errors import Refused, TrilithError
-
-_EVENTS = {
-    "created": "s3:ObjectCreated:*",
-    "removed": "s3:ObjectRemoved:*",
-    "expired": "s3:LifecycleExpiration:*",
-    "moved": "s3:LifecycleTransition",
-    "restored": "s3:ObjectRestore:*",
-    "tagged": "s3:ObjectTagging:*",
-}
 
 _LOGIN = re.compile(r"(?<=://)[^/?#]*@")
 
@@ -46,7 +37,7 @@ _LOGIN = re.compile(r"(?<=://)[^/?#]*@")
     type=TEXT,
     default="created,removed,expired",
     show_default=True,
-    help=f"Any of {','.join(_EVENTS)}, or types of S3 such as s3:ObjectCreated:Copy.",
+    help=f"Any of {','.join(EVENT_WORDS)}, or types of S3 such as s3:ObjectCreated:Copy.",
 )
 @click.option("--prefix", type=TEXT, default="", help="Only keys that begin with this.")
 @click.option("--suffix", type=TEXT, default="", help="Only keys that end with this.")
@@ -76,9 +67,9 @@ def notify(
         method, query = ("GET", None) if remove is None else ("DELETE", {"id": remove})
         found = decode(client.call(method, path, query=query), RuleList)
         if place is not None:
-            types = tuple(_EVENTS.get(word.strip(), word.strip()) for word in events.split(","))
+            types = tuple(EVENT_WORDS.get(word.strip(), word.strip()) for word in events.split(","))
             entry, is_new = _target(client, place, credentials_body(**credentials))
-            rule = RuleEntry(_rule_id(entry.name, prefix, suffix), entry.name, types, prefix, suffix)
+            rule = RuleEntry(default_rule_id(entry.name, prefix, suffix), entry.name, types, prefix, suffix)
             found = _add_rule(client, path, rule, is_new=is_new)
             added = {"target": entry.name, "arn": entry.arn, "signing_secret": entry.signing_secret or None}
             if not as_json:
@@ -152,11 +143,6 @@ def _test(client: Client, name: str) -> None:
     with suppress(TrilithError):
         if error := try_target(client, name).error:
             say(f"warning: the test event failed, and events wait until the target takes them: {shown(error)}")
-
-
-def _rule_id(target: str, prefix: str, suffix: str) -> str:
-    """The same target and filters give the same id, so that the command replaces its earlier rule."""
-    return f"{target}-{_digest(repr((prefix, suffix)))}" if prefix or suffix else target
 
 
 def _digest(text: str) -> str:

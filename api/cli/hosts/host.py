@@ -5,6 +5,7 @@ hosts authenticate each other by a shared secret (`api.cli.hosts.shared_secret`)
 a child process, so it never has the CA's key, which this process uses for invitations.
 """
 
+import os
 import signal
 import sys
 import time
@@ -21,6 +22,7 @@ import trio
 from api.admin import action
 from api.admin.hosts.places import hosts_of_disks, read_members
 from api.cli import session
+from api.cli.declarations.at_start import VARIABLE, apply_at_start, apply_option
 from api.cli.grammar import Renamed
 from api.cli.hosts.exchange import connected
 from api.cli.hosts.invite import prepared_invitation
@@ -37,7 +39,8 @@ from api.data.nodes import Nodes
 from api.host_sync.registration import read_registry
 from cluster.backoff import Backoff
 from cluster.config import FILE_NAME, load
-from cluster.errors import Refused, TrilithError
+from cluster.errors import Refused, TrilithError, suppress_refused
+from cluster.local.endpoints import read_endpoints
 from cluster.local.hosts import is_named, is_this_host
 from cluster.local.restored import JOINING_FILE
 from cluster.local.supervisor import PID_FILE, RUN_NAME
@@ -82,6 +85,7 @@ EXPIRES_S = 3600
     help="File with sections of cluster.toml, such as [s3], that replace this host's at each start (or "
     "TRILITH_SETTINGS).",
 )
+@apply_option
 @disk_option
 @root_key_option
 @public_options
@@ -100,6 +104,7 @@ def host(
     hosts: str,
     secret_file: Path,
     settings: Path | None,
+    apply_file: str | None,
     listen: str | None,
     admin_listen: str | None,
     insecure_listen: bool,
@@ -113,6 +118,11 @@ def host(
     """
     read_hosts(hosts)  # refuse a bad list and a bad secret before anything starts
     read_secret(secret_file)
+    if apply_file:
+        from api.cli.declarations.reading import read_declaration  # slow to import
+
+        read_declaration(apply_file)
+    os.environ.pop(VARIABLE, None)  # the supervisor would apply the file before the other hosts have joined
     take_public_access(dict(first_start))
     folder = directory_of(directory).absolute()
     shape: dict[str, Any] = {
@@ -129,7 +139,9 @@ def host(
         _become_part(folder, hosts, own, secret_file, first_start)
         if settings is not None:
             apply_settings(folder, settings)
-        invites = partial(_invite_missing, folder, hosts, secret_file) if own == read_hosts(hosts)[0] else None
+        invites = (
+            partial(_invite_missing, folder, hosts, secret_file, apply_file) if own == read_hosts(hosts)[0] else None
+        )
         sys.exit(trio.run(_supervise, supervisor_command(folder, shape), invites))
 
 
@@ -247,8 +259,9 @@ async def refuse_second_cluster(folder: Path, others: Sequence[str]) -> None:
                 )
 
 
-async def _invite_missing(folder: Path, hosts: str, secret_file: Path) -> None:
-    """Keep an invitation open while hosts of the list have not joined."""
+async def _invite_missing(folder: Path, hosts: str, secret_file: Path, apply_file: str | None) -> None:
+    """Keep an invitation open while hosts of the list have not joined. Apply the file once all have joined, because a
+    coding may need their disks."""
     joined: list[str] = []
     while True:
         with suppress(TrilithError):  # the cluster is starting, or the file of hosts is being written
@@ -260,9 +273,20 @@ async def _invite_missing(folder: Path, hosts: str, secret_file: Path) -> None:
                     with _printing_errors(), prepared_invitation(config, missing, EXPIRES_S, secret_file) as serve:
                         async with action.connected(config) as (meta, nodes):
                             say(await serve(meta, nodes))
-                else:
+                elif apply_file is None or await _try_to_apply(folder, apply_file):
                     joined = names
         await trio.sleep(RETRY_S)
+
+
+async def _try_to_apply(folder: Path, file: str) -> bool:
+    """Whether the file was applied. Raises Unavailable while this host starts."""
+    config, endpoints = load(folder / FILE_NAME), read_endpoints(folder)
+    with suppress_refused("NotApplied"):
+        await trio.to_thread.run_sync(apply_at_start, file, config, endpoints, abandon_on_cancel=True)
+        return True
+    say(f"{file} is not applied; trying again in {RETRY_S_MAX:.0f} s")
+    await trio.sleep(RETRY_S_MAX)
+    return False
 
 
 def _missing(folder: Path, names: Sequence[str]) -> int:

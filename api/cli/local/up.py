@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ import click
 import msgspec
 import trio
 
+from api.cli.declarations.at_start import apply_at_start, apply_option
 from api.cli.grammar import Renamed
 from api.cli.local import foreground, readiness
 from api.cli.local.first_start import (
@@ -152,8 +154,9 @@ def _say_advice(config: Config) -> None:
 @root_key_option
 @public_options
 @copies_option
+@apply_option
 @shape_options()
-def up(directory: str | None, detach: bool, peers: tuple[str, ...], **shape: Any) -> None:
+def up(directory: str | None, detach: bool, peers: tuple[str, ...], apply_file: str | None, **shape: Any) -> None:
     """Run the cluster in DIRECTORY (default ./data; created at the first start) until Ctrl-C.
 
     If the cluster has several hosts, this runs the processes of this one. The first start takes the options of `trilith
@@ -172,12 +175,14 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], **shape: Any
     refuse_unfinished_recovery(folder)
     if (folder / FILE_NAME).exists():
         if _change_address(folder, shape.pop("address"), peers, detach=detach):
+            if apply_file:
+                apply_at_start(apply_file, load(folder / FILE_NAME), read_endpoints(folder))
             sys.exit(_report_start(folder))
     elif peers:
         raise click.UsageError(f"--peer is for a host of a cluster, and {folder} has none")
     if detach:
-        sys.exit(start_and_report(folder, shape))
-    run_in_foreground(folder, shape)
+        sys.exit(start_and_report(folder, shape | {"apply": apply_file}))
+    run_in_foreground(folder, shape, [partial(apply_at_start, apply_file)] if apply_file else [])
 
 
 def run_in_foreground(folder: Path, shape: dict[str, Any], steps: Sequence[foreground.Step] = ()) -> None:

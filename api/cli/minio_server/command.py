@@ -14,6 +14,7 @@ from typing import Any
 
 import click
 
+from api.cli.declarations.at_start import apply_at_start, apply_option
 from api.cli.local.up import run_in_foreground
 from api.cli.minio_server import settings
 from api.cli.minio_server.buckets import default_buckets, make_bucket
@@ -55,12 +56,18 @@ _SMALL_RESERVE = {"limits.free_bytes_min": 64 * MIB, "limits.free_percent_min": 
     type=click.Path(file_okay=False, path_type=Path),
     help="Serve HTTPS if this folder has public.crt and private.key (default ~/.minio/certs).",
 )
+@apply_option
 @copies_option
 @apis_option
 # These choose the form of MinIO's log. Trilith's logs are files of JSON lines without secrets in any case.
 @click.option("--quiet", "--json", "--anonymous", is_flag=True, hidden=True, expose_value=False)
 def server(
-    words: tuple[str, ...], address: str | None, console_address: str | None, certs_dir: Path | None, **shape: Any
+    words: tuple[str, ...],
+    address: str | None,
+    console_address: str | None,
+    certs_dir: Path | None,
+    apply_file: str | None,
+    **shape: Any,
 ) -> None:
     """Run a cluster in place of MinIO, with its arguments and variables, until Ctrl-C.
 
@@ -87,7 +94,8 @@ def server(
         config = settings.store_certificate(_follow_variables(config, key, values), certificate)
     empty, others = foreign_folders(config, folders)
     _warn(config, [one for one in others if certs_dir is None or one != certs_dir.resolve()])
-    run_in_foreground(folders[0], shape | listeners, [partial(_make_buckets, buckets, empty)])
+    applying = [partial(apply_at_start, apply_file)] if apply_file else []
+    run_in_foreground(folders[0], shape | listeners, [partial(_make_buckets, buckets, empty), *applying])
 
 
 def _default_folder() -> str:

@@ -47,12 +47,10 @@ def mb(bucket: str, plan: bool, directory: str | None, endpoint: str | None, as_
     """Create a bucket. It is private unless --access opens it, and has the cluster's defaults for the other options."""
     changes = Changes(**options)
     if plan:
-        with client_of(directory, endpoint) as client, suppress_refused("NoSuchBucket"):
-            # The plan refuses a scheme that the disks cannot carry before it looks for the bucket.
-            path = bucket_path(check_bucket(bucket)) + ("/copies/plan" if changes.scheme else "")
-            client.call("GET", path, query={name: str(value) for name, value in changes.scheme.items()}).body()
-            raise Refused("BucketAlreadyExists", f"there is a bucket {bucket!r} already; use `trilith bucket set`")
-        say("note: a plan checks only the name, and with the root key also --copies and --coded")
+        with client_of(directory, endpoint) as client:
+            query = {name: str(value) for name, value in changes.scheme.items()}
+            client.call("GET", f"{bucket_path(check_bucket(bucket))}/plan", query=query).body()
+        say("note: a plan checks only the name, the right to create it, --copies and --coded")
         text = f"{shown(bucket)}: nothing was changed; a new bucket has no objects to rewrite"
         print_json({"bucket": bucket, "versions": 0, "bytes": 0}) if as_json else click.echo(text)
         return

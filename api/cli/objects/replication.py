@@ -26,7 +26,15 @@ from api.native.replication import (
     ReplicaDifferences,
     VerifyRequest,
 )
-from api.operations.replication.configuration import ARN_PREFIX, Configuration, Destination, Filter, Rule, Switch
+from api.operations.replication.configuration import (
+    ARN_PREFIX,
+    Configuration,
+    Destination,
+    Filter,
+    Rule,
+    default_id,
+    switch,
+)
 from api.operations.replication.states import LinkState, VerificationState
 from cluster.errors import Refused, suppress_refused
 from cluster.text import human_bytes, plural
@@ -249,17 +257,13 @@ def _verification(bucket: str) -> str:
 
 def _new_rule(target: str, prefix: str, *, existing: bool, markers: bool) -> Rule:
     return Rule(
-        id=f"{target}/{prefix}"[:255] if prefix else target,
+        id=default_id(target, prefix),
         filter=Filter(prefix),
         status="Enabled",
-        existing_object_replication=_switch(existing),
+        existing_object_replication=switch(existing),
         destination=Destination(ARN_PREFIX + target),
-        delete_marker_replication=_switch(markers),
+        delete_marker_replication=switch(markers),
     )
-
-
-def _switch(is_on: bool) -> Switch:
-    return Switch("Enabled" if is_on else "Disabled")
 
 
 def _with(config: Configuration, new: Rule) -> Configuration:
@@ -269,7 +273,7 @@ def _with(config: Configuration, new: Rule) -> Configuration:
         rule.id: rule
         if rule.filter is not None
         else replace(
-            rule, priority=number, prefix=None, filter=Filter(rule.prefix), delete_marker_replication=_switch(True)
+            rule, priority=number, prefix=None, filter=Filter(rule.prefix), delete_marker_replication=switch(True)
         )
         for number, rule in enumerate(config.rules, 1)
     }

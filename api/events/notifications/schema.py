@@ -1,9 +1,21 @@
 """The JSON bodies for targets and notification rules on the operator port, shared with the `trilith` command."""
 
+import hashlib
+
 import msgspec
 from msgspec import UNSET, UnsetType
 
 from metaraft.protocol.targets import MessageFormat
+
+EVENT_WORDS = {
+    "created": "s3:ObjectCreated:*",
+    "removed": "s3:ObjectRemoved:*",
+    "expired": "s3:LifecycleExpiration:*",
+    "moved": "s3:LifecycleTransition",
+    "restored": "s3:ObjectRestore:*",
+    "tagged": "s3:ObjectTagging:*",
+}
+"""The short words for types of events."""
 
 WITHOUT_VERSIONING = (
     "Without versioning there, each replica overwrites the one before, and deleting an object here deletes its replica"
@@ -156,3 +168,9 @@ class RuleEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class RuleList(msgspec.Struct):
     rules: list[RuleEntry]
+
+
+def default_rule_id(target: str, prefix: str, suffix: str) -> str:
+    """The same target and filters give the same id, so that a rule replaces the earlier one."""
+    digest = hashlib.sha256(repr((prefix, suffix)).encode()).hexdigest()[:6]
+    return f"{target}-{digest}" if prefix or suffix else target

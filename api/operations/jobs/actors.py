@@ -56,6 +56,12 @@ def starter_of(keyring: Keyring, acting: Acting, *, is_lasting: bool = False) ->
     return Starter(principal.display_name or principal.name, identity_of(principal), msgspec.msgpack.encode(actor))
 
 
+def root_starter(root: str) -> Starter:
+    """The root key as the starter of a job."""
+    actor = Actor(root, "", b"", None, "", {})
+    return Starter("root", identity_of(Principal(root, "root")), msgspec.msgpack.encode(actor))
+
+
 def identity_of(principal: Principal) -> str:
     """What tells the starter of a job from all other callers."""
     return principal.caller.as_initiator

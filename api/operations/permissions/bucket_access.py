@@ -63,9 +63,7 @@ class BucketAccess:
 
     def first_settings(self, ownership: Ownership | None = None) -> dict[str, bytes]:
         """The rules that a new bucket starts with, where they are not the defaults. `ownership`: the requested one."""
-        if not self.new_with_acls:
-            return {}
-        return {BUCKET_OWNERSHIP: encode_setting(ownership or "ObjectWriter"), BUCKET_PUBLIC_ACCESS_BLOCK: REMOVED}
+        return settings_with_acls(ownership) if self.new_with_acls else {}
 
     async def rules(self, bucket: str, call: Call) -> Rules:
         """The rules in force. Raises Refused (NoSuchBucket)."""
@@ -106,7 +104,7 @@ class BucketAccess:
         policy = await self.accounts.bind(await parse_new(self.accounts.meta, document, "bucket", bucket), call)
 
         def accept(rules: Rules) -> None:
-            _check_policy(policy, rules)
+            accept_policy(policy, rules)
             if not (confirmed or _may_change(policy, bucket, rules, call, context)):
                 message = (
                     f"this policy would not allow you to change it again; to set it anyway: {CONFIRM_REMOVAL}: true"
@@ -138,7 +136,7 @@ class BucketAccess:
             if _stored(before) != _stored(rules.policy):
                 raise Unavailable("AccessChanged", f"the policy of {bucket!r} has just been changed; try again")
             if policy is not None and mode != "private":
-                _check_policy(policy, rules)
+                accept_policy(policy, rules)
                 if rules.block.restrict_buckets:
                     raise _blocked("restricts public buckets to its owner")
 
@@ -198,6 +196,11 @@ class BucketAccess:
         await self.buckets.set_setting(bucket, setting, value, call)
 
 
+def settings_with_acls(ownership: Ownership | None = None) -> dict[str, bytes]:
+    """The first settings of a bucket that accepts ACLs."""
+    return {BUCKET_OWNERSHIP: encode_setting(ownership or "ObjectWriter"), BUCKET_PUBLIC_ACCESS_BLOCK: REMOVED}
+
+
 def accept_acl(rules: Rules, acl: Acl) -> None:
     """Check that a bucket accepts an ACL.
 
@@ -214,7 +217,8 @@ def accept_acl(rules: Rules, acl: Acl) -> None:
         raise _blocked(f"refuses public ACLs. DeletePublicAccessBlock changes that. {WITH_ACLS}")
 
 
-def _check_policy(policy: Policy, rules: Rules) -> None:
+def accept_policy(policy: Policy, rules: Rules) -> None:
+    """Raises Refused (AccessDenied) if the policy is public and the bucket blocks public policies."""
     if blocks_policy(rules.block, policy):
         raise _blocked("refuses public policies")
 

@@ -188,6 +188,15 @@ def decode(rules: Rules) -> Configuration:
         raise Corrupt("UnreadableSetting", "the replication rules of the bucket are unreadable") from error
 
 
+def default_id(target: str, prefix: str) -> str:
+    """The id that the commands of `trilith` give a rule."""
+    return f"{target}/{prefix}"[:ID_CHARACTERS_MAX] if prefix else target
+
+
+def switch(is_on: bool) -> Switch:
+    return Switch("Enabled" if is_on else "Disabled")
+
+
 def _is_on(switch: Switch | ReplicationTime | None) -> bool:
     return switch is not None and switch.status == "Enabled"
 

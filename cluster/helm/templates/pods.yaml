@@ -15,7 +15,7 @@ spec:
     metadata:
       labels: {{- include "trilith.labels" . | nindent 8 }}
       annotations:
-        checksum/settings: {{ sha256sum .Values.settings }}  # a change restarts the pods, one at a time
+        checksum/settings: {{ print .Values.settings (.Values.apply | default "") | sha256sum }}  # a change restarts the pods, one at a time
     spec:
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 90
@@ -37,6 +37,9 @@ spec:
             - {name: TRILITH_HOSTS, value: /etc/trilith/hosts/hosts}
             - {name: TRILITH_SECRET_FILE, value: /etc/trilith/secret/secret}
             - {name: TRILITH_SETTINGS, value: /etc/trilith/settings/settings.toml}
+            {{- if .Values.apply }}
+            - {name: TRILITH_APPLY, value: /etc/trilith/settings/apply.toml}
+            {{- end }}
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

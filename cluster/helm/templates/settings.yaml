@@ -6,3 +6,6 @@ metadata:
   labels: {{- include "trilith.labels" . | nindent 4 }}
 data:
   settings.toml: {{ .Values.settings | b64enc | quote }}
+  {{- with .Values.apply }}
+  apply.toml: {{ b64enc . | quote }}
+  {{- end }}

@@ -20,6 +20,7 @@ from metaraft.protocol.queries.named_keys import NamedKeyQuery, NamedKeyResult
 from metaraft.protocol.queries.node_keys import GetNodeKeys, NodeKeysFound
 from metaraft.protocol.queries.objects import ObjectQuery, ObjectResult
 from metaraft.protocol.queries.quotas import QuotaQuery, QuotasFound
+from metaraft.protocol.queries.rehearsal import Rehearse, Rehearsed
 from metaraft.protocol.queries.replication import ReplicationQuery, ReplicationResult
 from metaraft.protocol.queries.rewrites import RewriteQuery, RewriteResult
 from metaraft.protocol.queries.sign_outs import GetSignOuts, SignOuts
@@ -51,6 +52,7 @@ type AnyQuery = (
     | QuotaQuery
     | GetSignOuts
     | ListShares
+    | Rehearse
     | RewriteQuery
     | LifecycleQuery
     | ReplicationQuery
@@ -78,6 +80,7 @@ type QueryResult = (
     | QuotasFound
     | SignOuts
     | SharesFound
+    | Rehearsed
     | RewriteResult
     | Failed
 )

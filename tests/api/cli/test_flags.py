@@ -15,6 +15,7 @@ MEANINGS = """
 --admin-port          | the number of the operator port                 | backup edge init recover up
 --all                 | all, not only the usual part                    | settings status target
 --apis                | the number of API processes                     | backup init join server up
+--apply               | a file of `trilith apply` for each start        | autojoin server up
 --bucket              | the bucket that it is limited to                | group key policy target trace user
 --bypass              | override governance retention                   | bucket lock rm
 --ca                  | the authorities of a server                     | login notification target
@@ -56,7 +57,7 @@ MEANINGS = """
 --operator-endpoint   | the URL of the operator port                    | import login
 --overwrite           | replace objects at the destination              | mv replication
 --password-file       | the secret for signing in at a target           | notification target
---plan                | print what would happen, and change nothing     | bucket disk host import mv recover resume
+--plan                | print what would happen, and change nothing | apply bucket disk host import mv recover resume
 --port                | the number of the object port                   | backup edge init recover up
 --prefix              | only keys that begin with this                  | bucket lifecycle notification replication
 --public-url          | where clients reach the cluster                 | autojoin backup host init up

@@ -1,0 +1,1 @@
+"""`trilith apply` and `trilith export`, and the TOML file that they read and write."""

@@ -1,0 +1,110 @@
+"""The access rules in the table of a bucket: public access block, ownership, ACL, access mode and policy.
+
+A block refuses only new public rules, so a bucket can have both. A table that has the block itself may declare that.
+"""
+
+from dataclasses import replace
+from typing import get_args
+
+from msgspec.structs import astuple
+
+from api.access.identities import bucket_rules, encode_setting, stored_policy
+from api.access.policies.decision import Bucket as Rules
+from api.access.policies.document import Policy, parse
+from api.declarations.kinds import Fields, Part
+from api.declarations.schema import Blocked, BucketTable
+from api.declarations.site import ROOT, Site
+from api.operations.permissions.access_modes import report, split_policy, with_mode
+from api.operations.permissions.bucket_access import accept_acl, accept_policy
+from cluster.errors import Refused
+from metaraft.protocol.commands.buckets import SetBucketSetting
+from metaraft.protocol.iam import model
+from metaraft.protocol.iam.model import Grant, Permission, PublicAccessBlock
+
+_FLAGS: tuple[Blocked, ...] = get_args(Blocked.__value__)
+_GROUPS = {"*": model.ALL_USERS, "*users": model.AUTHENTICATED_USERS, "*logs": model.LOG_DELIVERY}
+"""No user has a name with a star."""
+
+
+async def _rules(site: Site, name: str) -> Rules:
+    return bucket_rules(await site.buckets.access(name, site.call()))
+
+
+def _block(flags: list[Blocked]) -> PublicAccessBlock:
+    return PublicAccessBlock(*(flag in flags for flag in _FLAGS))
+
+
+def _for_new_rules(rules: Rules, table: BucketTable) -> Rules:
+    return rules if table.block_public is None else replace(rules, block=_block([]))
+
+
+async def _read_block(site: Site, name: str) -> Fields:
+    block = astuple((await _rules(site, name)).block)
+    return {"block_public": [flag for flag, is_set in zip(_FLAGS, block, strict=True) if is_set]}
+
+
+async def _write_block(site: Site, name: str, table: BucketTable) -> None:
+    value = encode_setting(_block(table.block_public or []))
+    await site.commit(SetBucketSetting(name, model.BUCKET_PUBLIC_ACCESS_BLOCK, value))
+
+
+async def _read_acl(site: Site, name: str) -> Fields:
+    rules, acl = await _rules(site, name), dict[str, list[Permission]]()
+    names = {uri: group for group, uri in _GROUPS.items()} | {site.root: "*root"}
+    for grant in () if rules.ownership == "BucketOwnerEnforced" else rules.acl:
+        if grant.grantee != rules.owner and (who := names.get(grant.grantee) or await site.account_name(grant.grantee)):
+            acl.setdefault(who, []).append(grant.permission)
+    return {"ownership": rules.ownership, "acl": acl}
+
+
+async def _write_acl(site: Site, name: str, table: BucketTable) -> None:
+    rules = await _rules(site, name)
+    ownership, grants = table.ownership or rules.ownership, [Grant(rules.owner, "FULL_CONTROL")]
+    for who, permissions in (table.acl or {}).items():
+        grantee = _GROUPS.get(who) or await site.account(ROOT if who == "*root" else who)
+        grants += (Grant(grantee, permission) for permission in permissions)
+    if len(grants) > model.GRANTS_MAX:
+        raise Refused("InvalidArgument", f"an ACL has at most {model.GRANTS_MAX} grants")
+    accept_acl(replace(_for_new_rules(rules, table), ownership=ownership), tuple(grants))
+    await site.commit(SetBucketSetting(name, model.BUCKET_ACL, encode_setting(tuple(grants))))
+    await site.commit(SetBucketSetting(name, model.BUCKET_OWNERSHIP, encode_setting(ownership)))
+
+
+async def _read_policy(site: Site, name: str) -> Fields:
+    policy = (await _rules(site, name)).policy
+    text = "" if policy is None else policy.text
+    mode, written = split_policy(text or None, name)[0], site.written_policy(text)
+    if written == site.written_policy(with_mode(None, name, mode) or ""):
+        return {"access": mode, "policy": None}
+    return {"access": None, "policy": written}
+
+
+async def _write_policy(site: Site, name: str, table: BucketTable) -> None:
+    rules = await _rules(site, name)
+    policy = rules.policy
+    if table.policy is not None:
+        policy = await site.parse_policy(table.policy, "bucket", name) if table.policy else None
+    if table.access is not None:
+        policy = _with_document(policy, with_mode(None if policy is None else policy.text, name, table.access), name)
+        if table.access != "private" and rules.block.restrict_buckets:
+            site.warnings.append(f"the bucket {name} is not {table.access}, because its block_public has `policies`")
+        exposures = report(replace(rules, policy=policy), name).still_public if table.access == "private" else ()
+        site.warnings.extend(f"the bucket {name} is still public by {one.by}" for one in exposures if one.certain)
+    if policy is not None and (table.policy or table.access != "private"):
+        accept_policy(policy, _for_new_rules(rules, table))
+    stored = None if policy is None else stored_policy(policy.text, policy.incarnations).encode()
+    await site.commit(SetBucketSetting(name, model.BUCKET_POLICY, stored))
+
+
+def _with_document(before: Policy | None, document: str | None, name: str) -> Policy | None:
+    """A policy with another access mode. It stays bound to the same users."""
+    if document is None:
+        return None
+    return parse(document, "bucket", name).bind(() if before is None else before.incarnations)
+
+
+PARTS = [
+    Part(_read_block, _write_block),
+    Part(_read_acl, _write_acl),
+    Part(_read_policy, _write_policy, only_given=True),
+]
