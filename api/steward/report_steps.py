@@ -30,7 +30,7 @@ from api.steward.access_control import access_control
 from api.workers.throttle import throttled
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError, suppress_refused
-from cluster.limits import LIST_LIMIT_MAX, MIB
+from cluster.limits import MIB
 from cluster.log import get_logger
 from cluster.sealing import Sealer
 from cluster.tasks import open_tasks
@@ -43,8 +43,11 @@ from metaraft.protocol.model import Bucket, Version
 from metaraft.protocol.queries.inventory import GetReportFiles
 from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ListObjects, ListVersions
 
+PAGE_OBJECTS = 250
+"""A page of the listing is short, because other requests wait while the leader reads it (chosen)."""
+
 FILE_BYTES = 16 * MIB
-FILE_PAGES_MAX = 500
+FILE_PAGES_MAX = 2000
 """A file ends at this compressed size, which bounds the memory of a report, or after this many pages of a listing,
 which bounds the wait of other reports (chosen)."""
 
@@ -142,10 +145,10 @@ class _Step:
     async def _page(self, after: Position) -> tuple[tuple[ListedObject | ListedVersion, ...], Position | None]:
         alias, prefix = alias_of(self._bucket, Point(revision=self._report.revision)), self._given.prefix
         if self._given.has_versions:
-            query = ListVersions(alias, prefix, "", *after, limit=LIST_LIMIT_MAX, with_attributes=True)
+            query = ListVersions(alias, prefix, "", *after, limit=PAGE_OBJECTS, with_attributes=True)
             versions = await self._meta.read(query)
             return versions.versions, versions.next_after
-        found = await self._meta.read(ListObjects(alias, prefix, "", after[0], LIST_LIMIT_MAX, with_attributes=True))
+        found = await self._meta.read(ListObjects(alias, prefix, "", after[0], PAGE_OBJECTS, with_attributes=True))
         return found.objects, None if found.next_after is None else (found.next_after, None)
 
     async def _finish(self) -> None:

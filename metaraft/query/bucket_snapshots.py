@@ -132,7 +132,8 @@ def list_view_objects(view: View, query: ListObjects, rows_max: int) -> ObjectsF
         elif (group := group_of(key, prefix, delimiter)) is None:
             attributes = attributes_of(_value_then(view, step)) if query.with_attributes else None
             objects.append(listed_object(view.rows, key.decode(), head, attributes))
-            after, bytes_left = key, bytes_left - entry_bytes(objects[-1])
+            after = key
+            bytes_left -= len(key) + len(head.content_type) if attributes is None else entry_bytes(objects[-1])
         else:
             prefixes.append(group.decode())
             position, after = successor(view.base + group), group

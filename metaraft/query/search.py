@@ -21,6 +21,9 @@ from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, R
 _PATTERN_CHARACTERS_PER_ROW = 16
 """A pattern may be tried at each position of a key. So this many of its characters count as a further row (chosen)."""
 
+_KEYS_PER_DECODING = 3
+"""A row that is decoded and compared counts as this many further keys (measured: it costs about four)."""
+
 _encode = msgspec.msgpack.Encoder().encode
 _decode_pairs = msgspec.msgpack.Decoder(dict[str, str]).decode
 
@@ -31,16 +34,17 @@ def find_objects(rows: Reader, bucket: Bucket, query: FindObjects, rows_max: int
         return refused("InvalidArgument", reason)
     base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
     span = span_after(base, query.prefix.encode(), b"", query.after.encode())
-    matcher, needle, keys_max = Matcher(query.filter), _needle(query.filter), _keys_max(query.filter, rows_max)
+    matcher, needle, keys_left = Matcher(query.filter), _needle(query.filter), _keys_max(query.filter, rows_max)
     found: list[ListedObject] = []
     limit, bytes_left, last = _limit(query), PAGE_BYTES_MAX, b""
-    for examined, (key, value) in enumerate(_newest_rows(rows, span) if span else ()):
-        if examined == keys_max or len(found) == limit or bytes_left <= 0:
+    for key, value in _newest_rows(rows, span) if span else ():
+        if keys_left <= 0 or len(found) == limit or bytes_left <= 0:
             return ObjectsFound(tuple(found), (), last.decode(), bucket)
-        last = key
-        if needle not in value or (head := decode_head(value)).delete_marker:
+        last, keys_left = key, keys_left - 1
+        if needle not in value:
             continue
-        if not matcher.accepts_entry(key.decode(), head.size, head.created_ms, head.content_type):
+        head, keys_left = decode_head(value), keys_left - _KEYS_PER_DECODING
+        if head.delete_marker or not matcher.accepts_entry(key.decode(), head.size, head.created_ms, head.content_type):
             continue
         if not needle or matcher.accepts_attributes(_decode_pairs(head.tags), _decode_pairs(head.user_metadata)):
             found.append(

@@ -45,7 +45,7 @@ decode_actor = msgspec.msgpack.Decoder(Actor).decode
 
 def starter_of(keyring: Keyring, acting: Acting, *, is_lasting: bool = False) -> Starter:
     """The caller of a request, for a new job. With `is_lasting`, which is for a setting, temporary credentials do not
-    expire. They still end with their role or their access key."""
+    expire. They still end with their role, their access key or their user in LDAP."""
     principal, facts = acting.call.principal, acting.context.facts()
     access_key, mark = keyring.mark(principal) if principal.access_key and principal.session is None else ("", b"")
     session = None if principal.session is None else msgspec.structs.replace(principal.session, secret="")

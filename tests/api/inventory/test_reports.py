@@ -8,13 +8,16 @@ import time
 from datetime import datetime
 
 import pytest
+import trio
 
 from api.access.sessions import Session, check_expiry, seal_session
 from api.operations.inventory.configuration import FIELDS
 from api.operations.objects import Objects
 from api.steward import report_steps
+from chaos.bench.listings import write_objects
 from cluster.errors import OutcomeUnknown
 from metaraft.check.inventory import wrong_inventory_rows
+from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.rows.schema import Kind
 from metaraft.state import inventory as state
 from tests.api.inventory.site import ONE, configuration, inventory_site
@@ -22,13 +25,15 @@ from tests.api.operator.administrators import policy, root_of, statement
 from tests.api.s3.example_requests import INVENTORY, LOCK
 from tests.api.s3.signed_client import Client
 from tests.api.whole_cluster import ACCESS, SECRET, refused
+from tests.polling import PATIENCE_S
+from tests.seeded import random_bytes
 
 EVERYTHING = statement("Allow", "s3:*")
 
 
 @pytest.fixture(autouse=True)
 def _short_files(monkeypatch):
-    monkeypatch.setattr(report_steps, "LIST_LIMIT_MAX", 2)
+    monkeypatch.setattr(report_steps, "PAGE_OBJECTS", 2)
     monkeypatch.setattr(report_steps, "FILE_BYTES", 1)
 
 
@@ -172,3 +177,16 @@ async def test_a_removal_during_a_report_leaves_no_row(removed):
         await site.done("DELETE", removed)
         kinds = {key[0] for key, _ in site.cluster._memory.copy_rows().scan(b"\x01", b"\xff")}
         assert not kinds & {Kind.INVENTORY, Kind.INVENTORY_DUE, Kind.REPORT_FILE, Kind.SNAPSHOT}
+
+
+@pytest.mark.exhaustive
+async def test_a_file_ends_at_its_full_size(monkeypatch):
+    monkeypatch.undo()
+    async with inventory_site() as site:
+        meta, noise = site.cluster.apps.meta, base64.urlsafe_b64encode(random_bytes(18_000_000)).decode()
+        keys = sorted(noise[start : start + 1000] for start in range(0, len(noise), 1000))
+        found = await meta.read(GetBucket("photos"), deadline=trio.current_time() + PATIENCE_S)
+        await write_objects(meta, found.bucket, iter(keys))
+        await site.add()
+        done = await site.finish()
+        assert (done["last"]["files"], [line["Key"] for line in await site.lines(done)]) == (2, keys)

@@ -11,8 +11,8 @@ const STEP = 200; // The search pauses after this many further objects.
 const MIB = 2 ** 20;
 
 const FIELDS = [
-  [["tags", "Tags", { placeholder: "team=sales, draft" }], ["meta", "Metadata", { placeholder: "author=ann" }]],
-  [["match", "Name", { placeholder: "*.jpg" }], ["type", "Content type", { placeholder: "image/*" }]],
+  [["tags", "Tags", { placeholder: "Such as team=sales, draft" }], ["meta", "Metadata", { placeholder: "Such as author=ann" }]],
+  [["match", "Name", { placeholder: "Such as *.jpg" }], ["type", "Content type", { placeholder: "Such as image/*" }]],
   [["larger", "Larger than, in MiB", { type: "number", min: 0, step: "any" }], ["smaller", "Smaller than, in MiB", { type: "number", min: 0, step: "any" }]],
   [["created_after", "Stored after", { type: "datetime-local" }], ["created_before", "Stored before", { type: "datetime-local" }]],
 ];

@@ -47,14 +47,14 @@ export function Inventories({ bucket }) {
           <div key=${Id}>
             <div class="inline">
               <span><strong>${Id}</strong>: ${summary(configuration)}, with the rights of ${user}</span>
-              <button class="secondary" disabled=${Boolean(running)} onClick=${() => change("POST", Id, "/reports").catch(failed)}>Make a report now</button>
               <button class="quiet" aria-label=${`Remove the inventory ${Id}`} onClick=${() => setRemoving(Id)}><${Icon} name="trash" /></button>
             </div>
-            <p class="soft">
+            <div class="inline"><span class="soft">
               ${last ? html`The <a href=${to(["buckets", last.manifest.replace(/[^/]*$/, "")])}>report of ${fullTime(last.created)}</a> has ${plural(last.objects, "object")}.` : "There is no report yet."}
               ${running && ` A report is being made: ${plural(running.objects, "object")} so far.`}
-              ${next && ` The next one starts on ${fullTime(next)}.`}
-            </p>
+              ${next && ` The next one starts on ${fullTime(next)}.`}</span>
+              <button class="secondary" disabled=${Boolean(running)} onClick=${() => change("POST", Id, "/reports").catch(failed)}>Make a report now</button>
+            </div>
             ${error && html`<p class="problem"><${Icon} name="alert" /> ${running ? "The report waits" : "The latest report has failed"}: ${error}</p>`}
           </div>
         `)}
