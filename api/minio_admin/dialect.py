@@ -47,6 +47,7 @@ _COMMANDS = {
     "kms": "kms",
     "idp": "settings",
     "config": "settings",
+    "service": "down",
     "heal": "check",
     "trace": "trace",
     "tier": "class",

@@ -138,7 +138,7 @@ async def _associate(admin: AdminRequest, *, attached: bool) -> object:
         raise Refused("AlreadyApplied", "this policy change is already in effect")
     for policy in changed:
         await set_attached(admin, holder, policy, attached=attached)
-    names = [policy.name for policy in changed]
+    names = sorted(policy.name for policy in changed)
     return {"policiesAttached" if attached else "policiesDetached": names, "updatedAt": _now(admin)}
 
 

@@ -25,8 +25,8 @@ async def names_no_role(request: IamRequest, accounts: Accounts, *, like_minio: 
     """Whether `RoleArn` is missing or made up. An ARN with the number of an account or the name of one of the caller's
     roles is mistyped instead. Without `like_minio`, only an ARN that mentions neither IAM nor a role is made up."""
     given = request.given.get("RoleArn", "").strip()
-    if not given:
-        return True
+    if not given:  # without a policy, a forgotten role would give all rights of the caller
+        return like_minio or bool(request.given.get("Policy"))
     if not like_minio and (not given.startswith("arn:") or ":iam:" in given or "role/" in given):
         return False
     if number := re.search(r"[0-9]{12}", given):

@@ -11,6 +11,8 @@ from tests.api.iam.sdk import document, trust
 from tests.api.s3.signed_client import Client, session, two_users
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 
+MADE_UP = "arn:xxx:xxx:xxx:xxxx"
+
 
 async def post(client, **fields):
     return await client("POST", "/", urlencode(fields).encode(), {"content-type": "application/x-www-form-urlencoded"})
@@ -30,9 +32,11 @@ async def test_a_session_has_what_both_the_caller_and_its_policy_allow():
 async def test_a_session_cannot_be_renewed_or_tagged_and_a_policy_can_deny_it():
     iam = LocalIam()
     ann, bob = await iam.user("ann"), await iam.user("bob", document("sts:AssumeRole", effect="Deny"))
-    temporary = (await iam.done("AssumeRole", ann)).signer
-    assert [(await iam("AssumeRole", by)).code for by in (temporary, bob)] == ["AccessDenied"] * 2
-    assert (await iam("AssumeRole", ann, Tags__member__1__Key="a", Tags__member__1__Value="b")).status == 400
+    temporary = (await iam.done("AssumeRole", ann, RoleArn=MADE_UP)).signer
+    assert [(await iam("AssumeRole", by, RoleArn=MADE_UP)).code for by in (temporary, bob)] == ["AccessDenied"] * 2
+    assert (
+        await iam("AssumeRole", ann, RoleArn=MADE_UP, Tags__member__1__Key="a", Tags__member__1__Value="b")
+    ).status == 400
 
 
 @pytest.mark.parametrize("like_minio", [False, True])
@@ -44,7 +48,8 @@ async def test_a_made_up_role_is_ignored_and_a_mistyped_one_fails(like_minio):
             iam, Action="CreateRole", Version="2010-05-08", RoleName="reader", AssumeRolePolicyDocument=trust(number)
         )
         for arn, works in {
-            "arn:xxx:xxx:xxx:xxxx": True,
+            MADE_UP: True,
+            "": like_minio,
             "arn:aws:iam::123456789012:role/dummy": like_minio,
             "anything": like_minio,
             f"arn:aws:iam::{number}:role/raeder": False,
