@@ -244,3 +244,24 @@ def test_a_running_cluster_opens_to_clients_and_grows_to_five_members(hosts: Hos
         for host in range(1, 6):
             client = s3(f"https://{address_of(host)}:9000", keys.access_key, keys.secret_key, authority)
             client.put_object(Bucket="default", Key=str(host), Body=b"x")
+
+
+def test_a_server_with_one_folder_gains_its_copies_with_its_third_host(hosts: Hosts) -> None:
+    content, first = random_bytes(100_000).hex(), hosts.folders[1]
+    (first / "photos").mkdir(parents=True)
+    with subprocess.Popen(command_line(1, "server", str(first))) as server:
+        try:
+            block_until((first / "endpoints.json").exists)
+            hosts.run(1, "put", "-", "photos/k", input=content)
+            with hosts.invitation("host", "add", "--address", address_of(1)) as (token, _):
+                for host in (2, 3):
+                    trilith(host, "join", token, str(hosts.folders[host]), timeout_s=PATIENCE_S)
+
+            def is_safe(facts: dict[str, Any]) -> bool:
+                is_rewritten = "former protection" not in str(facts.get("protection"))
+                return (facts.get("copies"), facts.get("bucket_copies")) == (3, [3]) and is_rewritten
+
+            block_until(lambda: hosts.wait_safe(3), is_safe, timeout_s=PATIENCE_S)
+        finally:
+            server.terminate()
+    assert hosts.run(3, "cat", "photos/k") == content

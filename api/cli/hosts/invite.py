@@ -27,6 +27,7 @@ from api.admin.hosts.places import (
     require_own_keys,
 )
 from api.cli.grammar import Renamed
+from api.cli.hosts.copies import gains_copies, raise_copies
 from api.cli.hosts.exchange import InvitationServer, fingerprint, make_context
 from api.cli.hosts.invitation import Invitation
 from api.cli.hosts.leftovers import remove_leftovers
@@ -109,8 +110,11 @@ def invite(
         say(advice_for_clients(config, own_host(config)))
     if hosts is None:
         hosts = max(1, _HOSTS - 1 - len(other_hosts(config))) if address and replace is None else 1
+    may_gain = gains_copies(config) and 1 + len(other_hosts(config)) < _HOSTS
     with prepared_invitation(config, hosts, expires, secret_file, replace, int(members or 0)) as serve:
         say(operate(config, serve))
+    if may_gain and 1 + len(other_hosts(config := config_of(directory))) >= _HOSTS:
+        raise_copies(config)
 
 
 @contextmanager

@@ -14,6 +14,7 @@ import socket
 import time
 
 from api.admin.action import Admin
+from api.cli.hosts.copies import BY_HAND, COPIES, gains_copies
 from api.cli.output import say
 from api.cli.session import administer, operate_members
 from api.data.space import disks_in_use, host_of_disk
@@ -31,6 +32,7 @@ from cluster.ports import (
     host_ports,
     is_loopback,
     is_taken,
+    listens_on_all_addresses,
     parse_listen,
     require_reachable_name,
 )
@@ -87,11 +89,11 @@ def _add_addresses(config: Config, host: str) -> Config:
     ports = host_ports(host, len(nodes))
     operate_members(config, lambda operator: operator.client.require_level(RESIZE_LEVEL, "Opening to other hosts"))
     say(f"opening the cluster to other hosts, at {host}")
-    if config.copies < 3:
-        say(
-            f"its buckets keep copies = {config.copies}, and three are needed to lose a host. After the hosts have "
-            "joined, run `trilith settings set copies=3`, and `trilith bucket set NAME --copies 3` for each bucket"
+    if config.copies < COPIES:
+        then = (
+            "They get three with the third host" if gains_copies(config) else f"After the hosts have joined, {BY_HAND}"
         )
+        say(f"its buckets keep copies = {config.copies}, and three are needed to lose a host. {then}")
     folder = config.path(config.identity.tls)
     make_ca(folder, config.cluster_id)
     for node in config.nodes:
@@ -140,8 +142,12 @@ def open_to_clients(config: Config, access: PublicAccess) -> Config:
     Raises Refused (OtherHosts, BadConfig, BadKeys, BadName), Unavailable.
     """
     host = own_host(config)
-    if any(not is_loopback(parse_listen(api.object_listen)[0]) for api in local_nodes_only(config).api):
-        raise Refused("BadConfig", "object_listen opens the object port already; leave out --public-url")
+    for listen, port in (parse_listen(api.object_listen) for api in local_nodes_only(config).api):
+        if not is_loopback(listen):
+            raise Refused("BadConfig", "object_listen opens the object port already; leave out --public-url")
+        if not config.s3.public_listen and listens_on_all_addresses(port):
+            advice = "start this host with a plain `trilith up`, or leave out --public-url"
+            raise Refused("BadConfig", f"port {port} is open on all addresses already; {advice}")
     if other_hosts(config):
         if config.s3.public_listen and config.s3.public_url == access.url:  # a repeated command
             return config
