@@ -90,6 +90,8 @@ class _Commands(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find the command. Raises NoSuchCommand with a suggestion."""
+        if args[:2] == ["minio", "server"]:  # the command of a container, after the entry point of the image
+            args = args[1:]
         if args[0] == "host" and self._runs_a_host(ctx, args[1:]):
             return "host", self.get_command(ctx, "autojoin"), args[1:]
         try:

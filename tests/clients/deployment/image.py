@@ -1,6 +1,7 @@
 """Builds and runs the Containerfile without a container engine or a registry.
 
-The base image is this machine's /usr and Python, both read-only. A container has its own root, mounts and processes,
+The base image is this machine's /usr and Python, which stay unchanged: a build writes to a layer above /usr, and
+`apt-get install` only checks that this machine has the packages. A container has its own root, mounts and processes,
 and no network but that of its test host. An instruction that is not implemented here fails the test.
 """
 
@@ -14,6 +15,7 @@ import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -44,10 +46,14 @@ class Image:
         user, variables = self.settings["USER"], map("=".join, self.environment.items())
         return ["setpriv", "--reuid", user, "--regid", user, "--clear-groups", "env", "-i", *variables, *command]
 
-    def command_line(self, command: Sequence[str], mounts: Mapping[str, Path], hostname: str = "build") -> list[str]:
+    def command_line(
+        self, command: Sequence[str], mounts: Mapping[str, Path], hostname: str = "build", *, builds: bool = False
+    ) -> list[str]:
         """Runs a command as the first process of a new container. `mounts` are by their paths inside."""
         steps = [["hostname", hostname], ["mount", "--bind", str(self.root), str(self.root)], ["cd", str(self.root)]]
-        base = {name: Path(name) for name in ("/usr", sys.base_prefix)}
+        layers = "lowerdir=/usr,upperdir=layer/usr,workdir=layer/work" if builds else "lowerdir=layer/usr:/usr"
+        steps.append(["mount", "-t", "overlay", "-o", layers, "none", "usr"])
+        base = {} if Path(sys.base_prefix).is_relative_to("/usr") else {sys.base_prefix: Path(sys.base_prefix)}
         devices = {f"/dev/{name}": Path("/dev", name) for name in ("null", "zero", "full", "random", "urandom", "tty")}
         steps += [["mount", "-t", "tmpfs", "none", name] for name in ("tmp", "run", "dev")]
         steps += [["mkdir", "-m", "1777", "dev/shm", "dev/pts"], ["ln", "-s", "pts/ptmx", "dev/ptmx"]]
@@ -105,8 +111,8 @@ def running(image: Image, line: Sequence[str]) -> Iterator[Container]:
                 os.kill(container._first(), signal.SIGKILL)
 
 
-def build(folder: Path, wheels: Path) -> Image:
-    """The last stage of the Containerfile. pip finds its packages in `wheels`."""
+def build(folder: Path, wheels: Path) -> dict[str, Image]:
+    """The stages of the Containerfile by their names; the last has none. pip finds its packages in `wheels`."""
     stages: dict[str, Image] = {}
     for line in (ROOT / "Containerfile").read_text().replace("\\\n", "").splitlines():
         rest = line.partition(" ")[2]
@@ -115,6 +121,13 @@ def build(folder: Path, wheels: Path) -> Image:
                 pass
             case ["FROM", "${BASE}", *name]:
                 image = stages[name[-1] if name else ""] = _base(Path(tempfile.mkdtemp(dir=folder)))
+            case ["FROM", parent, *name]:
+                image = stages[name[-1] if name else ""] = deepcopy(stages[parent])
+                image.root = Path(tempfile.mkdtemp(dir=folder))
+                subprocess.run(["cp", "-aT", stages[parent].root, image.root], check=True)
+            case ["RUN", "apt-get", *_]:
+                packages = rest.partition("--no-install-recommends")[2].partition("&&")[0].split()
+                subprocess.run(["dpkg", "--status", *packages], stdout=subprocess.DEVNULL, check=True)
             case ["COPY", ".", target]:
                 _copy_context(image.root / target[1:])
             case ["COPY", stage, source, target]:
@@ -122,7 +135,9 @@ def build(folder: Path, wheels: Path) -> Image:
                 shutil.copytree(origin, image.root / target[1:], symlinks=True, copy_function=os.link)
             case ["RUN", *_]:
                 command = ["env", "PIP_NO_INDEX=1", "PIP_FIND_LINKS=/run/wheels", "sh", "-c", rest]
-                subprocess.run(["unshare", "--net", *image.command_line(command, {"/run/wheels": wheels})], check=True)
+                subprocess.run(
+                    ["unshare", "--net", *image.command_line(command, {"/run/wheels": wheels}, builds=True)], check=True
+                )
             case ["ENV", *pairs]:
                 path = image.environment["PATH"]
                 image.environment.update(pair.replace("$PATH", path).split("=", 1) for pair in pairs)
@@ -130,12 +145,24 @@ def build(folder: Path, wheels: Path) -> Image:
                 image.settings[word] = rest
             case _:
                 raise NotImplementedError(line)
-    return image
+    return stages
 
 
 def _base(root: Path) -> Image:
     root.chmod(0o755)
-    for name in ("etc", "dev", "mnt", "proc", "run", "sys/fs/cgroup", "tmp", "var/tmp"):
+    for name in (
+        "etc",
+        "dev",
+        "mnt",
+        "proc",
+        "run",
+        "sys/fs/cgroup",
+        "tmp",
+        "var/tmp",
+        "usr",
+        "layer/usr",
+        "layer/work",
+    ):
         (root / name).mkdir(parents=True)
     for name in ("bin", "sbin", "lib", "lib64"):
         (root / name).symlink_to(f"usr/{name}")

@@ -1,7 +1,9 @@
 """The Containerfile, compose.yaml and the systemd unit run a cluster, as they are written (see `image`)."""
 
 import json
+import os
 import re
+import shlex
 import subprocess
 import sys
 import tempfile
@@ -13,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.clients.deployment.image import ROOT, Image, build, running
-from tests.clients.environments import debian, environment
+from tests.clients.environments import debian, environment, program
 from tests.folders import DISK, short_folder
 from tests.probe.namespaces import NEEDED, address_of, connected_hosts, name_of
 from tests.seeded import random_bytes
@@ -27,15 +29,20 @@ _AS_JSON = "import json, sys, yaml; json.dump(yaml.safe_load(open(sys.argv[1])),
 
 
 @pytest.fixture(scope="module")
-def image() -> Iterator[Image]:
-    """The image, and three hosts for it."""
+def images() -> Iterator[dict[str, Image]]:
+    """The images by their targets, and three hosts for them."""
     with connected_hosts(3), short_folder(DISK) as folder:
         pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--wheel-dir", folder / "wheels"]
         subprocess.run(
-            [*pip, "--constraint", ROOT / "constraints.txt", f"{ROOT}[amqp,kafka,nats,tracing]", "hatchling"],
+            [*pip, "--constraint", ROOT / "constraints.txt", f"{ROOT}[amqp,kafka,ldap,nats,tracing]", "hatchling"],
             check=True,
         )
         yield build(folder, folder / "wheels")
+
+
+@pytest.fixture
+def image(images: dict[str, Image]) -> Image:
+    return images[""]
 
 
 @pytest.fixture
@@ -72,6 +79,11 @@ def new_volume(image: Image, folder: Path) -> dict[str, Path]:
 def with_defaults(variables: dict[str, str]) -> dict[str, str]:
     """The variables of a service as Compose passes them if the user has set none: `${NAME:-DEFAULT}` is DEFAULT."""
     return {name: re.sub(r"\$\{\w+:-(.*?)\}", r"\1", value) for name, value in variables.items()}
+
+
+def read_yaml(file: Path):
+    python = environment("deployment", Path(__file__).with_name("requirements.txt"))
+    return json.loads(subprocess.check_output([python, "-c", _AS_JSON, file]))
 
 
 def check_reachable(host: int, port: str) -> None:
@@ -111,8 +123,7 @@ def test_a_container_runs_an_edge_for_another_host(image: Image, folder: Path) -
 
 
 def test_the_services_of_compose_form_a_cluster_that_survives_the_loss_of_one(image: Image, folder: Path) -> None:
-    python = environment("deployment", Path(__file__).with_name("requirements.txt"))
-    compose = json.loads(subprocess.check_output([python, "-c", _AS_JSON, ROOT / "compose.yaml"]))
+    compose = read_yaml(ROOT / "compose.yaml")
     (folder / "secret").write_text(random_bytes(32).hex() + "\n")
     names = "".join(f"{address_of(host)} {name}\n" for host, name in enumerate(compose["services"], 1))
     (folder / "hosts").write_text(f"127.0.0.1 localhost\n{names}")
@@ -137,6 +148,39 @@ def test_the_services_of_compose_form_a_cluster_that_survives_the_loss_of_one(im
         assert containers[1].stop() == 0
         assert containers[3].retry(*GET) == DATA
         containers[2].retry(*PUT, given=DATA * 2)
+
+
+@pytest.mark.parametrize(
+    ("target", "name"),
+    [("minio", name) for name in ("init-container", "folder-as-bucket", "older-names", "no-command", "four-drives")]
+    + [("", "init-container"), ("", "folder-as-bucket")],
+)
+def test_a_service_for_minio_runs_with_only_the_image_changed(images, folder, target, name):
+    service = read_yaml(Path(__file__).with_name("minio_services.yaml"))["services"][name]
+    own = replace(images[target], environment=images[target].environment | service.get("environment", {}))
+    mounts = {inside: folder / source for source, inside in (text.split(":") for text in service["volumes"])}
+    for volume in mounts.values():
+        volume.mkdir() if target else new_volume(own, volume)
+    (secret := folder / "password").write_text("from-a-secret\n")
+    words = shlex.split(service.get("entrypoint", "")) or own.words("ENTRYPOINT")
+    words += shlex.split(service.get("command", "")) or own.words("CMD")
+    kind, *check = service["healthcheck"]["test"]
+    client = {"PATH": f"{Path(program('mc')).parent}:{os.environ['PATH']}", "HOME": str(folder), "MC_UPDATE": "off"}
+    for host, use in ((1, "mc pipe store/files/key"), (2, "mc cat store/files/key")):  # it returns at another address
+        with running(own, on_host(host) + own.command_line(words, mounts | {"/run/secrets/password": secret})) as one:
+            one.retry(*(check if kind == "CMD" else ["sh", "-c", *check]))
+            alias = f"mc alias set store http://{address_of(host)}:9000 {service['x-key']}"
+            script = " && ".join([alias, service.get("x-init", "true"), use])
+            output = subprocess.check_output([*on_host(3), "sh", "-c", script], input=DATA, text=True, env=client)
+            assert one.stop() == 0
+    assert output.endswith(DATA)
+    assert all(any(volume.glob("chunk-*")) for volume in mounts.values())
+
+
+def test_the_default_image_says_what_to_do_with_a_volume_of_root(image, folder):
+    line = image.command_line(["minio", "server", "/objects"], {"/objects": folder})
+    done = subprocess.run(on_host(1) + line, capture_output=True, text=True, check=False)
+    assert (done.returncode, 'user: "0"' in done.stderr) == (1, True)
 
 
 def test_systemd_starts_the_unit_with_its_restrictions_and_stops_it(image: Image, folder: Path, cgroup: Path) -> None:
