@@ -71,6 +71,7 @@ nav:
           - laptop.md
           - apply.md
           - containers.md
+          - minio-server.md
           - monitoring.md
           - upgrade.md
           - disks.md

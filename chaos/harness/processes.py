@@ -35,11 +35,11 @@ def private_bytes(pid: int) -> int:
     return (resident - shared) * os.sysconf("SC_PAGE_SIZE")
 
 
-def proportional_bytes(pid: int, field: str = "Pss") -> int:
-    """Resident memory of a process, with each shared page divided among its processes, so that a sum counts it once.
-    The field `Pss_Anon` leaves out mapped files (proc(5), smaps_rollup)."""
+def proportional_bytes(pid: int) -> int:
+    """As `private_bytes`, but a page that forks share is divided among them, so that a sum counts it once (proc(5),
+    smaps_rollup)."""
     words = Path(f"/proc/{pid}/smaps_rollup").read_text().split()
-    return int(words[words.index(f"{field}:") + 1]) * 1024
+    return int(words[words.index("Pss_Anon:") + 1]) * 1024
 
 
 class Roles:

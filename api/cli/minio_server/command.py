@@ -19,6 +19,7 @@ from api.cli.local.up import run_in_foreground
 from api.cli.minio_server import settings
 from api.cli.minio_server.buckets import default_buckets, make_bucket
 from api.cli.minio_server.folders import check_same_disks, check_usable, expand, foreign_folders
+from api.cli.minio_server.targets import given_targets, store_targets
 from api.cli.minio_server.variables import Variables
 from api.cli.options import apis_option, copies_option, shape_of
 from api.cli.output import say
@@ -78,24 +79,31 @@ def server(
     Each FOLDER is one disk, so a single folder keeps one copy of each object. Other commands take the first folder as
     --dir. The start names each MINIO_ variable that it does not use.
     """
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # the first process of a container ignores it otherwise
+    _exit_at_sigterm()
     variables = Variables(os.environ)
     folders = expand(words or variables.text("VOLUMES", "DATA_DIR").split() or [_default_folder()])
     listeners = _listeners(variables, address, console_address)
     key, values = settings.given_root_key(variables), settings.given_settings(variables)
     buckets, certificate = default_buckets(variables), settings.find_certificate(certs_dir)
+    targets = given_targets(variables)
     if variables.unused:
         say(f"these variables are not used: {', '.join(variables.unused)}")
     refuse_minio_data(folders)
     check_usable(folders)
     refuse_unfinished_recovery(folders[0])
     with locked(folders[0] / RUN_NAME):
-        config = _open(folders, shape | {"root_key": key or settings.WELL_KNOWN_KEY})
+        config = _open(folders, shape | {"port": listeners["port"], "root_key": key or settings.WELL_KNOWN_KEY})
         config = settings.store_certificate(_follow_variables(config, key, values), certificate)
     empty, others = foreign_folders(config, folders)
     _warn(config, [one for one in others if certs_dir is None or one != certs_dir.resolve()])
     applying = [partial(apply_at_start, apply_file)] if apply_file else []
-    run_in_foreground(folders[0], shape | listeners, [partial(_make_buckets, buckets, empty), *applying])
+    steps = [partial(_make_buckets, buckets, empty), partial(store_targets, targets), *applying]
+    run_in_foreground(folders[0], shape | listeners, steps)
+
+
+def _exit_at_sigterm() -> None:
+    """The first process of a container ignores a signal without a handler, and the supervisor sets its own later."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 
 
 def _default_folder() -> str:

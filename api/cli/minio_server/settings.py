@@ -48,7 +48,22 @@ def given_settings(variables: Variables) -> dict[str, Any]:
         "s3.new_bucket_encryption": variables.switch("KMS_AUTO_ENCRYPTION") and "default",
         "compress": variables.switch("COMPRESSION_ENABLE", "COMPRESS"),
     }
-    return {key: value for key, value in values.items() if value}
+    return {key: value for key, value in (values | _ldap(variables)).items() if value}
+
+
+def _ldap(variables: Variables) -> dict[str, Any]:
+    if variables.switch("IDENTITY_LDAP_ENABLE") is False or not (host := variables.text("IDENTITY_LDAP_SERVER_ADDR")):
+        return {}
+    starts_tls = variables.switch("IDENTITY_LDAP_SERVER_STARTTLS") or host.endswith(":389")
+    return {
+        "ldap.urls": [f"{'ldap' if starts_tls else 'ldaps'}://{host}"],
+        "ldap.bind_dn": variables.text("IDENTITY_LDAP_LOOKUP_BIND_DN"),
+        "ldap.bind_password": variables.secret("IDENTITY_LDAP_LOOKUP_BIND_PASSWORD"),
+        "ldap.user_bases": variables.items("IDENTITY_LDAP_USER_DN_SEARCH_BASE_DN", ";"),
+        "ldap.user_filter": variables.text("IDENTITY_LDAP_USER_DN_SEARCH_FILTER"),
+        "ldap.group_bases": variables.items("IDENTITY_LDAP_GROUP_SEARCH_BASE_DN", ";"),
+        "ldap.group_filter": variables.text("IDENTITY_LDAP_GROUP_SEARCH_FILTER"),
+    }
 
 
 def store_settings(config: Config, values: dict[str, Any]) -> Config:

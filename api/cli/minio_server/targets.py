@@ -1,0 +1,98 @@
+"""The targets of notifications that the variables `MINIO_NOTIFY_KIND_FIELD[_ID]` describe."""
+
+from collections.abc import Callable
+from pathlib import Path
+from urllib.parse import quote, urlencode
+
+from api.cli.minio_server.variables import Variables
+from api.client.endpoint import local
+from api.client.http import Client
+from cluster.config import Config
+from cluster.errors import Refused, suppress_refused
+from cluster.local.endpoints import Endpoints
+from cluster.typed_files import read_text
+
+type Target = dict[str, str]
+"""The fields of a target in the operator API."""
+
+
+class _Fields:
+    """The variables of one target."""
+
+    def __init__(self, variables: Variables, kind: str, ending: str) -> None:
+        self._variables, self._prefix, self._ending = variables, f"NOTIFY_{kind}_", ending
+
+    def text(self, field: str) -> str:
+        return self._variables.text(self._prefix + field + self._ending)
+
+    def is_on(self, field: str) -> bool:
+        return bool(self._variables.switch(self._prefix + field + self._ending))
+
+    def files(self, *fields: str) -> str:
+        """The joined contents of the files that these fields name."""
+        return "\n".join(read_text(Path(name)) for name in map(self.text, fields) if name)
+
+
+def given_targets(variables: Variables) -> dict[str, Target]:
+    """The enabled targets, by the names under which MinIO's ARNs find them. Raises as `Variables`."""
+    found: dict[str, Target] = {}
+    for kind, read in _KINDS.items():
+        for ending in variables.endings(f"NOTIFY_{kind}_ENABLE"):
+            if (fields := _Fields(variables, kind, ending)).is_on("ENABLE"):
+                if (name := ending.removeprefix("_") or kind.lower()) in found:
+                    raise Refused("BadConfig", f"two kinds of MINIO_NOTIFY_ targets have the id {name}; rename one")
+                found[name] = read(fields) | {"format": "minio"}
+    return found
+
+
+def store_targets(targets: dict[str, Target], config: Config, endpoints: Endpoints) -> None:
+    """Add the targets, or change them if they exist. Raises TrilithError."""
+    with Client(local(config, endpoints.operator)) as client:
+        for name, target in targets.items():
+            try:
+                with suppress_refused("NoSuchTarget"):
+                    client.send_json("PUT", f"/targets/{quote(name, safe='')}", target).body()
+                    continue
+                client.send_json("POST", "/targets", target | {"name": name}).body()
+            except Refused as error:
+                raise Refused(error.code, f"the MINIO_NOTIFY_ variables of {name}: {error.message}") from error
+
+
+def _webhook(fields: _Fields) -> Target:
+    return {
+        "url": fields.text("ENDPOINT"),
+        "secret": fields.text("AUTH_TOKEN").removeprefix("Bearer "),
+        "certificate": fields.files("CLIENT_CERT", "CLIENT_KEY"),
+    }
+
+
+def _kafka(fields: _Fields) -> Target:
+    url = f"{'kafkas' if fields.is_on('TLS') else 'kafka'}://{fields.text('BROKERS')}/{fields.text('TOPIC')}"
+    signs_in = fields.is_on("SASL")
+    if signs_in and (mechanism := fields.text("SASL_MECHANISM").lower()).startswith("sha"):
+        url += f"?sasl=SCRAM-SHA-{mechanism.removeprefix('sha')}"
+    return {
+        "url": url,
+        "user": fields.text("SASL_USERNAME") if signs_in else "",
+        "secret": fields.text("SASL_PASSWORD") if signs_in else "",
+        "certificate": fields.files("CLIENT_TLS_CERT", "CLIENT_TLS_KEY"),
+    }
+
+
+def _nats(fields: _Fields) -> Target:
+    return {
+        "url": f"{'natss' if fields.is_on('TLS') else 'nats'}://{fields.text('ADDRESS')}/{fields.text('SUBJECT')}",
+        "user": fields.text("USERNAME"),
+        "secret": fields.text("PASSWORD") or fields.text("TOKEN"),
+        "ca": fields.files("CERT_AUTHORITY"),
+        "certificate": fields.files("CLIENT_CERT", "CLIENT_KEY"),
+    }
+
+
+def _amqp(fields: _Fields) -> Target:
+    exchange, key = fields.text("EXCHANGE"), fields.text("ROUTING_KEY")
+    query = {"exchange": exchange, "routing_key": key} if exchange else {"queue": key}
+    return {"url": f"{fields.text('URL')}?{urlencode(query)}"}
+
+
+_KINDS: dict[str, Callable[[_Fields], Target]] = {"WEBHOOK": _webhook, "KAFKA": _kafka, "NATS": _nats, "AMQP": _amqp}

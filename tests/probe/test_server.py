@@ -1,0 +1,116 @@
+"""`trilith server` as a real process."""
+
+import json
+import os
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from api.client.endpoint import Access
+from cluster.limits import MIB
+from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
+from cluster.local.public import CERTIFICATE, KEY, renew
+from cluster.ports import free_ports
+from cluster.process import read_pid
+from tests.polling import block_until
+from tests.probe.conftest import Http
+from tests.seeded import random_bytes
+
+pytestmark = pytest.mark.probe
+
+TRILITH = [sys.executable, "-P", "-m", "api.cli.main"]
+
+
+@contextmanager
+def server(*words, password="first-secret", **variables):
+    """A client for a server that is still starting."""
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    given = {"ROOT_USER": "shop", "ROOT_PASSWORD": password} | variables
+    environment = os.environ | {f"MINIO_{name}": value for name, value in given.items()}
+    with subprocess.Popen([*TRILITH, "server", *words, "--address", address], env=environment) as process:
+        try:
+            yield Http(Access(f"http://{address}", "shop", password))
+        finally:
+            process.terminate()
+    assert process.returncode == 0
+
+
+def wait_live(http):
+    block_until(lambda: http("GET", "/minio/health/live", key=False).status == 200, retried=(OSError,))
+
+
+def command(folder, *words):
+    block_until((folder / ENDPOINTS_FILE).exists)
+    return subprocess.check_output([*TRILITH, *words, "--dir", folder], text=True)
+
+
+def test_a_healthy_server_has_its_buckets_and_keeps_them_under_a_new_password(folder):
+    def on_disk():
+        return sum(file.stat().st_blocks * 512 for file in folder.rglob("*"))
+
+    (folder / "photos").mkdir(parents=True)
+    content, buckets = random_bytes(64 * MIB), "open:download,closed"
+    with server(folder, DEFAULT_BUCKETS=buckets) as http:
+        wait_live(http)
+        names = ("closed", "open", "photos", "default")
+        assert [http.s3("HEAD", f"/{name}").status for name in names] == [200, 200, 200, 404]
+        assert [http("GET", f"/{name}", key=False).status for name in ("open", "closed")] == [200, 403]
+        assert http("PUT", "/open/k", b"", key=False).status == 403
+        assert "one copy survive no loss" in command(folder, "status")
+        before = on_disk()
+        assert http.s3("PUT", "/closed/k", content).status == 200
+        assert on_disk() - before <= 1.02 * len(content)
+        assert [http.s3("DELETE", target).status for target in ("/photos", "/open?policy=")] == [204, 204]
+    with server(folder, password="second-secret", DEFAULT_BUCKETS=buckets) as http:
+        block_until((folder / ENDPOINTS_FILE).exists)
+        assert http.s3("GET", "/closed/k").body == content
+        assert (http.s3("HEAD", "/photos").status, http("GET", "/open", key=False).status) == (404, 403)
+        assert Http(Access(read_endpoints(folder).object, "shop", "first-secret")).s3("GET", "/").status == 403
+
+
+def test_targets_follow_their_variables(folder):
+    for port in free_ports(2):
+        host = f"127.0.0.1:{port}"
+        given = f"""WEBHOOK_ENABLE_APP=on WEBHOOK_ENDPOINT_APP=http://{host}/hook WEBHOOK_AUTH_TOKEN_APP=token
+            WEBHOOK_ENABLE=on WEBHOOK_ENDPOINT=http://{host}/other WEBHOOK_ENABLE_OLD=off
+            KAFKA_ENABLE=on KAFKA_BROKERS={host} KAFKA_TOPIC=t KAFKA_TLS=on KAFKA_SASL=on KAFKA_SASL_MECHANISM=sha512
+            KAFKA_SASL_USERNAME=u KAFKA_SASL_PASSWORD=p NATS_ENABLE=on NATS_ADDRESS={host} NATS_SUBJECT=s
+            AMQP_ENABLE=on AMQP_URL=amqp://u:p@{host} AMQP_EXCHANGE=e AMQP_ROUTING_KEY=k"""
+        with server(folder, **dict(f"NOTIFY_{pair}".split("=") for pair in given.split())):
+            targets = json.loads(command(folder, "target", "list", "--json"))["targets"]
+        assert {one["name"]: one["url"] for one in targets if one["format"] == "minio"} == {
+            "APP": f"http://{host}/hook",
+            "webhook": f"http://{host}/other",
+            "kafka": f"kafkas://{host}/t?sasl=SCRAM-SHA-512",
+            "nats": f"nats://{host}/s",
+            "amqp": f"amqp://{host}?exchange=e&routing_key=k",
+        }
+
+
+def test_a_folder_of_certificates_turns_on_https(folder, tmp_path):
+    renew(tmp_path, ["localhost"])
+    (tmp_path / CERTIFICATE).rename(tmp_path / "public.crt")
+    (tmp_path / KEY).rename(tmp_path / "private.key")
+    with server(folder, "--certs-dir", tmp_path, DEFAULT_BUCKETS="photos"):
+        assert "photos" in command(folder, "ls")
+        assert read_endpoints(folder).object.startswith("https://")
+
+
+def test_a_fork_looks_like_its_role_and_a_restart_executes_the_installed_program(folder):
+    def process(name):
+        return Path(f"/proc/{read_pid(folder / 'run' / f'{name}.pid')}")
+
+    def is_fork():
+        flags = int((process("steward-1") / "stat").read_text().rpartition(")")[2].split()[6])
+        return bool(flags & 0x40)  # PF_FORKNOEXEC
+
+    with server(folder):
+        block_until((folder / ENDPOINTS_FILE).exists)
+        assert is_fork()
+        assert "-m api.steward --config" in (process("steward-1") / "cmdline").read_text()
+        assert not any(one.resolve().name == "supervisor.lock" for one in (process("steward-1") / "fd").iterdir())
+        command(folder, "process", "restart", "steward-1")
+        assert not is_fork()
