@@ -7,10 +7,13 @@ image:
   tag: ""  # default: the chart's appVersion
   pullPolicy: IfNotPresent
 
+# Secrets for a private registry: [{name: registry}]
+imagePullSecrets: []
+
 # A secret with the key `secret`, of 32 characters or more, by which the pods know each other; empty: a job makes one.
 existingSecret: ""
 
-# Sections of cluster.toml as text, for all pods: copies, coded, [s3], [[oidc]], [audit], [metrics], [limits] and [timings].
+# Sections of cluster.toml as text, for all pods: copies, coded, [s3], [[oidc]], [ldap], [audit], [metrics], [limits] and [timings].
 # settings: |
 #   [s3]
 #   trusted_proxies = ["10.0.0.0/8"]
@@ -59,3 +62,6 @@ tolerations: []
 
 # Pods run on different nodes, so that the loss of one leaves a majority. `false` allows several on one, to try it out.
 spread: true
+
+# With `spread`, pods also prefer different zones. `true` requires an even spread, and nodes that have a zone label.
+requireZones: false

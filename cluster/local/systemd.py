@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 _NAME_MAX = 255
+_LOW_PORTS = "CAP_NET_BIND_SERVICE"
+"""A cluster's unit always has it, because the port may become 443 after the unit was installed."""
 
 _UNIT = """\
 [Unit]
@@ -78,12 +80,12 @@ def _mount_unit(point: Path) -> str:
 def edge_unit(program: str, folder: str, user: str, options: Sequence[str], *, low_port: bool) -> str:
     """The unit that runs `trilith edge run` with these options. With `low_port` it may bind ports below 1024."""
     text = "".join(line for line in _UNIT.splitlines(keepends=True) if not line.startswith("#"))  # about a cluster
-    capabilities = "CAP_NET_BIND_SERVICE" if low_port else ""
+    capabilities = _LOW_PORTS if low_port else ""
     return _filled(text, "edge", program, ("edge", "run", folder, *options), folder, user, capabilities)
 
 
 def _filled(
-    text: str, what: str, program: str, arguments: Sequence[str], folder: str, user: str, capabilities: str = ""
+    text: str, what: str, program: str, arguments: Sequence[str], folder: str, user: str, capabilities: str = _LOW_PORTS
 ) -> str:
     return text.format(
         what=what,

@@ -32,6 +32,7 @@ def run(program: str, *arguments: str, given: str | None = None) -> str:
     "options",
     [
         (),
+        ("--set", "imagePullSecrets[0].name=registry,requireZones=true"),
         ("--set", "replicas=5,ingress.enabled=true,ingress.tlsSecret=tls,storage.className=ssd"),
         ("--set", "existingSecret=known,spread=false", "--set-json", 'nodeSelector={"a":"b"}'),
     ],
@@ -57,6 +58,16 @@ def test_the_pods_run_a_command_that_exists_with_the_names_of_all_of_them(tmp_pa
     assert variables.keys() < {variable["name"] for variable in container["env"]}
     done = CliRunner(env=variables).invoke(main, ["autojoin", str(tmp_path / folder.strip("/")), *options])
     assert "BadHosts" in done.output, "the options are known, and the list was read"
+
+
+def test_all_pods_can_pull_the_image_and_the_hosts_spread_over_zones() -> None:
+    text = run("helm", "template", "store", str(CHART), "--set", "imagePullSecrets[0].name=registry")
+    made = {one["kind"]: one for one in json.loads(run("python", "-c", _AS_JSON, given=text))}
+    hosts, job = (made[kind]["spec"]["template"]["spec"] for kind in ("StatefulSet", "Job"))
+    assert hosts["imagePullSecrets"] == job["imagePullSecrets"] == [{"name": "registry"}]
+    [spread] = hosts["topologySpreadConstraints"]
+    assert (spread["topologyKey"], spread["whenUnsatisfiable"]) == ("topology.kubernetes.io/zone", "ScheduleAnyway")
+    assert spread["labelSelector"] == made["StatefulSet"]["spec"]["selector"]
 
 
 def test_each_rendering_is_the_same_and_has_the_settings_and_the_probe_for_reads(tmp_path: Path) -> None:

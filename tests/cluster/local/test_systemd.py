@@ -19,6 +19,7 @@ def test_the_unit_is_valid_for_any_folder(tmp_path: Path, name: str) -> None:
     file.write_text(unit(str(program), str(folder), "root", [Path("/mnt/a-1/ü b"), folder / "meta-1"]))
     lines = file.read_text().splitlines()
     assert {r"After=mnt-a\x2d1.mount", r"After=mnt-a\x2d1-\xc3\xbc\x20b.mount"} <= {*lines}
+    assert {f"{key}=CAP_NET_BIND_SERVICE" for key in ("AmbientCapabilities", "CapabilityBoundingSet")} <= {*lines}
     assert ["mnt" in line for line in lines if line.startswith("Requires")] == [False]
     line = ["systemd-analyze", "verify", "--man=no", file]
     done = subprocess.run(line, capture_output=True, text=True, check=False)
