@@ -112,6 +112,7 @@ def convert_policy(document: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
     text = json.dumps({"Version": version, "Statement": statements}) if statements else ""
     if text:
         checked = json.dumps({"Version": version, "Statement": [*map(_applying_somewhere, statements)]})
+        checked = re.sub(r"ldap:user(name)?\b", "aws:userid", checked)  # these keys have an effect from level 4 on
         parse(checked, "identity", level=2)  # the rules of that level refuse such parts
     return text, tuple(dict.fromkeys(dropped))
 

@@ -5,12 +5,13 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
+from api.access.policies.minio import from_minio
 from api.cli.main import main
 from api.iam.ldap.directory import Directory, filled
 from cluster.config import FILE_NAME, Config, dump, load
 from cluster.ldap import LdapConfig
 from cluster.local.settings import change_settings, setting_keys, setting_value
-from tests.api.operator.administrators import Person
+from tests.api.operator.administrators import Person, policy, statement
 from tests.api.whole_cluster import make_config, refused, running_cluster
 from tests.folders import short_folder
 
@@ -44,6 +45,11 @@ def test_a_bad_section_is_refused(change):
 def test_a_dn_matches_in_each_spelling_and_no_other_dn_does():
     assert LDAP.policies_of(["cn=sales\\2C k\\C3\\B6ln,dc=x", "cn=staff,dc=x"]) == ("all", "sales")
     assert LDAP.policies_of(["cn=staff\\,dc\\=x", "cn=staff+dc=x", "cn=%73taff,dc=x", "cn=staff,dc=x,dc=y"]) == ()
+
+
+def test_a_policy_for_minio_keeps_the_name_of_the_user():
+    own = "arn:aws:s3:::home/${ldap:username}/*"
+    assert own in from_minio(policy(statement("Allow", "s3:GetObject", Resource=own)).encode())
 
 
 def test_names_stay_text_in_a_filter():

@@ -3,6 +3,7 @@
     AWS_ACCESS_KEY_ID=A AWS_SECRET_ACCESS_KEY=S python access.py http://127.0.0.1:9001
 
 The issuer `Example Login` signs in a member of the group `storage`, and the configured role `admins` is missing.
+With a name and a password after the URL, the program only signs that administrator in by LDAP.
 TRILITH_PICTURES names a folder for screenshots.
 """
 
@@ -138,6 +139,32 @@ def sign_in_by_issuer(root: Visitor, ann: Visitor) -> None:
     ann.see("Your session has ended")
 
 
+def sign_in_by_ldap(url: str, name: str, password: str) -> None:
+    """A wrong password, the right one, and then the root key."""
+
+    def submit(fields: dict[str, str]) -> None:
+        for label, text in fields.items():
+            user.field(label).fill(text)
+        user.press("Sign in")
+
+    with chromium() as browser:
+        user = Visitor(browser, url)
+        user.page.goto(f"{url}/")
+        submit({"User name": name, "Password": "wrong"})
+        user.see("password is wrong")
+        look(user, "ldap")
+        submit({"Password": password})
+        user.page.get_by_role("heading", name="Overview").wait_for()
+        user.go("keys")
+        user.press("Show them")
+        assert user.field("Access key").input_value().startswith("ASIA")
+        user.press("Sign out")
+        user.press("Use an access key")
+        submit({"Access key": ROOT[0], "Secret key": ROOT[1]})
+        user.see("You signed in with the root key")
+        user.close()
+
+
 def main(url: str) -> None:
     """All steps, in order."""
     with chromium() as browser:
@@ -152,4 +179,4 @@ def main(url: str) -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    (sign_in_by_ldap if sys.argv[2:] else main)(*sys.argv[1:])

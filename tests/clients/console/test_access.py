@@ -13,24 +13,20 @@ from cluster.local.create import Shape
 from cluster.oidc import OidcConfig
 from tests.api.iam.issuer import running_issuer
 from tests.clients.environments import environment
+from tests.clients.slapd import PASSWORD, Slapd
 
 HERE = Path(__file__).parent
 
 
-@pytest.mark.clients
-def test_a_browser_manages_access_and_signs_in_by_an_issuer() -> None:
+def visit(*arguments, **sections) -> None:
     python = environment("console", HERE / "requirements.txt")
-    with tempfile.TemporaryDirectory(prefix="trilith-test-") as folder, running_issuer() as issuer:
-        issuer.claims = {"sub": "17", "email": "ann@example.com", "groups": ["storage"]}
-        section = OidcConfig(
-            issuer=issuer.url, audiences=("files",), client_id="files", roles=("admins",), label="Example Login"
-        )
+    with tempfile.TemporaryDirectory(prefix="trilith-test-") as folder:
         roles = Roles(Path(folder, "c"), Shape(members=1, apis=3))
-        roles.configure(msgspec.structs.replace(roles.config, oidc=(section,)))
+        roles.configure(msgspec.structs.replace(roles.config, **sections))
         with roles:
             access = roles.access()
             done = subprocess.run(
-                [python, HERE / "access.py", f"http://{roles.config.api[0].operator_listen}"],
+                [python, HERE / "access.py", f"http://{roles.config.api[0].operator_listen}", *arguments],
                 env=os.environ | {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key},
                 capture_output=True,
                 text=True,
@@ -38,3 +34,19 @@ def test_a_browser_manages_access_and_signs_in_by_an_issuer() -> None:
                 check=False,
             )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.clients
+def test_a_browser_manages_access_and_signs_in_by_an_issuer() -> None:
+    with running_issuer() as issuer:
+        issuer.claims = {"sub": "17", "email": "ann@example.com", "groups": ["storage"]}
+        section = OidcConfig(
+            issuer=issuer.url, audiences=("files",), client_id="files", roles=("admins",), label="Example Login"
+        )
+        visit(oidc=(section,))
+
+
+@pytest.mark.clients
+def test_a_browser_signs_in_by_ldap(tmp_path) -> None:
+    with Slapd(tmp_path) as slapd:
+        visit("bob", PASSWORD, ldap=slapd.config())
