@@ -450,6 +450,7 @@ def sign_certificate(
     issuer_key: ec.EllipticCurvePrivateKey,
     *extensions: x509.ExtensionType,
     is_ca: bool = False,
+    valid: timedelta = _VALID,
 ) -> x509.Certificate:
     """A certificate for `key` with these further extensions, which passes the strict checks of RFC 5280."""
     now = datetime.now(UTC)
@@ -472,7 +473,7 @@ def sign_certificate(
         .public_key(key)
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - timedelta(days=1))  # for hosts whose clocks differ
-        .not_valid_after(now + _VALID)
+        .not_valid_after(now + valid)
         .add_extension(x509.BasicConstraints(ca=is_ca, path_length=0 if is_ca else None), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)

@@ -51,7 +51,7 @@ class Access:
 
     `ca_file` replaces the system's certificate authorities for HTTPS. `certificate` (DER) is the certificate of a local
     cluster, read from the cluster's folder, `directory`. If `certificate` is set, the client accepts only this
-    certificate, whatever its host name. Unless `confirmed` is set, the client checks that the endpoint is Trilith
+    certificate's key, whatever its host name. Unless `confirmed` is set, the client checks that the endpoint is Trilith
     before it sends the keys.
     """
 

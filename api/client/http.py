@@ -34,6 +34,7 @@ from cluster.backoff import Backoff
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.outside_proxy import Proxy
 from cluster.outside_tls import outside_context
+from cluster.ports import is_loopback
 
 PIECE_BYTES = 1024 * 1024
 ATTEMPTS = 4
@@ -230,9 +231,11 @@ class Client:
             sent["X-Amz-Security-Token"] = self._access.session_token
         return sent
 
-    def attempts_for(self, _error: TrilithError) -> int:
-        """How often a request is tried if it ends with this error."""
-        return self._attempts
+    def attempts_for(self, error: TrilithError) -> int:
+        """How often a request is tried if it ends with this error. Another machine that refuses connections gets one
+        more retry, which outlasts the move of a floating address."""
+        may_move = isinstance(error.__cause__, ConnectionRefusedError) and not is_loopback(_place_of(self.endpoint)[0])
+        return self._attempts + (may_move and self._attempts > 1)
 
     def pause(self, attempt: int, retry_after_s: float | None = None) -> None:
         """Back off before the next attempt."""
@@ -370,7 +373,9 @@ class Client:
         if context is None:
             return connected
         secure = context.wrap_socket(connected, server_hostname=host)
-        if self._access.certificate not in (None, secure.getpeercert(True)):
+        if (known := self._access.certificate) is not None and not _has_same_key(
+            known, secure.getpeercert(True) or b""
+        ):
             secure.close()
             raise Refused("WrongCertificate", f"{server.endpoint} has another certificate than the cluster")
         return secure
@@ -395,6 +400,18 @@ def unverified_context() -> ssl.SSLContext:
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     return context
+
+
+def _has_same_key(known: bytes, shown: bytes) -> bool:
+    """Whether two certificates (DER) have one key. The cluster may renew its certificate while a command runs."""
+    if known == shown:
+        return True
+    from cryptography.x509 import load_der_x509_certificate  # slow to import
+
+    try:
+        return load_der_x509_certificate(known).public_key() == load_der_x509_certificate(shown).public_key()
+    except ValueError:
+        return False
 
 
 def _place_of(endpoint: str) -> tuple[str, int]:

@@ -18,7 +18,7 @@ from cluster.identity import read_cluster_keys
 from cluster.local.address import apply_change, own_servers
 from cluster.local.hosts import AddressChange
 from cluster.local.key_files import accepted_file
-from cluster.local.public import PUBLIC_FILES
+from cluster.local.public import PUBLIC_FILES, extend_if_due, is_extension_of
 from cluster.local.settings import change_settings, setting_value, use_certificate
 from cluster.sealing import ClusterKeys, key_id
 
@@ -58,11 +58,14 @@ def read_item(config: Config, name: str) -> bytes:
 
 
 def has_item(config: Config, name: str, content: bytes) -> bool:
-    """Whether this host has exactly this content. Raises OSError, Refused (BadConfig)."""
+    """Whether this host has this content. Raises OSError, Refused (BadConfig)."""
     if name.startswith(SETTING):
         key = name.removeprefix(SETTING)
         wanted = change_settings(config, {key: msgspec.json.decode(content)}, write=False)
         return bool(setting_value(wanted, key) == setting_value(config, key))
+    if name == CERTIFICATE:  # each host renews its own copy
+        (*own, mine), (*shared, theirs) = decode_contents(read_item(config, name)), decode_contents(content)
+        return own == shared and (mine == theirs or is_extension_of(config.path(config.identity.tls), theirs or b""))
     return not files_of(config, name) or read_item(config, name) == content
 
 
@@ -80,6 +83,8 @@ def write_items(config: Config, items: Mapping[str, bytes]) -> None:
     }
     if values:
         note_change(config, change_settings(config, values, write=True))
+    if CERTIFICATE in items:  # it may have been shared long ago, or by an earlier release
+        extend_if_due(config.path(config.identity.tls))
     if CERTIFICATE_USE in items:
         files_of(config, CERTIFICATE)[-1].stat()  # raises if the certificate could not be written
         note_change(config, use_certificate(config))

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
+import trio
 
 from api.host_sync.envelope import KEY_FILE, Recipient, seal
 from api.host_sync.items import AUTHORITY, SETTING, files_of, has_item, write_items
@@ -19,6 +20,7 @@ from api.host_sync.restarts import needs_restart
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
+from cluster.local import public
 from cluster.node_keys.host_keys import reloaded
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
@@ -26,6 +28,9 @@ from metaraft.protocol.commands.node_keys import SetSharedFiles
 from metaraft.protocol.node_keys import HostState, SharedFiles
 
 APPLIED_FILE = "shared.json"
+
+RENEWAL_CHECK_S = 3600.0
+"""How often an API process looks at the dates of the certificate for clients (chosen)."""
 
 
 class _Applied(msgspec.Struct, frozen=True):
@@ -114,6 +119,18 @@ def apply_shared(config: Config, files: SharedFiles, recipient: Recipient) -> Ho
         present = [name for name in items if applied.get(name) == files.versions[name]]
         differing = tuple(sorted(name for name in present if not _has(config, name, items[name])))
     return HostState(recipient.public, applied, differing, "; ".join(problems)[:1000], needs_restart(config))
+
+
+async def renew_certificate(config: Config) -> float:
+    """A worker's step, which renews this host's certificate for clients if that is due."""
+
+    def renew() -> None:
+        with _locked(config):
+            public.extend_if_due(folder)
+
+    if ((folder := config.path(config.identity.tls)) / public.AUTHORITY_KEY).exists():
+        await trio.to_thread.run_sync(renew)
+    return RENEWAL_CHECK_S
 
 
 def late_hosts(synced: SyncState, versions: Mapping[str, int]) -> list[str]:

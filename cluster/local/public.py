@@ -7,6 +7,8 @@ The authority has name constraints (RFC 5280 4.2.1.10), so its key cannot pose a
 hosts. A client refuses a whole certificate for one name outside them, so such a name is left out. The authority of an
 earlier release has no constraints.
 
+Each host renews its own copy of the certificate. So renewal needs no quorum, and a wrong clock harms only one host.
+
 All functions take the folder `tls` of a host, and block.
 """
 
@@ -20,6 +22,7 @@ import shlex
 import ssl
 from collections.abc import Iterable
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
@@ -46,6 +49,12 @@ PUBLIC_FILES = (AUTHORITY_KEY, AUTHORITY, KEY, CERTIFICATE)
 
 AUTHORITY_PATH = "/.well-known/trilith/ca.pem"
 """Where both HTTP ports serve the authority's certificate to everybody. No bucket's name begins with a dot."""
+
+LIFETIME_MAX = timedelta(days=397)
+"""Apple's systems refuse a server's certificate that is valid for long, also from a private authority."""
+
+RENEWAL = timedelta(days=130)
+"""The certificate is issued again when less than this is left (chosen: a third of its life)."""
 
 _DNS_NAME = re.compile(r"(\*\.)?[A-Za-z0-9_]([A-Za-z0-9_.-]{0,249}[A-Za-z0-9])?")
 
@@ -117,6 +126,33 @@ def renew(folder: Path, names: Iterable[str], hosts: Iterable[str] = ()) -> None
     authority may also certify the neighbours of the `hosts`. Raises Refused (BadName)."""
     wanted = [*map(_general_name, names)]
     _issue_anew(folder, wanted, _constraints(wanted, [_general_name(host) for host in hosts if host]))
+
+
+def extend(folder: Path) -> None:
+    """Issue the certificate again with new dates. Its names, its key and its authority stay, and so do pins."""
+    _certify(folder, _names(folder))
+
+
+def extend_if_due(folder: Path) -> None:
+    """Extend a certificate of the cluster's authority if it ends soon, lasts too long, or has not begun. Raises
+    OSError, Refused (BadKeys)."""
+    try:
+        if has_authority(folder):
+            found, now = _read(folder, CERTIFICATE), datetime.now(UTC)
+            begins, ends = found.not_valid_before_utc, found.not_valid_after_utc
+            if not begins <= now < ends - RENEWAL or ends - begins > LIFETIME_MAX:
+                extend(folder)
+    except ValueError as error:
+        raise Refused("BadKeys", f"the certificate for clients in {folder} cannot be renewed: {error}") from error
+
+
+def is_extension_of(folder: Path, pem: bytes) -> bool:
+    """Whether the cluster has issued the certificate, with the same names, key and authority as this one."""
+    try:
+        other = x509.load_pem_x509_certificate(pem)
+        return has_authority(folder) and [*other.extensions] == [*_read(folder, CERTIFICATE).extensions]
+    except ValueError:
+        return False
 
 
 def require_permitted(folder: Path, names: Iterable[str]) -> None:
@@ -223,6 +259,7 @@ def _certify(folder: Path, names: list[x509.GeneralName]) -> None:
         _read_key(folder, AUTHORITY_KEY),
         _only_for_servers(),
         x509.SubjectAlternativeName(dict.fromkeys(names)),
+        valid=LIFETIME_MAX - timedelta(days=2),  # it begins a day ago, and its last second counts
     )
     write_public(folder, CERTIFICATE, certificate.public_bytes(serialization.Encoding.PEM))
 

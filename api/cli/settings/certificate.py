@@ -60,14 +60,14 @@ def renew(names: tuple[str, ...], new_authority: bool, directory: str | None) ->
     if not is_own and _present_file(config) is not None and not (new_authority and names):
         message = "another authority has issued the certificate: use `trilith certificate set`, or --new-authority NAME"
         raise Refused("NoAuthority", message)
-    if not names and not (is_own and new_authority):
-        other = ", or --new-authority" if is_own else ""
-        raise click.UsageError(f"give a NAME for the certificate, such as s3.example.com{other}")
+    if not names and not is_own:
+        raise click.UsageError("give a NAME for the certificate, such as s3.example.com")
     if new_authority:
         public.renew(folder, [*(public.names_of(folder) if is_own else ()), *names], [own_host(config)])
     else:
         public.require_permitted(folder, names)
         public.issue(folder, names, [own_host(config)])
+        public.extend(folder)
     _spread(config, sharing)
     if new_authority:
         say("Clients and edges that trust only the former authority fail at their next connection.")
@@ -111,6 +111,7 @@ def _show(config: Config) -> None:
         limits = public.limits_of(file.parent)
         unlimited = "none; `trilith certificate renew --new-authority` limits the authority to the cluster's names"
         click.echo(f"limits   {unlimited if limits is None else ', '.join([*limits, 'private addresses'])}")
-    click.echo(f"expires  {found.not_valid_after_utc:%Y-%m-%d}")
+    renewal = "; it renews itself before that" if public.has_authority(file.parent) else ""
+    click.echo(f"expires  {found.not_valid_after_utc:%Y-%m-%d}{renewal}")
     if advice := advice_for_clients(config, own_host(config)):
         say(advice)

@@ -8,7 +8,7 @@ import pytest
 from api.client import failover
 from api.client.endpoint import Access, require_endpoints
 from api.client.failover import Server, connect_any
-from api.client.http import Client
+from api.client.http import ATTEMPTS, Client
 from cluster.errors import OutcomeUnknown, Refused, Unavailable
 from tests.api.client.http_script import answering, error, hanging_up, scripted
 
@@ -95,6 +95,13 @@ def test_each_address_gets_a_short_wait_before_any_gets_a_long_one(monkeypatch):
     with connect_any([Server("http://name:1", "name", 1)], connect, 90)[1] as connected:
         assert connected.gettimeout() == 90
     assert tried == [("silent", 2), ("refusing", 2), ("slow", 2), ("silent", 30), ("slow", 30)]
+
+
+@pytest.mark.parametrize(("host", "attempts"), [("127.0.0.1", ATTEMPTS), ("10.0.0.10", ATTEMPTS + 1)])
+def test_a_floating_address_gets_time_to_move(host, attempts):
+    refusal = Unavailable("CannotConnect", "refused")
+    refusal.__cause__ = ConnectionRefusedError()
+    assert client_of(f"https://{host}").attempts_for(refusal) == attempts
 
 
 def test_a_list_of_endpoints_has_one_scheme():

@@ -1,9 +1,11 @@
 """The certificate for clients, judged by real TLS handshakes in memory."""
 
 import ssl
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from cluster.errors import Refused
 from cluster.identity import make_ca, make_node_certificate, self_signed, tls_identity
@@ -115,3 +117,16 @@ def test_an_authority_without_constraints_goes_on_certifying_any_name(tmp_path, 
     public.issue(tmp_path, ["s3.example.com"])
     assert (public.issue(tmp_path, ["example.org"]), public.limits_of(tmp_path)) == ([], None)
     handshake(trusting(tmp_path), serving(tmp_path), "example.org")
+
+
+@pytest.mark.parametrize(("days", "is_due"), [(20 * 365, True), (1.5, True), (100, True), (200, False), (397, False)])
+def test_a_certificate_renews_itself_and_keeps_its_pin_and_authority(tmp_path, monkeypatch, days, is_due):
+    with monkeypatch.context() as patch:
+        patch.setattr(public, "LIFETIME_MAX", timedelta(days=days))
+        public.issue(tmp_path, ["s3.example.com"])
+    client, pin, before = trusting(tmp_path), public.key_pin(tmp_path), (tmp_path / CERTIFICATE).read_bytes()
+    public.extend_if_due(tmp_path)
+    after = x509.load_pem_x509_certificate(pem := (tmp_path / CERTIFICATE).read_bytes())
+    assert (pem != before, public.key_pin(tmp_path)) == (is_due, pin)
+    assert timedelta(days=190) < after.not_valid_after_utc - after.not_valid_before_utc < timedelta(days=397)
+    handshake(client, serving(tmp_path), "s3.example.com")
