@@ -16,11 +16,13 @@ from api.admission.rates import BURST_S
 from api.app import Apps, compose
 from api.data.relay import Topic
 from api.host_sync.follower import HostSync
-from api.host_sync.restarts import wait_for_restart
+from api.host_sync.restarts import wait_until_outdated
+from api.host_sync.sharing import RENEWAL_CHECK_S, renew_certificate
+from api.host_sync.turns import STEADY_S, wait_for_turn
 from api.server.certificates import Certificate
 from api.server.connection_limits import Listener
 from api.server.lifetime import await_signal, begin_shutdown
-from api.server.public_port import open_public_port
+from api.server.public_port import has_closed_port, open_public_port
 from api.server.server import serve
 from api.server.sockets import BatchListener, address_of, bind
 from api.trace.recorder import Recorder
@@ -72,20 +74,11 @@ async def run_role(
     config: Config, node: ApiConfig, me: NodeIdentity, credentials: Credentials, cluster_key: bytes, ports: Ports
 ) -> RoleExit:
     """Serve until SIGTERM or SIGINT, or until the settings have changed."""
-    stopping, code = trio.Event(), RoleExit.DONE
-
-    async def restart() -> None:
-        nonlocal code
-        await wait_for_restart(config, node.name)
-        _log.info("stopping", reason="the settings have changed")
-        code = RoleExit.AGAIN
-        begin_shutdown(stopping, config.timings.shutdown_s)
-
+    stopping = trio.Event()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(restart)
         await nursery.start(await_signal, stopping, config.timings.shutdown_s)
         await catch_up(config, me)
-        await run_api(config, node, me, credentials, cluster_key, ports, stopping)
+        code = await run_api(config, node, me, credentials, cluster_key, ports, stopping)
         nursery.cancel_scope.cancel()
     return code
 
@@ -98,10 +91,8 @@ async def run_api(
     cluster_key: bytes,
     ports: Ports,
     stopping: trio.Event,
-    *,
-    task_status: trio.TaskStatus[Apps] = trio.TASK_STATUS_IGNORED,
-) -> None:
-    """Serve on both ports until `stopping`, then complete open requests. Started once both ports serve."""
+) -> RoleExit:
+    """Serve on both ports until `stopping` or new settings, then complete open requests."""
     apps = compose(config, node.name, me, credentials, cluster_key)
     graceful_s = _GRACEFUL_SHARE * config.timings.shutdown_s
     tls = Certificate(node.tls_cert, node.tls_key).context if node.tls_cert else None
@@ -110,11 +101,23 @@ async def run_api(
         plain = BatchListener(bound)
         return [plain] if tls is None else [trio.SSLListener(plain, tls, https_compatible=True)]
 
+    async def restart() -> None:
+        nonlocal code
+        await wait_until_outdated(config)
+        await wait_for_turn(config, apps.nodes)
+        _log.info("stopping", reason="the settings have changed")
+        code = RoleExit.AGAIN
+        begin_shutdown(stopping, config.timings.shutdown_s)
+
+    code, workers = RoleExit.DONE, apps.nodes.workers
+    workers.phase = "starting"
     apps.process.ports |= {"object": ports.object.getsockname()[1], "operator": ports.operator.getsockname()[1]}
     async with trio.open_nursery() as services:
         await start_services(services, apps, config, me)
         await services.start(apps.key_updates.run, apps.nodes.workers)
-        services.start_soon(run_workers, [apps.key_uses.worker()], config.timings, apps.nodes.workers)
+        log = partial(_log.warning, "certificate_not_renewed")
+        renewal = Worker("certificate", partial(renew_certificate, config), RENEWAL_CHECK_S, log=log)
+        services.start_soon(run_workers, [apps.key_uses.worker(), renewal], config.timings, workers)
         for sampler in (apps.traffic, apps.events):
             services.start_soon(sampler.run)
         services.start_soon(
@@ -123,9 +126,10 @@ async def run_api(
         services.start_soon(apps.operations.feeds.end_waits, stopping)
         async with trio.open_nursery() as serving:
             start = partial(serve, ids=apps.ids, stopping=stopping, graceful_s=graceful_s)
-            with_public = partial(start, open_later=partial(open_public_port, config, "object", ports.object))
+            open_port = partial(open_public_port, config, workers)
+            with_public = partial(start, open_later=partial(open_port, "object", ports.object))
             await serving.start(with_public, "own", apps.object, listeners(ports.object), apps.connections)
-            with_public = partial(start, open_later=partial(open_public_port, config, "operator", ports.operator))
+            with_public = partial(start, open_later=partial(open_port, "operator", ports.operator))
             await serving.start(
                 with_public, "hypercorn", apps.operator, listeners(ports.operator), apps.operator_connections
             )
@@ -137,8 +141,20 @@ async def run_api(
                 pid=os.getpid(),
             )
             notify_ready()
-            task_status.started(apps)
+            services.start_soon(_note_healthy, apps)
+            services.start_soon(restart)
         services.cancel_scope.cancel()
+    return code
+
+
+async def _note_healthy(apps: Apps) -> None:
+    """Let the next API process restart, once this one has reached the metadata and listens on all its ports."""
+    await apps.process.bucket_made.wait()
+    workers = apps.nodes.workers
+    while workers.phase == "starting":
+        await trio.sleep(STEADY_S)
+        if not has_closed_port(workers):
+            workers.phase = "serving"
 
 
 async def start_services(nursery: trio.Nursery, apps: Apps, config: Config, me: NodeIdentity) -> None:

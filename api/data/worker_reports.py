@@ -6,13 +6,13 @@ Each process sends its workers with each poll of a chunk daemon, which keeps the
 
 import time
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import msgspec
 import trio
 
 from api.data.nodes import Nodes
-from api.workers.states import GarbageState, WorkerState, WorkerStates
+from api.workers.states import GarbageState, Phase, WorkerState, WorkerStates
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.failure_detector import DOWN_S
 from chunkd.protocol.messages import WorkerReport
@@ -35,6 +35,7 @@ class ClusterWorkers:
     steward: str | None
     garbage: GarbageState | None = None
     limited: tuple[tuple[str, str], ...] = ()
+    phases: dict[str, Phase] = field(default_factory=dict)
 
 
 async def read_workers(nodes: Nodes) -> ClusterWorkers:
@@ -58,15 +59,30 @@ async def read_workers(nodes: Nodes) -> ClusterWorkers:
     # A steward with an older epoch has been replaced, and has not noticed that yet.
     by_process = {name: one.states for name, one in sorted(found.items()) if one.epoch in (0, epoch)}
     limited = tuple(sorted({each for one in found.values() for each in one.limited}))
-    return ClusterWorkers(by_process, steward if epoch else None, found[steward].garbage if epoch else None, limited)
+    phases = {name: one.phase for name, one in found.items()}
+    return ClusterWorkers(
+        by_process, steward if epoch else None, found[steward].garbage if epoch else None, limited, phases
+    )
+
+
+async def publish_workers(nodes: Nodes) -> None:
+    """Give the daemons this process's report without waiting for the next poll. Raises nothing."""
+
+    async def send(node: ChunkClient) -> None:
+        with suppress(TrilithError):
+            await node.status(deadline=trio.current_time() + WAIT_S, workers=nodes.workers.encode())
+
+    async with trio.open_nursery() as nursery:
+        for node in nodes.responding():
+            nursery.start_soon(send, node)
 
 
 def _decode(encoded: bytes, sent_at: float) -> WorkerStates:
     workers = msgspec.msgpack.decode(encoded, type=WorkerStates)
     for state in workers.states:
-        for field in ("succeeded_at", "error_at", "failing_since", "due_at", "stuck_since"):
-            if (at := getattr(state, field)) is not None:
-                setattr(state, field, at - workers.encoded_at + sent_at)
+        for name in ("succeeded_at", "error_at", "failing_since", "due_at", "stuck_since"):
+            if (at := getattr(state, name)) is not None:
+                setattr(state, name, at - workers.encoded_at + sent_at)
     if workers.garbage is not None and workers.garbage.due_at is not None:
         workers.garbage.due_at += sent_at - workers.encoded_at
     return workers

@@ -1,7 +1,7 @@
 """Brings changed settings into use: API processes and stewards exit, and their supervisor starts them again.
 
 A change leaves a marker in the folder `run`. A process is out of date if it started before the marker was written. The
-API processes of all hosts restart one after another, so that clients can use the others. Members and chunk daemons are
+API processes of all hosts restart one after another (`api.host_sync.turns`). Members and chunk daemons are
 not restarted: they only read limits and timings, and the status names each host that needs a restart for those.
 """
 
@@ -13,11 +13,7 @@ import trio
 
 from cluster.config import Config
 from cluster.local.supervisor import PID_FILE, RUN_NAME
-from cluster.node_keys.peer_check import peer_check_in
 from cluster.process import read_pid
-
-TURN_S = 6.0
-"""Time between the restarts of two API processes. A start takes about a second (chosen)."""
 
 _CHECK_S = 1.0
 _SERVICES = "settings.changed"
@@ -44,16 +40,13 @@ def needs_restart(config: Config) -> bool:
     return _written(run / _ALL) > _written(run / PID_FILE)
 
 
-async def wait_for_restart(config: Config, name: str) -> None:
+async def wait_until_outdated(config: Config) -> None:
     """Return when this process should exit, to be started with new settings. Without a supervisor that is never."""
     run = Path(config.base, RUN_NAME)
     while True:
         await trio.sleep(_CHECK_S)
         if _STARTED < _written(run / _SERVICES) <= time.time() and read_pid(run / PID_FILE) == os.getppid():
-            break
-    registry = peer_check_in(config.path(config.identity.tls), config.cluster_id).current()
-    names = {entry.key.name for entry in registry.active if entry.key.role == "api"} | {api.name for api in config.api}
-    await trio.sleep(TURN_S * sorted(names).index(name) if name in names else 0)
+            return
 
 
 def _written(file: Path) -> float:

@@ -12,6 +12,7 @@ from api.http.ports import PortName
 from api.server.certificates import Certificate
 from api.server.connection_limits import Listener
 from api.server.sockets import BatchListener, bind
+from api.workers.states import WorkerStates
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.local.changes import POLL_S, wait_configured
@@ -19,10 +20,12 @@ from cluster.local.public import CERTIFICATE, KEY
 from cluster.log import get_logger
 from cluster.ports import is_loopback, join_listen
 
+_WORKER = "public_port"
+
 _log = get_logger("http")
 
 
-async def open_public_port(config: Config, name: PortName, local: socket.socket) -> Listener:
+async def open_public_port(config: Config, workers: WorkerStates, name: PortName, local: socket.socket) -> Listener:
     """Wait until the configuration has `s3.public_listen`, and listen there. `local` is the port on loopback. This
     never returns if the two sockets could have the same address, and would share their connections."""
     local_host, port = local.getsockname()[:2]
@@ -33,6 +36,7 @@ async def open_public_port(config: Config, name: PortName, local: socket.socket)
         await trio.sleep_forever()
     folder, logged = config.path(config.identity.tls), ""
     local.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # or else the two sockets exclude each other
+    state = workers.add(f"{name}_{_WORKER}")  # so that the status shows a failure
     while True:
         try:
             context = Certificate(str(folder / CERTIFICATE), str(folder / KEY)).context
@@ -41,7 +45,14 @@ async def open_public_port(config: Config, name: PortName, local: socket.socket)
             if error.code != logged:
                 _log.error("not_listening", code=error.code, reason=error.message)
             logged = error.code
+            state.note_error(f"{error.code}: {error.message}")
             await trio.sleep(POLL_S)
         else:
+            state.note_success()
             _log.info("listening", **{name: f"https://{join_listen(host, port)}"})
             return trio.SSLListener(BatchListener(bound), context, https_compatible=True)
+
+
+def has_closed_port(workers: WorkerStates) -> bool:
+    """Whether `open_public_port` fails in this process."""
+    return any(one.failures for one in workers.states if one.name.endswith(_WORKER))

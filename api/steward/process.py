@@ -15,7 +15,7 @@ from api.data.space import PAUSE_POLL_S
 from api.data.writer import Writer
 from api.events.notifications.delivery import Deliveries
 from api.host_sync.follower import HostSync
-from api.host_sync.restarts import wait_for_restart
+from api.host_sync.restarts import wait_until_outdated
 from api.kms.object_keys import ObjectKeys
 from api.kms.service import KeyService
 from api.operations.object_reads import Reads
@@ -63,7 +63,7 @@ async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> Rol
 
     async def restart() -> None:
         nonlocal code
-        await wait_for_restart(config, node.name)
+        await wait_until_outdated(config)
         _log.info("stopping", reason="the settings have changed")
         code = RoleExit.AGAIN
         nursery.cancel_scope.cancel()

@@ -13,6 +13,9 @@ STUCK_S = 300.0
 
 _ERROR_CHARACTERS_MAX = 300
 
+type Phase = Literal["starting", "serving", "waiting", "leaving"]
+"""Where an API process is in the restarts for new settings (`api.host_sync.turns`)."""
+
 
 class WorkerState(msgspec.Struct, array_like=True):
     """One worker. `failures` counts the errors since the last success, of which the first was at `failing_since`.
@@ -67,6 +70,7 @@ class WorkerStates(msgspec.Struct, array_like=True):
     garbage: GarbageState | None = None
     limited: list[tuple[str, str]] = []
     """The kinds and names of the users and buckets whose rate limits have just refused requests."""
+    phase: Phase = "serving"
 
     def add(self, name: str) -> WorkerState:
         self.states.append(WorkerState(name))

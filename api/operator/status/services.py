@@ -7,7 +7,7 @@ from api.data.layout import name_order
 from api.http.counters import Row
 from api.operator.schema import ChunkdFacts, ServiceFacts
 from api.operator.status.hosts import nodes_of_down_hosts
-from api.operator.status.report import Report, Survey
+from api.operator.status.report import Report, Survey, listed
 from chunkd.protocol.messages import PollerReport
 from cluster.config import Config
 
@@ -15,11 +15,16 @@ _UP: Row[ServiceFacts] = ("trilith_service_up", "Whether it runs, on whichever h
 
 
 def read(survey: Survey, report: Report) -> None:
-    """Report the processes that are down."""
+    """Report the processes that are down, or wait for a restart."""
     known, covered = [one for one in survey.facts.services if one.state != "unknown"], nodes_of_down_hosts(survey.facts)
     for one in known:
         if one.state == "down" and one.name not in covered:
             report.add("degraded", f"{one.name} is down", "process", "restart", one.name, host=one.host)
+    phases = survey.workers.phases
+    if waiting := sorted(name for name, phase in phases.items() if phase == "waiting"):
+        unhealthy = [one.name for one in known if one.role == "api" and phases.get(one.name, "starting") == "starting"]
+        when = f"after a healthy start of {listed(unhealthy)}" if unhealthy else "one after another"
+        report.add("advice", f"earlier settings are still in use by {listed(waiting)}; the restarts follow {when}")
     report.measure([_UP], known, service="name", role="role")
 
 
