@@ -36,6 +36,7 @@ nav:
       - Connect applications:
           - clients.md
           - tls.md
+          - failover.md
           - console.md
           - python.md
           - migration.md

@@ -71,6 +71,8 @@ class Memory:
     quorum_since_s: float = 0.0  # Unix time of the first reading after an outage; infinite during one
     schemes: tuple[float, dict[Scheme, list[str]]] = (-math.inf, {})  # until when they are fresh, and their buckets
     ldap: tuple[float, list[str], list[str]] = (-math.inf, [], [])  # until when, missing policies, failing servers
+    addresses: dict[str, set[str]] = field(default_factory=dict)  # by host name
+    resolved_until: dict[str, float] = field(default_factory=dict)  # by host name
     outside: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(8))  # for LDAP and DNS
 
 

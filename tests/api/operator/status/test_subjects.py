@@ -26,6 +26,7 @@ from api.server import audit_log
 from api.steward.lease import StewardLease
 from api.workers import states
 from chunkd import pollers
+from cluster.config import S3Config
 from cluster.errors import Unavailable
 from cluster.identity import Credentials
 from cluster.ldap import LdapConfig
@@ -433,6 +434,13 @@ async def a_rewrite_outdates_a_backup_of_the_metadata(_patch):
         await record_backup(w, BackupProgress(), full=False, ended=True)
         await w.commit(SetScheme("default", Coded(2, 1)))
         await w.cluster.start("steward-1")
+        yield w
+
+
+@breaks("public_url", "leads only to 10.0.0.1", "settings set s3.public_url=", "advice")
+async def the_public_url_is_one_of_three_hosts(patch):
+    spread(patch, {})
+    async with watched(members=3, s3=S3Config(public_url="https://10.0.0.1:9000")) as w:
         yield w
 
 

@@ -1,0 +1,61 @@
+"""Whether clients of the public URL survive the loss of a host, by what this host's resolver says."""
+
+import socket
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from urllib.parse import urlsplit
+
+import trio
+
+from api.host_sync.registration import own_gate
+from api.operator.status.report import Memory, Report, Survey
+from cluster.ports import is_loopback
+from metaraft.protocol.model import SpaceInfo
+
+FRESH_S = 60.0
+"""How long the addresses of a name are used (chosen)."""
+
+_LOOK_S = 1.0
+
+
+async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+    """Report a URL that leads to one host only, or to a host that was removed."""
+    if not (url := survey.config.s3.public_url):
+        return
+    registry = own_gate(survey.config).current()
+    present = ({one.name for one in survey.facts.hosts} | {entry.host for entry in registry.active}) - {""}
+    removed = registry.withdrawn_hosts - present - {""}
+    if len(survey.facts.hosts) > 1 or removed:
+        addresses = await _resolve({urlsplit(url).hostname or "", *present, *removed}, survey.memory)
+        if text := weakness(url, present, removed, addresses):
+            report.add("advice", text, "settings", "set", "s3.public_url=NEW_URL")
+
+
+def weakness(url: str, present: Collection[str], removed: Collection[str], addresses: Mapping[str, set[str]]) -> str:
+    """What is wrong with the URL, or an empty string. An address of no host is a proxy or a floating address. Pure."""
+    name = urlsplit(url).hostname or ""
+    found = addresses[name]
+    foreign = found.difference(*(addresses[host] for host in present))
+    if gone := sorted(host for host in removed if host == name or foreign & addresses[host]):
+        return f"the public URL {url} leads to the removed host {', '.join(gone)}; correct its DNS records, or the URL"
+    only = [host for host in sorted(present) if host == name or (found and found <= addresses[host])]
+    if only and len(present) > 1:
+        remedy = "use a name with the addresses of all hosts, or a floating address"
+        return f"the public URL {url} leads only to {only[0]}, so its clients fail with that host; {remedy}"
+    return ""
+
+
+async def _resolve(names: set[str], memory: Memory) -> dict[str, set[str]]:
+    """The addresses of each name. A slow answer counts for a later reading."""
+
+    def look(name: str) -> None:
+        with suppress(OSError, ValueError):
+            found = {str(one[4][0]) for one in socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)}
+            memory.addresses[name] = {one for one in found if not is_loopback(one)}
+
+    with trio.move_on_after(_LOOK_S):
+        for name in names:
+            if (now := trio.current_time()) >= memory.resolved_until.get(name, now):
+                memory.resolved_until[name] = now + FRESH_S
+                await trio.to_thread.run_sync(look, name, abandon_on_cancel=True, limiter=memory.outside)
+    return {name: memory.addresses.get(name, set()) for name in names}
