@@ -18,7 +18,7 @@ from api.http.messages import Request, Response
 from api.operations.buckets import Buckets
 from api.operations.settings.cors import CORS, CorsRule, CorsRules
 from api.s3.protocol.responses import empty_response
-from api.s3.settings.cors import HEADER_NAME, METHODS
+from api.s3.settings.cors import HEADER_NAME, METHODS, USUALLY_EXPOSED
 from cluster.config import S3Config
 from cluster.errors import Refused, suppress_refused
 
@@ -81,8 +81,7 @@ class CorsHandlers:
 def default_rules(section: S3Config) -> CorsRules:
     """The rules for buckets that have none. With credentials, a browser takes no star for the exposed headers."""
     origins = section.cors_origins or (("*",) if section.like_minio else ())
-    exposed = ("ETag", "Accept-Ranges", "Content-Disposition", "Content-Range", "x-amz-version-id", "*")
-    return (CorsRule(tuple(METHODS), origins, ("*",), exposed),) if origins else ()
+    return (CorsRule(tuple(METHODS), origins, ("*",), (*USUALLY_EXPOSED, "*")),) if origins else ()
 
 
 # ---- matching rules

@@ -219,3 +219,14 @@ def test_temporary_keys_of_minio_are_enough(move, monkeypatch):
         monkeypatch.setenv(f"SOURCE_{variable}", answer.partition(f"<{name}>")[2].partition("<")[0])
     move.run()
     move.check()
+
+
+def test_what_minio_does_without_a_setting_is_carried_over_or_named(move):
+    if move.other.name != "minio":
+        pytest.skip("this is MinIO's behaviour")
+    mc(move.other, "version", "enable", f"old/{move.bucket}", "--excluded-prefixes", "tmp/")
+    found = move.run()
+    assert ["'tmp/' from versioning" in line for line in found["not_copied"]] == [True]
+    assert sum("leading slash" in line for line in found["differences"]) == 1
+    asked = {"Origin": "https://app.example.com", "Access-Control-Request-Method": "PUT"}
+    assert move.here.headers("OPTIONS", path_of(move.bucket, "a"), headers=asked)["access-control-allow-origin"] == "*"

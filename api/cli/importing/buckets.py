@@ -10,6 +10,7 @@ from functools import cache, partial
 from typing import NamedTuple
 
 from api.cli.importing.alignment import Difference, compare, equal_pairs, mark_of_copy
+from api.cli.importing.behaviour import drops_leading_slashes
 from api.cli.importing.inventory import Inventory
 from api.cli.importing.key_copy import FATAL, KeyCopier
 from api.cli.importing.listing import Versions, keys
@@ -108,6 +109,7 @@ class Import:
                 self.source.close()  # a response may be unread
                 self.report.add_failed(name, f"{error.code}: {error.message}")
         self.report.settings += self._settings.finish_pass()
+        self.report.differences = [*self._settings.differences]
         self.finished += 1
 
     def _copy(self, inventory: Inventory) -> None:
@@ -150,6 +152,7 @@ class Import:
             has_acls = has_object_acls(self.source, name)
             return KeyCopier(inventory, self.record, report, self.deletes, has_acls, self.opaque_etags, has_lock)
 
+        drops_slashes = cache(partial(drops_leading_slashes, self.target, name))
         count, is_changed, asks_lock = Count(), False, has_lock
         for each in compared(inventory, keys(self.target, name), self.record):
             key, there, here, difference = each
@@ -164,7 +167,9 @@ class Import:
             report.equal_bytes += sum(version.size for version in equal)
             for version, copy in equal_pairs(there, here, difference) if self.tags else ():
                 self.workers.submit(partial(copier().copy_tags, version, copy))
-            if difference.missing or (difference.stale and not is_spared):
+            if difference.missing and key.startswith("/") and drops_slashes():
+                report.add_failed(f"{name}/{key}", "with s3.like_minio, this cluster has no keys with a leading slash")
+            elif difference.missing or (difference.stale and not is_spared):
                 before_change()
                 is_changed = True
                 self.workers.submit(partial(copier().copy, key, there, here))

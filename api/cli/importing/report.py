@@ -72,6 +72,7 @@ class Report:
         self.read_twice = 0
         self.retagged = 0
         self.deleted = 0
+        self.differences: list[str] = []
         self.lost: Counter[str] = Counter()
 
     def begin_pass(self) -> None:

@@ -36,6 +36,7 @@ _FOLLOW_S = 1.0
 _LINE_S = 5.0
 _AWAY_S = 10.0
 """Pause before the next pass of `--follow` if a store is unavailable."""
+_DIFFERENCES = "check these before you switch the applications:"
 _KEYS_BYTES_MAX = 32 * 1024
 
 
@@ -211,7 +212,9 @@ def _planned(source: S3Client, target: S3Client, record: Record, name: str) -> d
                 planned["objects"] += len(difference.missing)
                 planned["bytes"] += sum(version.size for version in difference.missing)
                 planned["equal"] += len(there) - len(difference.missing)
-        planned["not_supported"] = [*inventory.notes, *Settings(source, target, record).unsupported(name)]
+        settings = Settings(source, target, record)
+        planned["not_supported"] = [*inventory.notes, *settings.unsupported(name)]
+        planned["differences"] = [*settings.differences]
     except TrilithError as error:
         if ends_import(error):
             raise
@@ -232,6 +235,7 @@ def _print_plan(planned: list[dict[str, Any]], *, as_json: bool) -> None:
         click.echo(f"{shown(each['name'])}: {each['objects']:,} objects to copy, {human_bytes(each['bytes'])}{there}")
     left_out = [text for each in planned for text in each["not_supported"]]
     _print_list("not supported by this cluster, or not shown by the source:", left_out)
+    _print_list(_DIFFERENCES, [*{text: None for each in planned for text in each.get("differences", ())}])
 
 
 # ---- the report
@@ -255,6 +259,7 @@ def _print_report(report: Report, *, as_json: bool) -> None:
             "conflicts": report.conflicts.count,
             "errors": report.failed.first | report.conflicts.first,
             "not_copied": not_copied,
+            "differences": report.differences,
         }
         print_json(document)
         return
@@ -273,6 +278,7 @@ def _print_report(report: Report, *, as_json: bool) -> None:
     if report.outdated:
         click.echo(f"{report.outdated:,} copies are of objects deleted at the source since; --follow deletes them too")
     _print_list("not copied with them:", not_copied)
+    _print_list(_DIFFERENCES, report.differences)
     _print_names("failed:", report.failed)
     _print_names("not replaced:", report.conflicts)
 

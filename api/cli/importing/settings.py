@@ -17,7 +17,7 @@ from urllib.parse import quote
 
 from api.access.policies.document import parse as parse_policy
 from api.access.policies.public_access import is_public
-from api.cli.importing import lifecycle
+from api.cli.importing import behaviour, lifecycle
 from api.cli.importing.inventory_configurations import copy_inventories
 from api.cli.importing.record import CopiedSetting, Record
 from api.cli.importing.source_settings import (
@@ -84,10 +84,20 @@ class Settings:
         self._record = record
         self._refused: dict[tuple[str, str], tuple[bytes, str]] = {}
         self._inventories: dict[str, bytes] = {}
+        self.differences: dict[str, None] = {}
+        """What applications may notice after the move, for all buckets that were read."""
+
+    def _read(self, bucket: str) -> SourceSettings:
+        """The settings of the source, with a CORS rule for what the source allows without one."""
+        found = read_settings(self._source, bucket)
+        if is_open := found.is_open and not behaviour.allows_every_origin(self._target, ""):
+            found.documents["cors"] = behaviour.OPEN_CORS
+        self.differences |= dict.fromkeys(behaviour.differences(self._source, self._target, bucket, is_open=is_open))
+        return found
 
     def unsupported(self, bucket: str) -> Iterator[str]:
         """What the bucket has at the source, and an import cannot copy."""
-        found = read_settings(self._source, bucket)
+        found = self._read(bucket)
         yield from (f"{bucket}: {SETTINGS[name].title}" for name in found.documents if name in _UNSUPPORTED)
         yield from _left_out(bucket, found)
 
@@ -126,7 +136,7 @@ class Settings:
         `foreign_key` returns the key of an object in this cluster that came from elsewhere, if there is one.
         """
         foreign_key = cache(foreign_key)
-        found = read_settings(self._source, bucket)
+        found = self._read(bucket)
         if "inventory" in found.documents:
             self._inventories[bucket] = found.documents.pop("inventory")
         for name, setting in SETTINGS.items():

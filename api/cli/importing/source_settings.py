@@ -11,6 +11,7 @@ from typing import NamedTuple
 import msgspec
 
 from api.cli.importing import lifecycle, notifications
+from api.cli.importing.behaviour import allows_every_origin
 from api.client.http import status_of
 from api.client.s3 import S3Client, path_of, root_of
 from api.s3.formats.headers import KEEPS_PAST
@@ -99,12 +100,13 @@ class SourceSettings:
 
     `documents` has those that are set, by query parameter. `acl` is None if the source shows none. `unreadable` maps
     the title of each setting that could not be read to the error's code. `left_out` names the parts of the rules
-    that `documents` lacks.
+    that `documents` lacks. `is_open` means that every origin is allowed without a CORS rule.
     """
 
     documents: dict[str, bytes] = field(default_factory=dict)
     acl: Acl | None = None
     quota_bytes: int = 0
+    is_open: bool = False
     unreadable: dict[str, str] = field(default_factory=dict)
     left_out: list[str] = field(default_factory=list)
 
@@ -120,6 +122,11 @@ def read_settings(client: S3Client, bucket: str) -> SourceSettings:
                 found.left_out += left_out
             if _is_set(document):
                 found.documents[name] = document
+    if "cors" not in found.documents:
+        with _reading(SETTINGS["cors"].title, found.unreadable):
+            found.is_open = allows_every_origin(client, bucket)
+    with contextlib.suppress(TrilithError):  # the inventory reports a versioning that cannot be read
+        found.left_out += _unversioned(client.document(path_of(bucket), {"versioning": ""}))
     with _reading("its access control list", found.unreadable):
         found.acl = read_acl(client, path_of(bucket), {})
     with contextlib.suppress(TrilithError):
@@ -128,6 +135,14 @@ def read_settings(client: S3Client, bucket: str) -> SourceSettings:
     with _reading("the quota", found.unreadable):
         found.quota_bytes = read_quota(client, bucket)
     return found
+
+
+def _unversioned(versioning: xml.Node) -> list[str]:
+    """A line for the keys that MinIO excludes from versioning."""
+    keys = [f"the prefix {one.value('Prefix')!r}" for one in versioning.all("ExcludedPrefixes")]
+    keys += ["folders"] if versioning.value("ExcludeFolders") == "true" else []
+    remedy = "they keep their versions here, unless `trilith lifecycle` removes those"
+    return [f"the exclusion of {' and '.join(keys)} from versioning; {remedy}"] if keys else []
 
 
 class _Quota(msgspec.Struct):

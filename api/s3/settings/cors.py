@@ -16,6 +16,7 @@ CONFIGURATION_BYTES_MAX = 64 * KIB
 """Size of the XML (S3: 64 KB)."""
 
 METHODS = ("GET", "PUT", "POST", "DELETE", "HEAD")
+USUALLY_EXPOSED = ("ETag", "Accept-Ranges", "Content-Disposition", "Content-Range", "x-amz-version-id")
 ID_CHARACTERS_MAX = 255
 
 HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
