@@ -72,8 +72,9 @@ async def _write_acl(site: Site, name: str, table: BucketTable) -> None:
 
 async def _read_policy(site: Site, name: str) -> Fields:
     policy = (await _rules(site, name)).policy
-    text = "" if policy is None else policy.text
-    mode, written = split_policy(text or None, name)[0], site.written_policy(text)
+    if policy is None:
+        return {"access": "private", "policy": None}
+    mode, written = split_policy(policy.text, name)[0], await site.written_bound_policy(policy, "bucket", name)
     if written == site.written_policy(with_mode(None, name, mode) or ""):
         return {"access": mode, "policy": None}
     return {"access": None, "policy": written}

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
-from api.access.identities import stored_policy
+from api.access.identities import compiled, stored_policy
 from api.access.rights import POLICY_NAME
 from api.declarations.kinds import Fields, Kind, Part
 from api.declarations.quotas import quota_parts
@@ -239,9 +239,10 @@ async def _write_role(site: Site, entity: Entity, _found: EntityFound, table: Ro
     )
 
 
-async def _read_trust(site: Site, _entity: Entity, found: EntityFound) -> Fields:
+async def _read_trust(site: Site, entity: Entity, found: EntityFound) -> Fields:
     assert found.role is not None
-    return {"trust": site.written_policy(found.role.trust_policy)}
+    policy = compiled(found.role.trust_policy, "trust")
+    return {"trust": await site.written_bound_policy(policy, "trust", entity.name)}
 
 
 async def _write_trust(site: Site, entity: Entity, _found: EntityFound, table: RoleTable) -> None:

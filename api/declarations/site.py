@@ -8,7 +8,6 @@ import msgspec
 import trio
 
 from api.access.call import Call
-from api.access.identities import document_of
 from api.access.new_policies import parse_new
 from api.access.policies.document import Policy
 from api.access.policies.statements import Kind
@@ -110,4 +109,13 @@ class Site:
 
     def written_policy(self, stored: str) -> str:
         """A stored policy as the file has it."""
-        return stored and msgspec.json.format(document_of(stored)).replace(account_id(self.root), _ROOT_NUMBER) + "\n"
+        return stored and msgspec.json.format(stored).replace(account_id(self.root), _ROOT_NUMBER) + "\n"
+
+    async def written_bound_policy(self, policy: Policy, kind: Kind, holder: str) -> str:
+        """The same for a policy with principals. If one of them was removed, the text ends in an empty line. It then
+        differs from a declared policy, which is stored anew for the users and roles that have those names."""
+        with suppress_refused("MalformedPolicy"):
+            if (await self.parse_policy(policy.text, kind, holder)).incarnations == policy.incarnations:
+                return self.written_policy(policy.text)
+        self.warnings.append(f"the stored policy of {holder} was made for a user or a role that was removed since")
+        return self.written_policy(policy.text) + "\n"

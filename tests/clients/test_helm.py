@@ -79,6 +79,7 @@ def test_each_rendering_is_the_same_and_has_the_settings_and_the_probe_for_reads
         "--set",
         "ingress.enabled=true",
         f"--set-file=settings={tmp_path}/settings",
+        "--set-literal=apply=[bucket.photos]",
     )
     text = run("helm", *line)
     assert run("helm", *line) == text
@@ -87,6 +88,8 @@ def test_each_rendering_is_the_same_and_has_the_settings_and_the_probe_for_reads
     assert found["Ingress"]["metadata"]["annotations"]["nginx.ingress.kubernetes.io/proxy-body-size"] == "0"
     pod, job = (found[kind]["spec"]["template"]["spec"] for kind in ("StatefulSet", "Job"))
     assert pod["containers"][0]["readinessProbe"]["httpGet"]["path"] == "/minio/health/cluster/read"
+    assert base64.b64decode(found["Secret"]["data"]["apply.toml"]) == b"[bucket.photos]"
+    assert {"name": "TRILITH_APPLY", "value": "/etc/trilith/settings/apply.toml"} in pod["containers"][0]["env"]
     *_, module, secret = job["containers"][0]["command"]
     assert importlib.import_module(module).create_secret
     assert {"name": "secret", "secret": {"secretName": secret}} in pod["volumes"]

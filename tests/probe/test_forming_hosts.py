@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.polling import block_until
 from tests.probe.namespaces import NEEDED, address_of, command_line, connected_hosts, trilith
 
 pytestmark = [pytest.mark.probe, NEEDED]
@@ -23,7 +24,7 @@ class Host:
 
     def __init__(self, folder: Path, host: int) -> None:
         names = ",".join(address_of(each) for each in HOSTS)
-        options = ("--hosts", names, "--secret-file", str(folder / "secret"))
+        options = ("--hosts", names, "--secret-file", str(folder / "secret"), "--apply", str(folder / "site.toml"))
         line = command_line(host, "host", str(folder / f"host-{host}"), *options)
         self.process = subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
         self.output: list[str] = []
@@ -65,11 +66,13 @@ def running(folder: Path, *hosts: int) -> Iterator[None]:
 def test_three_hosts_with_a_secret_form_a_cluster(short_folder: Path, tmp_path: Path) -> None:
     short_folder.mkdir()
     (short_folder / "secret").write_text("0123456789abcdef" * 2 + "\n")
+    (short_folder / "site.toml").write_text('[bucket.coded]\ncoded = "2+1"\n')  # which needs all three hosts
     data = tmp_path / "data"
     data.write_bytes(b"kept" * 10_000)
     with connected_hosts(len(HOSTS)):
         with running(short_folder, 3, 2, 1):
             trilith(2, "put", str(data), "default/kept", "--dir", str(short_folder / "host-2"))
+            block_until(lambda: "coded" in trilith(3, "ls", "--dir", str(short_folder / "host-3")).stdout)
         with running(short_folder, *HOSTS):
             members = json.loads(trilith(1, "member", "list", "--json", "--dir", str(short_folder / "host-1")).stdout)
             trilith(3, "get", "default/kept", str(tmp_path / "read"), "--dir", str(short_folder / "host-3"))

@@ -11,7 +11,7 @@ from cluster.errors import Refused
 from metaraft.protocol.commands.buckets import SetVersioning
 from tests.api.cli.served import commands
 from tests.api.declarations.sites import running_site
-from tests.api.users import add
+from tests.api.users import add, operator
 
 APP = """
 [bucket.photos]
@@ -99,6 +99,19 @@ async def test_empty_values_remove_settings_but_no_data(tmp_path):
         await site.apply(off)
         assert "deletes data" in (await site.apply('[bucket.default]\nhistory = "none"', code=1)).stderr
         assert await site.export() == before
+
+
+async def test_a_policy_applies_to_a_user_who_is_declared_again(tmp_path):
+    principal = {"AWS": "arn:aws:iam::${account}:user/app"}
+    statement = {"Effect": "Allow", "Principal": principal, "Action": "s3:*", "Resource": "arn:aws:s3:::photos/*"}
+    text = APP.replace(', "write"', "").replace(
+        "versioning = true", f"policy = '{json.dumps({'Statement': statement})}'"
+    )
+    async with running_site(tmp_path) as site:
+        for _ in range(2):
+            await site.apply(text, SECRET="first-secret")
+            assert await put_status(site, "first-secret") in (200, 201)
+            assert (await operator(site.cluster, "DELETE", "/users/app")).status == 204
 
 
 async def test_a_failure_on_the_way_is_reported_and_the_next_run_completes_the_file(tmp_path, monkeypatch):
