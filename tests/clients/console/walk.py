@@ -18,6 +18,7 @@ from random import Random
 from browser import Visitor, chromium, written
 from edges import add_an_edge
 from finding import make_an_inventory, search_a_bucket
+from live_requests import trace_requests
 from objects import change_objects, drop_files, look_at_encrypted, resume_upload, upload_and_look
 from organizing import download_zip, rename_objects, sort_large_folder, sort_objects
 from overview import lose_a_host, read_scrubs, read_time_axis, watch_cluster
@@ -413,6 +414,7 @@ def main(url: str, large: str, count: str) -> None:
             ("zip files", lambda: download_zip(root)),
             ("sorting a large folder", lambda: sort_large_folder(root, large, int(count))),
             ("large folder", lambda: scroll_large_folder(root, large, int(count))),
+            ("live requests", lambda: trace_requests(root)),
             ("all pages", lambda: look_everywhere(browser, url)),
         ]
         for name, step in steps:

@@ -1,0 +1,16 @@
+"""The step with the live requests."""
+
+from browser import Visitor
+
+
+def trace_requests(visitor: Visitor) -> None:
+    """A request that passes the filter appears."""
+    visitor.go("requests")
+    visitor.field("Status").fill("2xx")
+    visitor.press("Start")
+    visitor.see("Tracing api-1")
+    visitor.call("PUT", f"rest/buckets/default/objects/traced-{'long' * 30}", "content")
+    visitor.see("objects/traced-long")
+    visitor.press("Stop")
+    visitor.check_width()
+    visitor.audit()
