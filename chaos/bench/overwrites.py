@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
 from random import Random
+from statistics import median
 
 import msgspec
 import trio
@@ -19,9 +20,12 @@ OBJECTS = 2000
 HORIZON_S = 10.0
 SAMPLES = 120
 
-GROWTH_MAX = 1.2
-"""A size has levelled off if its peak in the last third of the run is at most this multiple of its earlier peak
-(chosen: steady growth from zero gives 1.5)."""
+GROWTH_MAX = 1.01
+"""A size still grows if its peak and its median in the last third of the run both exceed this multiple of their values
+in the other thirds (chosen: a process begins with much memory, so a leak adds only a small share)."""
+
+PEAK_GROWTH_MAX = 1.2
+"""It also still grows if its peak alone exceeds this multiple (chosen)."""
 
 
 class Report(msgspec.Struct):
@@ -62,8 +66,14 @@ def judge(samples: Sequence[dict[str, int]], puts_per_s: int) -> Report:
     """The report of samples in bytes, whose number is a multiple of three."""
     thirds = list(itertools.batched(samples, len(samples) // 3, strict=True))
     peaks = {name: [round(max(one[name] for one in third) / MIB, 1) for third in thirds] for name in samples[0]}
-    growing = [name for name, (*earlier, last) in peaks.items() if last > GROWTH_MAX * max(earlier)]
+    growing = [name for name in peaks if _is_growing([[one[name] for one in third] for third in thirds])]
     return Report(puts_per_s, peaks, growing)
+
+
+def _is_growing(thirds: list[list[int]]) -> bool:
+    *earlier, last = thirds
+    peak, usual = max(map(max, earlier)), max(median(third) for third in earlier)
+    return max(last) > PEAK_GROWTH_MAX * peak or (max(last) > GROWTH_MAX * peak and median(last) > GROWTH_MAX * usual)
 
 
 def _sizes(roles: Roles) -> dict[str, int]:

@@ -16,6 +16,11 @@ def test_only_a_size_that_still_grows_in_the_last_third_is_named():
     assert judge(samples, 0).growing == ["leak"]
 
 
+def test_slow_growth_from_a_large_size_is_named_and_a_small_spike_is_not():
+    samples = [{"leak": 70 * MIB + at * MIB // 5, "spike": (75 if at == 25 else 70) * MIB} for at in range(30)]
+    assert judge(samples, 0).growing == ["leak"]
+
+
 @pytest.mark.probe
 def test_the_exit_code_follows_the_report(tmp_path):
     with short_folder() as folder:
