@@ -13,6 +13,7 @@ import msgspec
 from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import PIECE_BYTES, invalid
 from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.hash_lists import HashLists
 from chunkd.protocol.host_ceiling import Direction, host_ceiling
 from chunkd.protocol.patience import WAIT_SHARE, part_of
 from chunkd.protocol.pieces import piece_buffer
@@ -124,7 +125,7 @@ class BackgroundTransfers:
             raise Refused("UnknownNode", f"{name} is not another chunk daemon")
         known = self._sources.get(name)
         if known is None or known.address != address(found.dial or found.listen, self._config.base):
-            self._sources[name] = ChunkClient(found, self._config, self._me)
+            self._sources[name] = ChunkClient(found, self._config, self._me, HashLists(0))  # reads each chunk once
             if known is not None:
                 known.close()
         return self._sources[name]

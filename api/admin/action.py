@@ -7,14 +7,12 @@ the errors of the metadata client.
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from functools import partial
 
 import msgspec
 import trio
 
 from api.client.progress import Meter
 from api.data.nodes import Nodes
-from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.hash_lists import HashLists
 from cluster.config import Config
 from cluster.errors import Refused
@@ -29,9 +27,7 @@ async def connected(config: Config) -> AsyncIterator[tuple[MetaClient, Nodes]]:
     """Connect, and wait until every chunk daemon has responded or timed out. Raises Refused (BadKeys)."""
     me = operator_identity(config)
     meta = MetaClient(config, me)
-    # A command reads each chunk once. The usual cache of each disk would only grow with the number of chunks.
-    client = partial(ChunkClient, hash_lists=HashLists(0))
-    nodes = Nodes([client(node, config, me) for node in config.chunkd], meta, config, me, client)
+    nodes = Nodes.of(config, me, meta, HashLists(0))  # a command reads each chunk once, so a cache would not help
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
         await nursery.start(nodes.run)

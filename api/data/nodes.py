@@ -41,6 +41,7 @@ from api.data.write_targets import WriteTargets, too_few
 from api.workers.states import WorkerStates
 from chunkd.protocol.client import ChunkClient, NodeStatus
 from chunkd.protocol.failure_detector import DOWN_S, FailureDetector, Liveness
+from chunkd.protocol.hash_lists import HashLists
 from chunkd.protocol.latency import LatencyEstimate
 from chunkd.protocol.poll_schedule import POLLS_MAX, PollSchedule
 from chunkd.protocol.slow_detector import SlowDetector
@@ -142,9 +143,10 @@ class Nodes:
         self._answered = defaultdict[str, trio.Event](trio.Event)
 
     @classmethod
-    def of(cls, config: Config, me: NodeIdentity, meta: Metadata) -> Self:
-        """The nodes of a configuration."""
-        return cls([ChunkClient(node, config, me) for node in config.chunkd], meta, config, me)
+    def of(cls, config: Config, me: NodeIdentity, meta: Metadata, hash_lists: HashLists | None = None) -> Self:
+        """The nodes of a configuration. They share one cache, so that its size does not grow with the disks."""
+        connect = partial(ChunkClient, hash_lists=hash_lists or HashLists())
+        return cls([connect(node, config, me) for node in config.chunkd], meta, config, me, connect)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep all connections open, and poll each node.

@@ -5,7 +5,10 @@ from collections import OrderedDict
 from cluster.limits import MIB
 
 HASH_LISTS_BYTES_MAX = 16 * MIB
-"""Size of the cache of hash lists; enough for 32 GiB of full chunks."""
+"""Size of the cache of hash lists; enough for 29 GiB of full chunks, or for 43,000 small ones."""
+
+OVERHEAD_BYTES = 352
+"""Memory of an entry besides its hashes (measured). For a small chunk that is eleven times the hashes."""
 
 
 class HashLists:
@@ -27,7 +30,7 @@ class HashLists:
         """Add a list that was verified against the chunk's id."""
         if chunk_id not in self._lists:
             self._lists[chunk_id] = length, hashes
-            self._bytes += len(hashes)
+            self._bytes += len(hashes) + OVERHEAD_BYTES
             while self._bytes > self._bytes_max:
                 _, (_, dropped) = self._lists.popitem(last=False)
-                self._bytes -= len(dropped)
+                self._bytes -= len(dropped) + OVERHEAD_BYTES

@@ -1,6 +1,7 @@
 """Client and daemon over a real socket, in one trio run."""
 
 import errno
+import tracemalloc
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -11,7 +12,7 @@ import trio
 from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, name_chunk
 from chunkd.protocol.client import ChunkClient
-from chunkd.protocol.hash_lists import HashLists
+from chunkd.protocol.hash_lists import OVERHEAD_BYTES, HashLists
 from chunkd.transfers import Transfers
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.identity import NodeIdentity
@@ -413,11 +414,24 @@ async def test_a_deadline_ends_a_put(tmp_path: Path) -> None:
             await client.put(chunk_id, hashes, b"x", seen=1, deadline=trio.current_time() - 1)
 
 
+def test_the_hash_lists_of_small_chunks_take_about_the_memory_of_their_limit():
+    tracemalloc.start()
+    try:
+        lists = HashLists(bytes_max=500_000)
+        for number in range(10_000):
+            lists.add(number.to_bytes(32), 5000 + number, number.to_bytes(32))
+        snapshot = tracemalloc.take_snapshot()
+    finally:
+        tracemalloc.stop()
+    own = snapshot.filter_traces([tracemalloc.Filter(True, name) for name in (__file__, "*/hash_lists.py")])
+    assert 250_000 < sum(trace.size for trace in own.traces) < 750_000
+
+
 def test_hash_lists_are_bounded_and_keep_the_recent_ones() -> None:
-    lists = HashLists(bytes_max=320)
+    lists = HashLists(bytes_max=10 * (32 + OVERHEAD_BYTES))
     for number in range(20):
         lists.add(bytes([number]), 1, bytes(32))
         assert lists.get(bytes([0])) is not None
     assert lists.get(bytes([19])) is not None
     assert lists.get(bytes([5])) is None
-    assert lists._bytes <= 320
+    assert lists._bytes <= 10 * (32 + OVERHEAD_BYTES)
