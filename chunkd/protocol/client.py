@@ -177,7 +177,7 @@ class ChunkClient:
         self, method: Method, body: msgspec.Struct, deadline: float, trace_id: str, space: int
     ) -> bytes | None:
         """A call with the limits of a transfer. None: the daemon's program does not have it yet."""
-        await self._pool.take_slot(deadline)
+        caller = await self._pool.take_slot(deadline)
         connection = self.connections
         deadline = min(deadline, trio.current_time() + self._config.timings.transfer_idle_s)
         try:
@@ -188,7 +188,7 @@ class ChunkClient:
             self._too_old = connection
             return None
         finally:
-            self._pool.free_slot()
+            self._pool.slots.release(caller)
 
     async def _send_if_needed(
         self, stream: TransferStream, view: memoryview, tail: bytes, file: int | None, *, patient: bool

@@ -348,7 +348,7 @@ class TransferPool:
         Raises Unavailable (NotConnected, Overloaded) or the peer's refusal. The connection goes back to the pool if the
         context is left without an error, or with the error that the peer sent; else it is closed.
         """
-        await self.take_slot()
+        caller = await self.take_slot()
         stream: TransferStream | None = None
         good = False
         try:
@@ -369,7 +369,7 @@ class TransferPool:
                     self._idle.append(stream)
                 else:
                     stream.close()
-            self.free_slot()
+            self.slots.release(caller)
 
     def close(self) -> None:
         """Close the idle connections, and those in use when they come back."""
@@ -382,18 +382,16 @@ class TransferPool:
         while self._idle and self._idle[0].used_at <= trio.current_time() - UNUSED_S:
             self._idle.pop(0).close()
 
-    def free_slot(self) -> None:
-        """Undo `take_slot`, in a task of the same caller."""
-        self.slots.release(current_caller.get())
-
-    async def take_slot(self, deadline: float = inf) -> None:
-        """Count one more transfer, also one that needs no connection of its own. Raises Unavailable (Overloaded)."""
+    async def take_slot(self, deadline: float = inf) -> str:
+        """Count one more transfer, also one that needs no connection of its own. Returns the caller, for
+        `slots.release`. Raises Unavailable (Overloaded)."""
         if self.slots.take_nowait(caller := current_caller.get()):
-            return
+            return caller
         if not await self.slots.take(caller, min(deadline, trio.current_time() + self._timings.transfer_idle_s)):
             limit: dict[str, int | float | str] = {"chunk_connections_max": self._limits.chunk_connections_max}
             message = f"too many transfers with {self._peer} are in progress"
             raise Unavailable("Overloaded", message, retry_after_s=1.0, limit=limit)
+        return caller
 
     def _reuse(self) -> TransferStream | None:
         while self._idle:
