@@ -79,7 +79,7 @@ export function Trace() {
       ${found.gap && html`<${Warning}>Requests may be missing, because the trace was interrupted.<//>`}
       ${found.seen > SHOWN && html`<p class="soft">The newest ${SHOWN} of ${found.seen.toLocaleString()} requests.</p>`}
       ${found.seen ? html`
-        <section class="card"><table class="stacked">
+        <section class="card"><table class="stacked requests">
           <thead><tr><th scope="col">Request</th><th scope="col">Status</th><th scope="col">User</th><th scope="col">Client</th><th scope="col" class="number">Duration</th><th scope="col" class="number">Bytes</th><th scope="col">Process</th><th scope="col">Time</th></tr></thead>
           <tbody>${found.requests.map((request) => html`<${Row} key=${request.request_id} request=${request} />`)}</tbody>
         </table></section>
