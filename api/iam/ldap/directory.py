@@ -65,7 +65,7 @@ class Directory:
         """Make sure that one server accepts the account `bind_dn` and both searches."""
         with self._searching(url) as connection:
             for base in (*self._ldap.user_bases, *self._ldap.group_bases):  # a search below a wrong base finds nothing
-                if not connection.search(base, _BASE, attrlist=[_NO_ATTRIBUTES], timeout=SILENCE_S):
+                if not connection.search(base, _BASE, attrlist=[_NO_ATTRIBUTES]):
                     raise unavailable(f"the LDAP server {url} has no {base}, or ldap.bind_dn may not read it")
             _search(connection, self._ldap.user_bases, filled(self._ldap.user_filter, "-"), _NO_ATTRIBUTES)
             self._groups(connection, "-", "cn=-")
@@ -188,7 +188,7 @@ def _result(connection: Any, message_id: int, _timeout_s: float | None = None) -
 
 def _search(connection: Any, bases: Iterable[str], condition: str, *attributes: str) -> dict[str, Any]:
     """The entries by their DNs."""
-    searches = (connection.search(base, _SUBTREE, condition, [*attributes], SILENCE_S) for base in bases)
+    searches = (connection.search(base, _SUBTREE, condition, [*attributes]) for base in bases)
     return {str(entry.dn): entry for entries in searches for entry in entries}
 
 
