@@ -132,8 +132,6 @@ def _check_first_start(config: Config, options: dict[str, Any]) -> None:
 
 
 def _say_advice(config: Config) -> None:
-    if config.copies == 1 and not config.coded:
-        say("This cluster keeps one copy of each object, so the loss of a drive loses data.")
     if advice := advice_for_clients(config, own_host(config)):
         say(advice)
 

@@ -157,6 +157,8 @@ def _follow_variables(config: Config, key: Credentials | None, values: dict[str,
 def _warn(config: Config, ignored: Sequence[Path]) -> None:
     if read_credentials(config.path(config.identity.credentials)) == settings.WELL_KNOWN_KEY:
         say("warning: everybody knows the default root key; set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD")
+    if config.copies == 1 and not config.coded:
+        say("this cluster keeps one copy of each object, so the loss of a drive loses data")
     if ignored:
         say(
             f"these folders are not served: {', '.join(map(str, ignored))}. Only an empty folder with a valid name "

@@ -61,7 +61,7 @@ def store_targets(targets: dict[str, Target], config: Config, endpoints: Endpoin
 def _webhook(fields: _Fields) -> Target:
     return {
         "url": fields.text("ENDPOINT"),
-        "secret": fields.text("AUTH_TOKEN").removeprefix("Bearer "),
+        "secret": fields.text("AUTH_TOKEN"),
         "certificate": fields.files("CLIENT_CERT", "CLIENT_KEY"),
     }
 

@@ -21,7 +21,7 @@ def stores(variables):
     """MinIO and Trilith, which are empty at the start of each test file."""
     key = {"MINIO_KMS_SECRET_KEY": f"key:{b64encode(random_bytes(32)).decode()}"}  # for SSE-S3
     with (
-        running([program("minio")], key | variables) as (minio, _),
-        running([sys.executable, "-m", "trilith"], variables) as (trilith, _),
+        running([program("minio")], key | variables) as (minio, *_),
+        running([sys.executable, "-m", "trilith"], variables) as (trilith, *_),
     ):
         yield minio, trilith

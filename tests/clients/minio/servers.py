@@ -20,7 +20,7 @@ class Server(NamedTuple):
 
 @contextmanager
 def running(command, variables):
-    """A server in a new folder, once it is ready, and the id of its process."""
+    """A server in a new folder, once it is ready, with the id of its process and the address of its console."""
     address, console = (f"127.0.0.1:{port}" for port in free_ports(2))
     server = Server(f"http://{address}")
     with short_folder(DISK) as folder, (folder / "log").open("w") as log:
@@ -35,15 +35,15 @@ def running(command, variables):
         line = [*command, "server", folder / "data", "--address", address, "--console-address", console]
         with subprocess.Popen(line, cwd=FOLDER.parents[1], env=environ | variables, stdout=log, stderr=log) as process:
             try:
-                block_until(lambda: process.poll() is not None or _is_ready(address))
+                block_until(lambda: process.poll() is not None or responds(address, "/minio/health/cluster"))
                 assert process.poll() is None, (folder / "log").read_text()
-                yield server, process.pid
+                yield server, process.pid, console
             finally:
                 process.terminate()
 
 
-def _is_ready(address):
+def responds(address, path):
     with suppress(OSError), closing(HTTPConnection(address, timeout=30)) as connection:
-        connection.request("GET", "/minio/health/cluster")
+        connection.request("GET", path)
         return connection.getresponse().status == 200
     return False

@@ -12,7 +12,8 @@ import pytest
 from chaos.harness.processes import proportional_bytes
 from cluster.limits import MIB
 from tests.clients.environments import program
-from tests.clients.minio.servers import running
+from tests.clients.minio.servers import responds, running
+from tests.polling import block_until
 
 pytestmark = pytest.mark.clients
 
@@ -30,8 +31,10 @@ def memory_mib(pid):
 
 def first_start(command):
     began = time.monotonic()
-    with running(command, {"MINIO_BROWSER": "on"}) as (_, pid):
-        return time.monotonic() - began, memory_mib(pid)
+    with running(command, {"MINIO_BROWSER": "on"}) as (_, pid, console):
+        seconds = time.monotonic() - began
+        block_until(lambda: responds(console, "/console/"))  # MinIO is healthy before it has started its console
+        return seconds, memory_mib(pid)
 
 
 def test_a_new_server_takes_at_most_30_percent_more_memory_than_minio():

@@ -55,7 +55,7 @@ def test_ranges_are_expanded(word, names):
 
 @pytest.mark.parametrize(("folders", "shape"), [("d1", (1, 1, 1)), ("d1 d2", (1, 2, 2)), ("d{1...4}", (3, 4, 3))])
 def test_each_folder_is_a_disk(folders, shape):
-    run(f"minio server {folders} --quiet")
+    assert ("keeps one copy" in run(f"minio server {folders} --quiet")) == (folders == "d1")
     made = config("d1")
     assert (len(made.member), len(made.chunkd), made.copies, made.s3.like_minio) == (*shape, True)
     for nodes in (made.member, made.chunkd):
@@ -113,7 +113,7 @@ def test_the_root_key_follows_the_variables_and_never_returns_to_the_default():
     Path("password").write_text("from-a-file\r\n", "utf-8-sig")
     Path("env").write_text('# the key\nexport MINIO_ROOT_USER="shop"\nMINIO_ROOT_PASSWORD_FILE=password\n')
     run(CONFIG_ENV_FILE="env", ROOT_USER="loses")
-    assert run() == ""
+    assert "root key" not in run()
     assert root() == Credentials("shop", "from-a-file")
 
 
