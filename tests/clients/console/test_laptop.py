@@ -56,6 +56,12 @@ def disks() -> dict[str, dict]:
     return {one["name"]: one for one in json.loads(on_laptop("disk", "list", "--json").stdout)}
 
 
+def is_ready(host: int, port: int) -> bool:
+    """Whether the laptop gets a response over TLS."""
+    url = f"https://{address_of(host)}:{port}/minio/health/ready"
+    return subprocess.call(["ip", "netns", "exec", name_of(LAPTOP), "curl", "-fsk", "--noproxy", "*", url]) == 0
+
+
 def browse(host: int, key: dict[str, str], *arguments: str) -> None:
     line = ["ip", "netns", "exec", name_of(host), environment("console", HERE / "requirements.txt"), HERE / "laptop.py"]
     keys = {"AWS_ACCESS_KEY_ID": key["access_key"], "AWS_SECRET_ACCESS_KEY": key["secret_key"]}
@@ -73,10 +79,7 @@ def test_disks_are_drained_and_removed_from_a_machine_that_is_no_host(hosts: Hos
     assert "PortClosed" in on_laptop("status", code=5).stderr
 
     hosts.run(3, "settings", "set", "s3.public_operator=true")
-    for host in (1, 2, 3):
-        probe = ["ip", "netns", "exec", name_of(LAPTOP), "curl", "-fsk", "--noproxy", "*", "--pinnedpubkey", pin]
-        probe.append(f"https://{address_of(host)}:9001/minio/health/ready")
-        block_until(lambda probe=probe: subprocess.call(probe) == 0, timeout_s=PATIENCE_S)
+    block_until(lambda: all(is_ready(host, 9001) for host in (1, 2, 3)), timeout_s=PATIENCE_S)
     assert f"https://{address_of(2)}:9001" in on_laptop(*login, typed=key["secret_key"]).stdout
     scraping = hosts.run(1, "metrics", "scrape-config")
     assert "scheme: https" in scraping
@@ -101,9 +104,18 @@ def test_disks_are_drained_and_removed_from_a_machine_that_is_no_host(hosts: Hos
     browse(1, key, "http://127.0.0.1:9001")
     browse(LAPTOP, key, f"https://{address_of(2)}:9001", pin.removeprefix("sha256//"), "chunk-2", "chunk-3")
     assert sorted(one["host"] for one in disks().values()) == [address_of(host) for host in (1, 2, 3)]
+    hosts.run(1, "down")  # it starts with the section of the removed disk, and does not take that disk back
+    hosts.run(1, "up", "--detach")
     hosts.wait_ok(1)
+    assert "chunk-2" not in disks()
     assert json.loads(on_laptop("check", "--json", "--read").stdout)["read"]["replicas"] == 90
     assert "NoSuchBucket" in on_laptop("check", "--read", "missing", code=3).stderr
     hosts.lose(2)
     block_until(disks, lambda found: sum(one["up"] for one in found.values()) == 2, timeout_s=PATIENCE_S)
     assert "did not respond" in on_laptop("check", code=5).stderr
+
+    hosts.run(2, "up", "--detach")
+    hosts.run(1, "settings", "remove", "s3.public_operator")
+    block_until(
+        lambda: all(is_ready(host, 9000) and not is_ready(host, 9001) for host in (1, 2, 3)), timeout_s=PATIENCE_S
+    )
