@@ -120,7 +120,7 @@ def read_scrubs(visitor: Visitor) -> None:
     for disk, (last_ms, percent) in zip(status["chunkds"], ((0, 46.5), (ended_ms, 12), (ended_ms, 0)), strict=True):
         disk |= {"scrubbed_ms": last_ms, "scrub_percent": percent}
     page.route("**/operator/status", lambda route: route.fulfill(json=status))
-    for text in ("the first check is 46 % done", "3 days ago; the next check is 12 % done", "3 days ago"):
+    for text in ("the first scrub is 46 % done", "3 days ago; the next scrub is 12 % done", "3 days ago"):
         page.get_by_role("cell", name=text, exact=True).wait_for()
     for step, text in (("counting", "700 chunks checked so far"), ("restoring", "3 copies made, the rest unknown")):
         status["repair"] = {"step": step, "chunks": 0, "checked": 700, "made": 3, "left": 1, "left_bytes": 0}

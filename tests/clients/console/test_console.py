@@ -44,9 +44,7 @@ def test_a_browser_walks_through_all_pages_of_the_console() -> None:
         done = subprocess.run(
             [python, HERE / "walk.py", f"http://{roles.config.api[0].operator_listen}", "large", str(OBJECTS)],
             env=os.environ | keys,
-            capture_output=True,
-            text=True,
             timeout=1800,
             check=False,
         )
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode == 0

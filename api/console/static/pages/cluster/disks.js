@@ -7,7 +7,7 @@ import { DiskState, Space, freeOf, placeOf } from "./hosts.js";
 
 function scrubbed({ scrubbed_ms: ended, scrub_percent: percent }) {
   if (!(percent > 0 && percent < 100)) return ended ? ago(ended) : "not yet";
-  const progress = `check is ${Math.floor(percent)} % done`;
+  const progress = `scrub is ${Math.floor(percent)} % done`;
   return ended ? `${ago(ended)}; the next ${progress}` : `the first ${progress}`;
 }
 
