@@ -31,6 +31,7 @@ from cluster.config import ApiConfig, Config
 from cluster.errors import suppress_refused
 from cluster.exit_codes import RoleExit
 from cluster.identity import Credentials, NodeIdentity
+from cluster.idle import allow_idling
 from cluster.log import get_logger
 from cluster.ports import check_exposure
 from cluster.process import notify_ready
@@ -78,6 +79,7 @@ async def run_role(
     async with trio.open_nursery() as nursery:
         await nursery.start(await_signal, stopping, config.timings.shutdown_s)
         await catch_up(config, me)
+        nursery.start_soon(allow_idling, config)
         code = await run_api(config, node, me, credentials, cluster_key, ports, stopping)
         nursery.cancel_scope.cancel()
     return code

@@ -23,6 +23,7 @@ from cluster.config import FILE_NAME, ChunkdConfig, Config, load
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
+from cluster.idle import allow_idling
 from cluster.limits import MIB
 from cluster.local.hints import replace_disk
 from cluster.log import get_logger
@@ -97,6 +98,7 @@ async def run(node: ChunkdConfig, config: Config) -> None:
                     bytes_free=free,
                 )
                 notify_ready()
+                nursery.start_soon(allow_idling, config)
                 async for number in signals:
                     _log.info("ending", signal=signal.Signals(number).name)
                     break

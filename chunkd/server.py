@@ -25,6 +25,7 @@ from chunkd.verifier import Verifier
 from cluster.config import Address, ChunkdConfig, Config, address
 from cluster.errors import Refused
 from cluster.identity import NodeIdentity
+from cluster.idle import tick
 from cluster.log import get_logger
 from cluster.node_keys.host_keys import report_host_keys
 from cluster.rpc.listening import serve_node
@@ -227,7 +228,8 @@ class ChunkServer:
     async def _status(self, request: Request) -> bytes:
         body = decode(request, messages.StatusRequest)
         pollers = self._pollers.note_poll(request.peer, trio.current_time(), body.workers)
-        state, reason, total, free = await self._threads.read(self._store.state)
+        store = self._store
+        (state, reason, total, free), is_low = await self._threads.read(lambda: (store.state(), store.is_nearly_full()))
         loading = self._store.is_loading  # read before the figures, which are complete only afterwards
         bad, capacity, scrub = self._store.quarantined(), self._store.capacity, self._verifier.scrub
         return _encode(
@@ -244,7 +246,7 @@ class ChunkServer:
                 bad=tuple(messages.CorruptReplica(*name) for name in bad[:QUARANTINED_SHOWN_MAX]),
                 bad_count=len(bad),
                 missing=tuple(messages.CorruptReplica(*name) for name in self._store.missing()),
-                nearly_full=await self._threads.read(self._store.is_nearly_full),
+                nearly_full=is_low,
                 scrubbed_ms=0 if scrub is None else scrub.done_ms,
                 scrub_share=0.0 if scrub is None else scrub.share,
                 bad_bytes=self._store.quarantined_bytes,
@@ -273,8 +275,8 @@ class ChunkServer:
     # ---- upkeep
 
     async def _watch_disk(self) -> None:
-        while not await self._threads.read(self._store.is_gone):  # noqa: ASYNC110 - no event reports an unmount
-            await trio.sleep(WATCH_S)
+        while not await self._threads.read(self._store.is_gone):  # no event reports an unmount
+            await tick(WATCH_S)
         raise DiskGone(f"{self._config.path(self._node.directory)} is no longer a disk")
 
 

@@ -19,6 +19,7 @@ from cluster.disk import FULL
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
+from cluster.idle import allow_idling
 from cluster.log import get_logger
 from cluster.outside_proxy import set_proxy
 from cluster.process import leaves, notify_ready, start_role
@@ -133,6 +134,7 @@ async def run(node: MemberConfig, config: Config) -> None:
                 listening = await nursery.start(member.run)
                 _log.info("ready", listen=str(listening), slot=node.slot, applied=member.store.applied)
                 notify_ready()
+                nursery.start_soon(allow_idling, config)
                 async for number in signals:
                     _log.info("ending", signal=signal.Signals(number).name)
                     break

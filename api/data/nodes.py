@@ -48,6 +48,7 @@ from chunkd.protocol.slow_detector import SlowDetector
 from cluster.config import ChunkdConfig, Config, address
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
+from cluster.idle import doze, note_activity
 from cluster.log import get_logger
 from cluster.placement import cached_at
 from cluster.ports import host_of
@@ -341,7 +342,7 @@ class Nodes:
                 if (info := await self.space.read()).disks != self._followed:
                     self._follow(info, nursery)
                 self._discovered.set()
-            await trio.sleep(self._timings.reconnect_s)
+            await doze(self._timings.reconnect_s)
 
     def _follow(self, info: SpaceInfo, nursery: trio.Nursery) -> None:
         """Connect to new nodes, and drop those that were removed or have moved."""
@@ -407,6 +408,8 @@ class Nodes:
             try:
                 status = await self._read_status(node) if node.connected else None
                 started = isinstance(status, NodeStatus) and status.boot != boot
+                if started or not isinstance(status, NodeStatus) or _needs_attention(status):
+                    note_activity()
                 if started or node.disk_id not in self._registered or node.name in self._unused:
                     disk_id = await self._register(node, first)
                     if disk_id is not None and disk_id != node.disk_id:
@@ -522,3 +525,7 @@ class Nodes:
             info = await self.space.read(since=trio.current_time())
             await node.present(boot, info.revision, info.level, deadline=self._meta.deadline())
             self._introduced[node.disk_id] = boot, info.level
+
+
+def _needs_attention(status: NodeStatus) -> bool:
+    return status.state != "ok" or bool(status.nearly_full or status.short or status.bad or status.missing)

@@ -27,6 +27,7 @@ from api.encryption.cipher import ObjectKey, PartAttempt
 from api.http.digests import ContentDigests, ExpectedDigests
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
+from cluster.idle import tick
 from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import StoredChunk
@@ -130,7 +131,7 @@ class Writer:
                 nursery.start_soon(self._trim_buffers)
                 task_status.started()
                 while True:
-                    await trio.sleep(_CHECK_S)
+                    await tick(_CHECK_S)
                     for upload in self._uploads:
                         upload.renew_if_long()
                     if self._buffers.waiting:  # an upload may have held its buffer for too long by now

@@ -9,9 +9,8 @@ import os
 import time
 from pathlib import Path
 
-import trio
-
 from cluster.config import Config
+from cluster.idle import tick
 from cluster.local.supervisor import PID_FILE, RUN_NAME
 from cluster.process import read_pid
 
@@ -44,7 +43,7 @@ async def wait_until_outdated(config: Config) -> None:
     """Return when this process should exit, to be started with new settings. Without a supervisor that is never."""
     run = Path(config.base, RUN_NAME)
     while True:
-        await trio.sleep(_CHECK_S)
+        await tick(_CHECK_S)
         if _STARTED < _written(run / _SERVICES) <= time.time() and read_pid(run / PID_FILE) == os.getppid():
             return
 

@@ -75,11 +75,13 @@ class Lifecycles:
             raise Refused("LevelTooLow", "lifecycle rules need feature level 3; see `trilith level`")
         for name in sorted({name for rule in configuration.rules for name in rule.classes} - space.classes.keys()):
             raise Refused("InvalidStorageClass", f"the storage class {name[:40]!r} is not defined")
+        at_ms = clock.for_expiry.passed_ms + days * self._cache.day_ms
+        locks_late_ms = clock.for_expiry.passed_ms - clock.passed_ms
         page = Step([], 0, cursor)
         for _ in range(PLAN_STEPS_MAX):
             if page.cursor is None or len(page.due) >= LIST_LIMIT_MAX:
                 break
-            step = await next_step(reader, bucket, rules, page.cursor, clock.passed_ms + days * self._cache.day_ms)
+            step = await next_step(reader, bucket, rules, page.cursor, at_ms, locks_late_ms)
             page = Step(page.due + step.due, page.rows + step.rows, step.cursor, page.locked + step.locked)
         return page
 

@@ -10,11 +10,11 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Literal, get_args
 
 import msgspec
-import trio
 from quart import Blueprint, ResponseReturnValue
 
 from api.openapi.operations import described
 from api.operator.schema import RepairFacts, StatusFacts
+from cluster.idle import doze
 
 STEP_S = 5
 """A step costs a call to each member, and one query (chosen, not measured)."""
@@ -76,7 +76,7 @@ class History:
     async def run(self) -> None:
         """Poll until cancelled."""
         while True:
-            await trio.sleep(STEP_S)
+            await doze(STEP_S)
             await self.poll()
 
     async def poll(self) -> None:

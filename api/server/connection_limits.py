@@ -20,6 +20,7 @@ from api.http.messages import Response
 from api.server.http1 import final_response, outline
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.fairness import is_within_share
+from cluster.idle import tick
 from cluster.limits import KIB, Limits
 from cluster.log import get_logger
 
@@ -229,7 +230,7 @@ class Connections:
         All connections share this timer, because a timer for each would cost more than parsing the request.
         """
         while True:
-            await trio.sleep(_WATCH_S)
+            await (trio.sleep if self.open else tick)(_WATCH_S)
             now = trio.current_time()
             for connection in self.open:
                 if connection.overdue_at < now:

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from cluster.errors import TrilithError
+from cluster.idle import is_idle, tick
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
 
@@ -43,7 +44,9 @@ class RequestLimit:
         """Adapt the limit until cancelled. `read` is a linearizable read; `in_flight` the requests in progress.
         `patience_s` is the delay that slow disks explain, and which fewer requests would not shorten."""
         while True:
-            await trio.sleep(PROBE_S)
+            await (trio.sleep if in_flight() else tick)(PROBE_S)
+            if is_idle() and not in_flight() and self.requests_max == self._highest:
+                continue
             began = trio.current_time()
             try:
                 await read()

@@ -36,6 +36,7 @@ deletion, under a later horizon; and all garbage once an hour, because a late ac
 """
 
 import math
+from collections import deque
 from functools import partial
 
 import msgspec
@@ -51,6 +52,7 @@ from api.steward.horizon import SAMPLES, Horizon, period_s
 from api.workers.throttle import throttled
 from api.workers.worker import Worker, note_postponed, note_round
 from cluster.errors import Corrupt, Refused, suppress_refused
+from cluster.idle import idle_since
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
@@ -92,6 +94,7 @@ class GarbageCollector:
         self._mark_all_at = -math.inf
         self._began = -math.inf  # when the last complete round began
         self._sent_in_pause = 0
+        self._follow_ups = deque[float]()
 
     def worker(self, epoch: int) -> Worker:
         """The worker for the steward of that epoch. Its first round begins at once."""
@@ -111,6 +114,8 @@ class GarbageCollector:
         Steps are more frequent than rounds, because a nearly full disk shortens the wait for the next round.
         """
         round_s, now = self._period_s(), trio.current_time()
+        if now >= self._began + round_s and not self._may_find_work(now):
+            return round_s
         if now >= self._began + round_s:
             tally = Tally()
             self._began = -math.inf  # a round that fails stays due
@@ -123,6 +128,17 @@ class GarbageCollector:
         elif self._skipped.failed:
             note_postponed()
         return min(self._began + round_s - trio.current_time(), period_s(self._timings, nearly_full=True))
+
+    def _may_find_work(self, now: float) -> bool:
+        """A round writes to the log. An idle steward needs one after activity, one when the horizon has passed that
+        activity, and one in each `horizon_s` for orphans and abandoned uploads."""
+        horizon_s, is_due = self._timings.horizon_s, False
+        while self._follow_ups and self._follow_ups[0] <= now:
+            self._follow_ups.popleft()
+            is_due = True
+        if is_active := idle_since() >= self._began:
+            self._follow_ups.append(now + horizon_s + self._period_s())
+        return is_active or is_due or bool(self._skipped.cursors) or now >= self._began + horizon_s
 
     def _period_s(self) -> float:
         return period_s(self._timings, nearly_full=self._horizon.nearly_full)
@@ -168,7 +184,7 @@ class GarbageCollector:
         in S3. An upload to which such a rule applies is left to `api.steward.lifecycle`, however old it is.
         """
         clock = (await self._meta.read(GetSpace())).space.clock
-        now_ms = self._meta.client.state_time_ms if clock is None else clock.passed_ms
+        now_ms = self._meta.client.state_time_ms if clock is None else clock.for_expiry.passed_ms
         if not now_ms:
             return
         made_before_ms = now_ms - int(self._timings.upload_abandoned_s * 1000)

@@ -12,6 +12,7 @@ import trio
 from api.workers.states import WorkerStates
 from api.workers.worker import Worker, run_workers
 from cluster.errors import Refused, TrilithError, suppress_refused
+from cluster.idle import doze, is_idle, note_activity
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
@@ -19,10 +20,14 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.steward import AcquireLease, RenewShare
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.results import ShareGranted
-from metaraft.protocol.slices import NO_SHARE, Share
+from metaraft.protocol.slices import ALL_SLICES, NO_SHARE, Share
 
 RENEW_S = STEWARD_LEASE_MS / 1000 / 3
 """Two renewals may fail before the lease ends. A process that waits for the lease retries at the same interval."""
+
+IDLE_RENEW_S = 300.0
+"""The interval of an idle steward that is alone. Its renewals only store the counted time, so a power failure loses up
+to this much of it (chosen: a third of the clock's tolerance)."""
 
 type Work = Callable[[int], Awaitable[None]]
 type ShareWorkers = Callable[[Share], Sequence[Worker]]
@@ -73,8 +78,17 @@ class StewardLease:
                 self._follow_lease(nursery, leading, granted.lease_epoch, work)
                 if share_workers is not None:
                     self._follow_share(nursery, sharing, granted, share_workers)
-                with trio.move_on_after(RENEW_S):
-                    await self._has_stopped.wait()
+                await self._wait_for_renewal(is_alone=granted.share.slices == ALL_SLICES and not granted.must_stop)
+
+    async def _wait_for_renewal(self, *, is_alone: bool) -> None:
+        """Several stewards must notice each other's end. Nobody waits for the lease of the only steward."""
+        if not is_alone:
+            note_activity()
+        with trio.move_on_after(RENEW_S):
+            await self._has_stopped.wait()
+        with trio.move_on_after(IDLE_RENEW_S):
+            while is_alone and is_idle() and not self._has_stopped.is_set():
+                await doze(0)
 
     async def _renew(self, *, takes_share: bool) -> ShareGranted:
         epoch = 0 if self._leading is None else self._leading.epoch

@@ -11,6 +11,7 @@ from pathlib import Path
 import trio
 
 from cluster.config import Config, address
+from cluster.idle import doze
 from cluster.local.hosts import is_this_host
 from cluster.local.supervisor import RUN_NAME, ask_to_start
 from cluster.log import get_logger
@@ -25,7 +26,7 @@ async def start_new_members(config: Config, meta: MetaClient) -> None:
     """Follow the membership until cancelled. Each incarnation is tried once."""
     seen: set[str] = set()
     while True:
-        await trio.sleep(MEMBERSHIP_POLL_S)
+        await doze(MEMBERSHIP_POLL_S)
         for slot, assignment in meta.membership.assignments.items():
             if assignment.joining and assignment.incarnation not in seen:
                 seen.add(assignment.incarnation)

@@ -3,6 +3,7 @@
 import os
 import signal
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -43,14 +44,17 @@ from api.steward.stale_mirrors import remove_stale_mirrors
 from api.steward.subscriptions import Subscriptions
 from api.workers.worker import Worker, note_paused, run_workers
 from cluster.config import Config, StewardConfig
+from cluster.errors import TrilithError
 from cluster.exit_codes import RoleExit
 from cluster.identity import NodeIdentity
+from cluster.idle import DOZE_S, allow_idling, is_idle
 from cluster.limits import Timings
 from cluster.log import get_logger
 from cluster.process import notify_ready
 from cluster.rpc.catch_up import catch_up
 from metaraft.direct.reader import DirectReader
 from metaraft.protocol.client import MetaClient, TimedMetadata
+from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.slices import Share
 
 _log = get_logger("steward")
@@ -71,13 +75,20 @@ async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> Rol
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
             await catch_up(config, me)
-            await nursery.start(run_steward, config, node, me)
+            meta: MetaClient = await nursery.start(run_steward, config, node, me)
             _log.info("ready", pid=os.getpid())
             notify_ready()
             nursery.start_soon(restart)
+            timings = config.timings  # short periods are for trying things out, and need a steward that is prompt
+            periods = timings.horizon_s, timings.lifecycle_day_s, timings.feed_retention_s, timings.upload_abandoned_s
+            if min(periods) > 10 * DOZE_S:
+                nursery.start_soon(allow_idling, config)
             async for number in signals:
                 _log.info("stopping", signal=signal.Signals(number).name)
                 break
+            if is_idle():  # stores the time that was counted since the last renewal
+                with suppress(TrilithError):
+                    await meta.commit(Touch(), deadline=trio.current_time() + timings.reconnect_s)
             nursery.cancel_scope.cancel()
     return code
 
@@ -87,7 +98,7 @@ async def run_steward(
     node: StewardConfig,
     me: NodeIdentity,
     *,
-    task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+    task_status: trio.TaskStatus[MetaClient] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Work, or wait for the lease, until cancelled. Started when the first connections are attempted."""
     meta = MetaClient(config, me, direct=DirectReader(config, me))
@@ -119,7 +130,7 @@ async def run_steward(
         nursery.start_soon(remove_stale_mirrors, config, meta, nodes)
         backups = _pausable(ScheduledBackups(config, meta, nursery).worker(), nodes)
         nursery.start_soon(run_workers, [backups], config.timings, nodes.workers)
-        task_status.started()
+        task_status.started(meta)
         await maintain(config, node.name, meta, nodes, keys, for_lease=for_lease, for_share=for_share)
 
 

@@ -20,6 +20,7 @@ from api.workers.worker import Worker, note_error, note_round
 from cluster import import_lazily
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
+from cluster.idle import doze, note_activity
 from cluster.log import get_logger
 from cluster.sealing import Sealer
 from cluster.tasks import open_tasks
@@ -84,7 +85,7 @@ class _Links:
                     note_round()
                     is_quiet = trio.current_time() > self._changed_at + QUIET_S
                     pause_s = POLL_S if self._links else IDLE_POLL_S
-                    await trio.sleep(pause_s / self._cluster.share.fraction if is_quiet else pause_s)
+                    await doze(pause_s / self._cluster.share.fraction if is_quiet else pause_s)
         finally:
             self._tasks.clear()
             self._close_remotes(())
@@ -112,6 +113,7 @@ class _Links:
         }
         if links != self._links or any(link.waiting for link in links.values()):
             self._links, self._changed_at = links, trio.current_time()
+            note_activity()
         for link_id, (target, scope) in list(self._tasks.items()):
             if wanted.get(link_id) != target:
                 scope.cancel()

@@ -8,6 +8,7 @@ from api.feed.follower import Follower, OpenHandler
 from api.feed.watch import SUBSCRIPTIONS, FeedWatch
 from api.workers.worker import Worker, note_error, note_round
 from cluster.errors import TrilithError
+from cluster.idle import doze
 from cluster.limits import Timings
 from cluster.tasks import open_tasks
 from metaraft.protocol.calls import MetaCalls
@@ -78,7 +79,7 @@ class Subscriptions:
                     stopped[name] = trio.Event()
                     nursery.start_soon(follow, name, *running[name])
                 note_round()
-                await trio.sleep(PAUSE_S if feeds else POLL_S)
+                await doze(PAUSE_S if feeds else POLL_S)
                 if feeds:
                     with trio.move_on_after(WATCH_S):
                         await self._watch.wait(SUBSCRIPTIONS, pages[0].revision)

@@ -17,11 +17,15 @@ import trio
 from api.workers.states import FAILING_S, WorkerState, WorkerStates
 from cluster.backoff import Backoff
 from cluster.errors import TrilithError
+from cluster.idle import doze
 from cluster.limits import Timings
 from cluster.log import get_logger
 
 QUIET_S = 20.0
 """An endless step has recovered after this time without an error (chosen: its tasks retry more often)."""
+
+_POLL_S_MIN = 0.5
+"""A shorter wait is a pause within work, which an idle process does not extend."""
 
 _log = get_logger("steward")
 
@@ -109,8 +113,9 @@ async def _repeat(worker: Worker, state: WorkerState, timings: Timings, all_work
     log = worker.log or partial(_log.warning, "job_failed", job=worker.name)
     wait_s, logged, failed_after_s = worker.delay_s, "", 0.0
     while True:
-        state.due_at = began = trio.current_time() + max(0.0, wait_s)
-        await trio.sleep(max(0.0, wait_s))
+        state.due_at = trio.current_time() + max(0.0, wait_s)
+        await (trio.sleep if state.failures or wait_s < _POLL_S_MIN else doze)(max(0.0, wait_s))
+        began = trio.current_time()
         _step.set(step := _Step(state, began + 2 * failed_after_s + FAILING_S))
         try:
             wait_s, logged = await worker.step(), ""

@@ -9,6 +9,8 @@ from collections.abc import Callable
 
 import trio
 
+from cluster.idle import note_activity, tick
+
 POLLS_MAX = 16
 """Polls per interval of daemons that are in order (chosen: each of 300 disks then has its turn within 20 s)."""
 
@@ -27,7 +29,7 @@ class PollSchedule[N]:
     async def run(self) -> None:
         """Give turns, until cancelled."""
         while True:
-            await trio.sleep(self._interval_s)
+            await tick(self._interval_s)
             for position, (node, turn) in enumerate(self._waiting.items()):
                 if not (self.is_sparing and self._skip(node)) or position < POLLS_MAX:
                     turn.set()
@@ -40,8 +42,9 @@ class PollSchedule[N]:
         """Wait until the next poll of a daemon is due. Its last poll has ended, and began at `began`."""
         if node in self._awaited:
             self._awaited.pop(node).set()
-        await trio.sleep_until(began + self._interval_s)
+        await tick(max(0.0, began + self._interval_s - trio.current_time()))
         if self.is_sparing and self._skip(node):
+            note_activity()  # the turns of many daemons are rare enough already
             self._waiting[node] = turn = trio.Event()
             try:
                 await turn.wait()

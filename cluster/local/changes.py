@@ -4,11 +4,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-import trio
-
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
 from cluster.identity import file_version
+from cluster.idle import doze
 
 POLL_S = 1.0
 
@@ -21,7 +20,7 @@ async def wait_configured[T](config: Config, find: Callable[[Config], T | None])
     file, seen = Path(config.base, FILE_NAME), None
     found = find(config)
     while found is None:
-        await trio.sleep(POLL_S)
+        await doze(POLL_S)
         if (version := file_version(file)) != seen:
             seen = version
             with suppress(OSError, Refused):

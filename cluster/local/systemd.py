@@ -38,7 +38,6 @@ ReadWritePaths={folder}
 ProtectSystem=full
 ProtectHome=read-only
 PrivateDevices=yes
-ProtectClock=yes
 ProtectControlGroups=yes
 ProtectHostname=yes
 ProtectKernelLogs=yes
@@ -53,7 +52,8 @@ RestrictNamespaces=yes
 RestrictRealtime=yes
 RestrictSUIDSGID=yes
 SystemCallArchitectures=native
-SystemCallFilter=@system-service
+# The two calls tell whether the clock is synchronized. Without CAP_SYS_TIME they cannot set it.
+SystemCallFilter=@system-service adjtimex clock_adjtime
 SystemCallErrorNumber=EPERM
 
 [Install]

@@ -30,6 +30,7 @@ from cluster.config import MEMBER
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused, Unavailable
 from cluster.identity import NodeIdentity, file_version
+from cluster.idle import doze
 from cluster.log import get_logger
 from cluster.node_keys.registry import NodeKey, Registry, key_in
 
@@ -131,14 +132,14 @@ class PeerCheck:
         self._watching.set(lock)
         if self.current().revision == revision:
             async with lock:
-                while self.current().revision == revision:  # noqa: ASYNC110 - other processes write the file
-                    await trio.sleep(CHECK_S)
+                while self.current().revision == revision:
+                    await doze(CHECK_S)
 
     async def watch(self) -> NoReturn:
         """Follow the file until cancelled."""
         while True:
             self.current()
-            await trio.sleep(CHECK_S)
+            await doze(CHECK_S)
 
     def _use(self, registry: Registry) -> None:
         self._registry = registry

@@ -17,6 +17,7 @@ import trio
 
 from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, load
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
+from cluster.idle import doze, tick
 from cluster.limits import CHUNK_BYTES, MIB
 from cluster.local.hosts import local_nodes_only
 from cluster.local.setup import pack_setup, setup_stamp
@@ -157,7 +158,7 @@ class MirrorKeeper:
                 if before != (self._stamp, self._disk_states, self._is_paused):
                     self._wake_drives()
                 self._decide()
-                await trio.sleep(INTERVAL_S)
+                await (tick if self._job or self._problem or self._state == "starting" else doze)(INTERVAL_S)
 
     async def complete(self) -> None:
         """Write all that is committed, for a clean stop. A first base gets time to finish."""
@@ -331,7 +332,7 @@ class MirrorKeeper:
 
     async def _scrub_when_due(self) -> None:
         while True:
-            await trio.sleep(READ_FACTS_S)
+            await doze(READ_FACTS_S)
             mirror, interval_s = self._current, self._config.timings.chunk_scrub_s
             if mirror is not None and abs(time.time() - mirror.notes.verified_s) >= interval_s > 0:
                 with suppress(TrilithError):  # logged, and in the status
@@ -350,7 +351,7 @@ class MirrorKeeper:
                 while True:
                     began = trio.current_time()
                     await mirror.catch_up(self._commit(), self._setup)
-                    await trio.sleep_until(began + INTERVAL_S)
+                    await tick(max(0.0, began + INTERVAL_S - trio.current_time()))
         except (TrilithError, OSError) as error:
             self._lose(mirror, error)
 

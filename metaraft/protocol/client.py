@@ -16,6 +16,7 @@ import trio
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
+from cluster.idle import note_activity, tick
 from cluster.rpc.server import Channel
 from metaraft.protocol.addresses import dial_address, remember, remembered, with_members
 from metaraft.protocol.channels import MemberChannels
@@ -228,20 +229,24 @@ class MetaClient:
             with trio.CancelScope(shield=True), suppress(OSError):  # the folder may be read-only or full
                 await trio.to_thread.run_sync(remember, self.config, membership)
 
-    async def _fetch_membership(self, slot: int) -> None:
+    async def _fetch_membership(self, slot: int) -> bool:
+        """Returns whether the member is idle."""
         if (channel := self._channels.get(slot)) is not None:
             with suppress(TrilithError, *UNDECODABLE):  # another member is asked later
                 body = await channel.call(Method.MEMBERS, b"", deadline=trio.current_time() + self.status_timeout_s)
                 response = decode_members(body)
                 self._known.note_slow_sync(response.slow_sync_s, trio.current_time())
                 await self.learn(response.applied)
+                return response.is_idle
+        return False
 
     async def _follow_membership(self) -> None:
-        """Ask the members in turn for the membership, and for their slow syncs."""
+        """Ask the members in turn for the membership, for their slow syncs, and whether they are idle."""
         for number in itertools.count():
-            await trio.sleep(MEMBERSHIP_POLL_S)
-            if up := [slot for slot, channel in sorted(self._channels.items()) if channel.connected]:
-                await self._fetch_membership(up[number % len(up)])
+            await tick(MEMBERSHIP_POLL_S)
+            up = [slot for slot, channel in sorted(self._channels.items()) if channel.connected]
+            if not (up and await self._fetch_membership(up[number % len(up)])):
+                note_activity()
 
     async def _follow_leader(self) -> None:
         """Move calls away from a silent leader once a majority follows another leader.

@@ -200,7 +200,7 @@ class MembersResponse(msgspec.Struct, frozen=True, array_like=True):
 
     `applied` is the membership at the applied index, and `in_force` the membership at the end of the log. Only the
     leader fills `lacking`: for each other slot that responded recently, the number of entries that the slot lags
-    behind. `slow_sync_s` is the longest recent sync of any member, if one was slow.
+    behind. `slow_sync_s` is the longest recent sync of any member, if one was slow. `is_idle`: see `cluster.idle`.
     """
 
     slot: int
@@ -211,6 +211,7 @@ class MembersResponse(msgspec.Struct, frozen=True, array_like=True):
     committed: bool
     lacking: dict[int, int] = {}
     slow_sync_s: float = 0.0
+    is_idle: bool = False
 
 
 class Introduction(msgspec.Struct, frozen=True, array_like=True):

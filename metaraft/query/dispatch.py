@@ -57,6 +57,7 @@ from metaraft.query.jobs import list_jobs, list_pairs
 from metaraft.query.list_objects import list_objects
 from metaraft.query.list_versions import list_versions
 from metaraft.query.objects import StoredObjectFound
+from metaraft.query.present_time import RowsAtPresent
 from metaraft.query.search import find_objects, find_view_objects
 from metaraft.query.slices import list_shares
 from metaraft.query.stripes import get_stripes, list_codings
@@ -112,16 +113,19 @@ type _Found = QueryResult | StoredObjectFound
 
 class Answer(NamedTuple):
     """An encoded `QueryResult`, the access revision of the rows that it was read from, and what has changed since the
-    access revision of the request. With `can_wait`, the client prefers a later answer that has changes."""
+    access revision of the request. With `can_wait`, the client prefers a later answer that has changes. With
+    `needs_entry`, the query names a time that can be read once the log has a later entry."""
 
     encoded: bytes
     access_revision: int
     access_changes: Subjects = ()
     can_wait: bool = False
+    needs_entry: bool = False
 
 
-def run_query(rows: Reader, encoded: bytes, rows_max: int) -> Answer:
-    """The answer to an encoded `QueryRequest`. A query that scans reads at most `rows_max` rows.
+def run_query(rows: Reader, encoded: bytes, rows_max: int, elapsed_ms: int = 0) -> Answer:
+    """The answer to an encoded `QueryRequest`. A query that scans reads at most `rows_max` rows. `elapsed_ms` has
+    passed since the last entry.
 
     Raises Refused (BadQuery) if the request cannot be decoded, and Corrupt (RowRot) for a corrupt row.
     """
@@ -130,12 +134,15 @@ def run_query(rows: Reader, encoded: bytes, rows_max: int) -> Answer:
     except UNDECODABLE as error:
         raise Refused("BadQuery", f"the query is unknown or invalid: {error}") from error
     query = request.query
+    if elapsed_ms and type(query) in _AT_PRESENT:
+        rows = RowsAtPresent(rows, elapsed_ms)
     if request.space in _SPACES:
         found = _FUNCTIONS[type(query)](rows, request.space, query, rows_max)
     else:
         found = _no_such_space(request.space)
     can_wait = type(query) is WatchFeeds and isinstance(found, ChangedFeedsFound) and found.is_empty(query.after)
-    return Answer(encode(found), *access_changes_since(rows, request.access_revision), can_wait)
+    needs_entry = type(found) is Failed and found.code == "TimeNotReached"
+    return Answer(encode(found), *access_changes_since(rows, request.access_revision), can_wait, needs_entry)
 
 
 def _usage(rows: Reader, bucket: Bucket) -> Usage:
@@ -314,6 +321,20 @@ def _or_alias(
 def _no_uploads(view: View, _query: queries.uploads.ListUploads, _rows_max: int) -> QueryResult:
     return queries.uploads.UploadsFound(view.bucket, (), (), None)
 
+
+_AT_PRESENT = frozenset(
+    {
+        queries.backups.ListBackups,
+        queries.chunks.GetSpace,
+        queries.edges.ListEdges,
+        queries.feeds.GetFeed,
+        queries.feeds.ListFeeds,
+        queries.lifecycle.ListScans,
+        ListJobs,
+        ListSnapshotSummaries,
+    }
+)
+"""The queries that report ages, or what is due."""
 
 _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.buckets.GetBucket: _get_bucket,

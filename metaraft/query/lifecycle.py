@@ -4,7 +4,7 @@ from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.lifecycle import GetLifecycle, LifecycleFound, LifecycleScan, ListScans, ScansFound
 from metaraft.protocol.results import Failed, refused
-from metaraft.rows.lookups import decode_bucket, decode_scan, lifecycle_scan, lifecycle_totals, passed_ms
+from metaraft.rows.lookups import decode_bucket, decode_scan, lifecycle_scan, lifecycle_totals, state_of
 from metaraft.rows.schema import REVISION_MAX, Kind, Reader, bucket_key, space_key, successor
 
 _SPACE_BYTES = len(space_key(0))
@@ -20,7 +20,7 @@ def list_scans(rows: Reader, space: int, query: ListScans, rows_max: int) -> Sca
     """A page of the scans that are due. It reads one row for each bucket with rules."""
     if query.day_ms < 1 or not 0 <= query.cursor <= REVISION_MAX:
         return refused("BadQuery", "a day has at least 1 ms, and the cursor is the id of a bucket")
-    now_ms = passed_ms(rows)
+    now_ms = state_of(rows).expiry_ms
     due: list[tuple[Bucket, LifecycleScan]] = []
     buckets, cursor = 0, None
     start = bucket_key(space, query.cursor, Kind.LIFECYCLE_SCAN)

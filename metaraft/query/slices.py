@@ -9,6 +9,7 @@ from metaraft.rows.slices import shares_of
 
 
 def list_shares(rows: Reader, _space: int, _query: ListShares, _rows_max: int) -> SharesFound:
-    state = state_of(rows)
-    current = [one for one in shares_of(rows).held if state.state_time_ms - one.renewed_ms < STEWARD_LEASE_MS]
+    """The only steward keeps its share without renewals, because it sends few while it is idle."""
+    state, held = state_of(rows), shares_of(rows).held
+    current = [one for one in held if len(held) == 1 or state.state_time_ms - one.renewed_ms < STEWARD_LEASE_MS]
     return SharesFound({one.holder: one.share for one in current} if state.level >= SLICES_LEVEL else None)

@@ -170,6 +170,10 @@ class Core:
         for slot, peer in self._member.peers.items():
             peer.is_paused = slot in slots
 
+    def set_idle(self, is_idle: bool) -> None:
+        """An idle leader sends half as many heartbeats. The election timeouts stay, so failover takes no longer."""
+        self._member.is_idle = is_idle
+
     def note_slow_sync(self, waited_s: float) -> list[tuple[int, Message]]:
         """A slow sync delays the next step. Returns the messages to send at once. Call it each heartbeat."""
         member, self._has_waited = self._member, True

@@ -41,6 +41,7 @@ class Member(Elector):
     sequence = 0
     """The highest sequence number of an append sent."""
     heartbeat_due = False
+    is_idle = False
     transfer: int | None = None
     """The slot that leadership is being transferred to."""
     _transfer_until = 0.0
@@ -309,7 +310,10 @@ class Member(Elector):
         super()._SyncObj__onBecomeLeader()
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
-        self._SyncObj__newAppendEntriesTime = clock.now + self._timings.heartbeat_s
+        interval_s = self._timings.heartbeat_s
+        if self.is_idle and 3 * interval_s < self._timings.leader_fallback_s:
+            interval_s *= 2
+        self._SyncObj__newAppendEntriesTime = clock.now + interval_s
         self.heartbeat_due = True
 
     def _append(self, peer: Peer, prev: int, entries: tuple[tuple[int, bytes], ...], size: int) -> None:

@@ -210,8 +210,13 @@ class State(msgspec.Struct, array_like=True):
 
     @property
     def passed_ms(self) -> int:
-        """The latest time that has certainly come, by which retention ends and data expires."""
+        """The latest time that has certainly come, by which retention ends."""
         return self.state_time_ms if self.clock is None else self.clock.passed_ms
+
+    @property
+    def expiry_ms(self) -> int:
+        """The time by which lifecycle rules act."""
+        return self.state_time_ms if self.clock is None else self.clock.for_expiry.passed_ms
 
 
 class Space(msgspec.Struct, array_like=True):

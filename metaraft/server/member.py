@@ -21,11 +21,13 @@ from cluster.config import Address, Config, MemberConfig
 from cluster.disk import Disk
 from cluster.errors import UNDECODABLE, Refused, Unavailable
 from cluster.identity import NodeIdentity
+from cluster.idle import note_activity, tick
 from cluster.limits import MAP_PERCENT_MAX, MIB, Limits
 from cluster.log import get_logger
 from cluster.rpc.frames import FrameError
 from cluster.rpc.listening import serve_node
 from cluster.rpc.server import Reply, Request, Service
+from cluster.tasks import in_thread
 from cluster.tracing.spans import open_exporter, traced
 from cluster.volumes import volume_of
 from metaraft.backup.backup_stream import Backups
@@ -341,10 +343,9 @@ class Member:
     async def _tend(self) -> None:
         """Each second: preallocate, check the free space, exchange notes and reports, compare rows, and cut the log."""
         while True:
-            await trio.to_thread.run_sync(self._preallocate)
-            await trio.to_thread.run_sync(self._measure_space)
-            with failing_disk():
-                await trio.to_thread.run_sync(self._direct.check_readers)
+            await in_thread(self._tend_files)
+            if not self._has_quorum() or self._reports.refusal is not None:
+                note_activity()
             status, ready_loop, report = self.ready_loop.status, self.ready_loop, self._own_report()
             self._divergence.set_slots(status.membership.counted)
             self._divergence.add_points(self._node.slot, report.points, trio.current_time())
@@ -360,7 +361,7 @@ class Member:
                 raise StateDiverged(difference.text)
             self._weigh(report)
             await self._maybe_cut()
-            await trio.sleep(NOTE_S)
+            await tick(NOTE_S)
 
     def _decide_note(self) -> LeaderNote:
         ready_loop, status, now = self.ready_loop, self.ready_loop.status, trio.current_time()
@@ -438,11 +439,13 @@ class Member:
         lack = self._reports.lack_of(self._node.slot, own)
         return "" if lack is None else lack.message
 
-    def _measure_space(self) -> None:
+    def _tend_files(self) -> None:
         """Blocking: run it in a thread, because the disk may hang."""
+        self._preallocate()
         with failing_disk():
             self._space, self._snapshot_bytes = DriveSpace.of(self._directory), self._fetcher.awaited_bytes()
             self._is_stuck = self.ready_loop.lacks_space() or self._snapshot_bytes > 0
+            self._direct.check_readers()
 
     def _preallocate(self) -> None:
         """Space for the commands in progress, until growing ones are refused at all members (blocking)."""

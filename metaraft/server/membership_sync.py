@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from cluster.config import Config, MemberConfig, address
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
+from cluster.idle import doze, is_idle
 from cluster.local.hosts import moved_to, pending_change
 from cluster.log import get_logger
 from cluster.rpc.server import Reply, Request
@@ -151,7 +152,7 @@ class MembershipSync:
                 found = await self._check_at_another()
             if found is not None:
                 raise found
-            await trio.sleep(ASK_S)
+            await doze(ASK_S)
 
     async def _check_at_another(self) -> SlotLost | None:
         connected = [channel for _, channel in sorted(self._channels.by_slot.items()) if channel.connected]
@@ -189,6 +190,7 @@ class MembershipSync:
                 committed=status.membership.index <= status.commit,
                 lacking=ready_loop.replication_lag(),
                 slow_sync_s=ready_loop.slow_sync_s,
+                is_idle=is_idle(),
             )
             reply.ok(encode(answer))
 

@@ -22,6 +22,7 @@ from math import inf
 
 import trio
 
+from cluster.idle import is_idle, note_activity
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
 from cluster.tasks import in_thread
@@ -33,7 +34,7 @@ from metaraft.raft.membership import Change, Membership
 from metaraft.raft.messages import Message, SlowSync
 from metaraft.server.health_reports import HealthReports, no_room
 from metaraft.server.proposals import BATCH_BYTES_MIN, Reply, not_leader
-from metaraft.server.state_clock import StateClock, asleep_s
+from metaraft.server.state_clock import StateClock, asleep_s, is_synchronized
 from metaraft.server.step import ENTRIES_IN_FLIGHT_MAX, SECOND_BATCH_MIN, MemberLogic
 from metaraft.storage.applier import Applier, Executed, failing_disk
 from metaraft.storage.database import Store
@@ -110,7 +111,9 @@ class ReadyLoop:
         self._watch = SyncWatch(timings.heartbeat_s, self._on_slow_sync)
         self._is_sending = is_sending
         self._slow_sync_s, self._slow_sync_until = 0.0, -inf
-        self._logic = MemberLogic(core, journal, database, limits, StateClock(asleep_s), SECOND_BATCH_MIN)
+        self._logic = MemberLogic(
+            core, journal, database, limits, StateClock(asleep_s, is_synchronized), SECOND_BATCH_MIN
+        )
         self.commits = self._logic.commits
         self.reads = self._logic.reads
         self.clock = self._logic.clock
@@ -143,6 +146,7 @@ class ReadyLoop:
         self._is_dispensable = False
         self._cut_below = 0
         self._cut_done = 0
+        self._changes = database.changes
         self._latency = LatencyEstimate()
 
     @property
@@ -199,6 +203,7 @@ class ReadyLoop:
             self._core.peer_connected(slot)
         else:
             self._core.peer_disconnected(slot)
+        note_activity()
         self._wake.ring()
 
     def step_nowait(self) -> None:
@@ -303,6 +308,7 @@ class ReadyLoop:
     def _begin_step(self, inbox: list[tuple[int, str, Message]]) -> Ready:
         """All of a step that comes before its sync."""
         before = self.status
+        self._core.set_idle(is_idle() and not self.commits.pending)
         ready = self._logic.step(inbox, trio.current_time(), self._wall_ms())
         self._publish()
         self._note(before, ready)
@@ -368,7 +374,9 @@ class ReadyLoop:
         if (before.state, before.term, before.leader) != (status.state, status.term, status.leader):
             _log.info("role_changed", role=status.state, term=status.term, leader=status.leader, commit=status.commit)
             self._answered.set()
+            note_activity()
         if before.membership is not status.membership:
+            note_activity()
             self._on_membership(status.membership)
         self.applier.hurry(self._logic.hurry_to)
         if ready.reads_confirmed:
@@ -400,6 +408,9 @@ class ReadyLoop:
             self._wake.ring()
 
     def _on_applied(self) -> None:
+        if self._changes != self._database.changes:
+            self._changes = self._database.changes
+            note_activity()
         self._logic.unapplied.note_applied(self.applier.applied)
         self._publish()
         self._answer_ready_reads()

@@ -1,9 +1,8 @@
 """A member's part in the registry of keys (`cluster.node_keys`)."""
 
-import trio
-
 from cluster.config import Config
 from cluster.identity import NodeIdentity
+from cluster.idle import doze
 from cluster.node_keys.host_keys import report_host_keys
 from cluster.node_keys.peer_check import CHECK_S, peer_check_of
 from cluster.rpc.server import Request
@@ -21,7 +20,7 @@ async def copy_registry(store: Store, me: NodeIdentity) -> None:
         with failing_disk(), store.reader() as rows:
             registry = read_registry(rows)
         await check.adopt(registry)
-        await trio.sleep(CHECK_S)
+        await doze(CHECK_S)
 
 
 async def send_host_keys(config: Config, callers: PeerAuthorizer, request: Request) -> bytes:

@@ -10,6 +10,7 @@
 * A monotonic clock stops while a machine sleeps (clock_gettime(2)), so the duration of the sleep is added.
 """
 
+import ctypes
 import time
 from collections.abc import Callable
 
@@ -18,23 +19,35 @@ from metaraft.protocol.clock import Reading
 _SLEEP_S_MIN = 1.0
 """The two clocks are read one after the other: a smaller difference is no sleep."""
 
+_TIME_ERROR, _TIMEX_BYTES_MAX = 5, 512
+_libc = ctypes.CDLL(None)
+
 
 def asleep_s() -> float:
     """How long this machine has slept since it was booted."""
     return time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
+def is_synchronized() -> bool:
+    """Whether a time daemon keeps the wall clock right, as the kernel reports it (adjtimex(2))."""
+    return _libc.adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES_MAX)) not in (-1, _TIME_ERROR)
+
+
 class StateClock:
     """A member's estimate of state time. `now` is monotonic seconds, `wall_ms` milliseconds since the epoch."""
 
-    def __init__(self, asleep: Callable[[], float] = lambda: 0.0) -> None:
+    def __init__(
+        self, asleep: Callable[[], float] = lambda: 0.0, synchronized: Callable[[], bool] = lambda: False
+    ) -> None:
         """`asleep` returns the seconds that the monotonic clock leaves out."""
         self._asleep = asleep
+        self._synchronized = synchronized
+        self._was_synchronized = False
         self._slept = 0.0
         self._at_us = 0  # state time as of _now; whole microseconds, because a rounding error could run back
         self._now = 0.0
         self._known = False
-        self._read_ms = 0  # monotonic time of the last reading
+        self._read_ms: int | None = None  # monotonic time up to which the log may have counted
 
     def follow(self, state_time_ms: int, now: float) -> None:
         """Take over the leader's state time as it is, back or forward."""
@@ -44,12 +57,19 @@ class StateClock:
         """This member leads from now on; `floor_ms` is the last state time in its log."""
         at_us = self._at_us + self._elapsed_us(now) if self._known else wall_ms * 1000
         self._set(max(at_us, floor_ms * 1000), now)
-        self.read(now, wall_ms)
+        if self._read_ms is None:
+            self.note_entries(now)
+
+    def note_entries(self, now: float) -> None:
+        """Entries of another leader have arrived. Their readings cover no later time."""
+        self._read_ms = round(self._awake(now) * 1000)
 
     def read(self, now: float, wall_ms: int) -> Reading:
         """The leader's reading for its next entry (`metaraft.protocol.clock`)."""
         before_ms, self._read_ms = self._read_ms, round(self._awake(now) * 1000)
-        return Reading(wall_ms, max(0, self._read_ms - before_ms))
+        ends_pause = not self._was_synchronized and self._synchronized()
+        self._was_synchronized |= ends_pause
+        return Reading(wall_ms, 0 if before_ms is None else max(0, self._read_ms - before_ms), ends_pause)
 
     def stamp(self, now: float, wall_ms: int) -> int:
         """The leader's state time now, in milliseconds; never less than before."""

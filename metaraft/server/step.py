@@ -21,7 +21,7 @@ from metaraft.protocol.envelope import Batch
 from metaraft.query.dispatch import Answer
 from metaraft.raft.core import Core, CoreStatus, Ready
 from metaraft.raft.membership import is_batch
-from metaraft.raft.messages import Message
+from metaraft.raft.messages import AppendEntries, Message
 from metaraft.server.health_reports import HealthReports
 from metaraft.server.membership_changes import MembershipChanges
 from metaraft.server.proposals import ProposalQueue
@@ -108,6 +108,8 @@ class MemberLogic:
         reads, change = int(self.reads.waiting), self.changes.due(now)
         ready = self._core.step(inbox=inbox, proposals=proposals, reads=reads, now=now, change=change)
         before, self.status = self.status, ready.status
+        if ready.sync and any(type(message) is AppendEntries and message.entries for _, _, message in inbox):
+            self.clock.note_entries(now)
         self._change_role(before, now, wall_ms)
         self.commits.proposed(ready.proposed, self.status.leader)
         for index, _ in filter(None, ready.proposed):

@@ -71,7 +71,7 @@ def set_lifecycle(counters: Counters, bucket: Bucket, command: SetLifecycle) -> 
         drop_lifecycle(counters, bucket)
     else:
         rows.put(rules_key, rules)
-        _put_scan(counters, bucket, LifecycleScan(counters.state.passed_ms, b"", first=True))
+        _put_scan(counters, bucket, LifecycleScan(counters.state.expiry_ms, b"", first=True))
     counters.put_bucket(replace(bucket, lifecycle=0 if rules is None else revision))
     return Done(revision)
 
@@ -171,7 +171,7 @@ def _has_rules(bucket: Bucket, lifecycle: int) -> bool:
 
 
 def _is_due(counters: Counters, expiry: Expiry) -> bool:
-    return expiry.due_ms <= counters.state.passed_ms
+    return expiry.due_ms <= counters.state.expiry_ms
 
 
 def _has_tags(found: Found, expiry: Expiry) -> bool:
@@ -209,7 +209,7 @@ def _count(counters: Counters, start: bytes, stop: bytes, most: int) -> int:
 def _note_progress(counters: Counters, bucket: Bucket, done: Expired, step: ScanStep | None) -> None:
     scan, totals = lifecycle_scan(counters.rows, bucket), lifecycle_totals(counters.rows, bucket.space)
     if scan.cursor is None:  # this is the first command of the next scan
-        scan = LifecycleScan(counters.state.passed_ms, b"")
+        scan = LifecycleScan(counters.state.expiry_ms, b"")
     skipped = done.skipped
     if step is not None:
         skipped += step.locked
@@ -217,7 +217,7 @@ def _note_progress(counters: Counters, bucket: Bucket, done: Expired, step: Scan
     scan = replace(scan, expired=scan.expired + done.expired, moved=scan.moved + done.moved)
     _put_scan(counters, bucket, replace(scan, skipped=scan.skipped + skipped))
     totals = LifecycleTotals(
-        changed_ms=counters.state.passed_ms,
+        changed_ms=counters.state.expiry_ms,
         rows=totals.rows + (0 if step is None else step.rows),
         expired=totals.expired + done.expired,
         skipped=totals.skipped + skipped,

@@ -31,7 +31,7 @@ from metaraft.protocol.iam import commands as access
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import DEFAULT_SPACE, Bucket
 from metaraft.protocol.replication import VERIFYING_LEVEL
-from metaraft.protocol.results import Failed, Result, refused
+from metaraft.protocol.results import Dereferenced, Failed, GarbageMarked, Result, refused
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.membership import Membership, decode_change
 from metaraft.rows.encoding import encode_row
@@ -313,6 +313,19 @@ def rehearse(rows: Rows, space: int, command: commands.AnyCommand) -> Result:
     return result
 
 
+_REPEATED = frozenset({commands.steward.RenewShare, commands.chunks.Dereference, commands.chunks.MarkGarbage})
+
+
+def _has_news(command: object, result: Result) -> bool:
+    """Whether a repeated command has found work, or comes from a new steward."""
+    match result:
+        case Dereferenced():
+            return result.references > 0
+        case GarbageMarked():
+            return bool(result.chunks)
+    return not (isinstance(command, commands.steward.RenewShare) and command.is_working)
+
+
 class Machine:
     """Applies entries to `rows`. After an exception, abort the transaction and discard the machine."""
 
@@ -324,6 +337,8 @@ class Machine:
                 f"the rows are at level {self._counters.state.level}; this program knows up to {LEVEL}"
             )
         self.results = KeptResults(rows, self._counters.state.turn)
+        self.changes = 0
+        """Counts the executed commands, except those that an idle steward repeats. It is not stored."""
 
     @property
     def state_time_ms(self) -> int:
@@ -353,6 +368,8 @@ class Machine:
         if batch.reading is not None and state.level >= 3:
             began_ms = min(state.state_time_ms, batch.reading.wall_ms)
             state.clock = state.clock.after(batch.reading) if state.clock else Clock(batch.reading.wall_ms, began_ms)
+            if batch.reading.ends_pause and state.level >= 4:
+                state.clock = state.clock.after_pause()
         self.results.sweep(state.state_time_ms)
         kept: dict[bytes, bytes] = {}  # new results by idempotency key
         expiry_ms = 0
@@ -427,6 +444,7 @@ class Machine:
             raise UnknownMeaning(f"a command claims version {envelope.version} but needs version {needed}")
         counters.envelope = envelope
         result = _FUNCTIONS[type(command)](counters, envelope.space, command)
+        self.changes += type(command) not in _REPEATED or _has_news(command, result)
         if counters.state.access_revision != counters.access_changes.revision:
             counters.note_subjects(changed_subjects(command))
         return result, type(result) is not Failed or result.kind != "unavailable"

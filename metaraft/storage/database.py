@@ -15,6 +15,7 @@ import contextlib
 import os
 import re
 import shutil
+import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple, Self
@@ -24,6 +25,7 @@ import msgspec
 
 from cluster.disk import FULL, allocate, free_bytes, lock_folder, sync_directory
 from cluster.errors import Corrupt, Refused
+from cluster.idle import note_activity
 from cluster.limits import Limits
 from metaraft.journal.preallocation import Preallocation, can_preallocate
 from metaraft.protocol.messages import HashPoint
@@ -134,6 +136,7 @@ class Store:
         found = (directory / DATA_FILE).stat()
         # What an earlier process has preallocated is still there, if the file has no hole.
         self._room_end = found.st_size if found.st_blocks * 512 >= found.st_size else 0
+        self._applied_at = time.monotonic()
         applied = self._load_machine()
         self.applied = applied.index
         """Index of the last entry whose effects are visible to readers."""
@@ -284,6 +287,7 @@ class Store:
         return results
 
     def _begin(self) -> _Open:
+        self._applied_at = time.monotonic()
         txn = self._env.begin(write=True)
         rows = LmdbRows(txn, self._set_hash)
         self._rows.bind(rows)
@@ -310,6 +314,7 @@ class Store:
 
     def _publish(self) -> None:
         self.state_time_ms = self._machine.state_time_ms
+        self.changes = self._machine.changes
         self.level = self._machine.level
         self.revision = self._machine.revision()
         with errors(self._directory):
@@ -324,11 +329,15 @@ class Store:
     def run_query(self, ask: bytes) -> Answer:
         """Run an encoded `QueryRequest` in one read transaction. Never waits for `apply`.
         Raises Refused (BadQuery), Corrupt (RowRot, StoreRot), OSError."""
+        elapsed_ms = 1000 * int(time.monotonic() - self._applied_at)
         try:
             with self._env.begin() as txn:
-                return dispatch.run_query(LmdbReader(txn), ask, self._scan_rows_max)
+                answer = dispatch.run_query(LmdbReader(txn), ask, self._scan_rows_max, elapsed_ms)
         except lmdb.Error as error:
             raise translated(error, self._directory) from error
+        if answer.needs_entry:
+            note_activity()  # the steward then renews its lease
+        return answer
 
     @contextlib.contextmanager
     def reader(self) -> Iterator[Reader]:

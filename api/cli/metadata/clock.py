@@ -22,8 +22,9 @@ from metaraft.protocol.queries.chunks import GetSpace
 def clock(confirms: bool, yes: bool, as_json: bool, directory: str | None) -> None:
     """Show the time by which retention ends and objects expire.
 
-    Time that passed while the whole cluster was down does not count, because a wrong clock would look the same. Check
-    the clock, and let that time count with --confirm.
+    Time that passed while the whole cluster was down does not count for retention, because a wrong clock would look
+    the same. Check the clock, and let that time count with --confirm. Expiry trusts a synchronized clock after a pause
+    of up to ten days.
     """
     config = config_of(directory)
     found = operate_members(config, _read)
@@ -34,11 +35,13 @@ def clock(confirms: bool, yes: bool, as_json: bool, directory: str | None) -> No
             confirm()
         found = operate_members(config, lambda operator: _read(operator, ConfirmClock(found.wall_ms)))
     facts = {"clock": iso_second(found.wall_ms), "passed": iso_second(found.passed_ms)}
+    facts["expiry"] = iso_second(found.for_expiry.passed_ms)
     if as_json:
         print_json(facts | {"unconfirmed_s": found.unconfirmed_ms // 1000})
         return
     click.echo(f"clock   {facts['clock']}")
-    click.echo(f"passed  {facts['passed']} (retention ends and objects expire by this time)")
+    click.echo(f"passed  {facts['passed']} (retention ends by this time)")
+    click.echo(f"expiry  {facts['expiry']} (objects expire by this time)")
     if found.unconfirmed_ms:
         click.echo(found.advice)
 

@@ -72,19 +72,25 @@ class _Position(msgspec.Struct, array_like=True):
     kept: _Kept | None = None
 
 
-async def next_step(read: Read, bucket: str, rules: Rules, cursor: bytes, passed_ms: int) -> Step:
-    """Find what is due at `passed_ms` in the rows after `cursor`, which is empty at the start."""
+async def next_step(
+    read: Read, bucket: str, rules: Rules, cursor: bytes, passed_ms: int, locks_late_ms: int = 0
+) -> Step:
+    """Find what is due at `passed_ms` in the rows after `cursor`, which is empty at the start. Retention ends
+    `locks_late_ms` after its date."""
     position = msgspec.msgpack.decode(cursor, type=_Position) if cursor else _Position()
-    return await _Scan(read, bucket, rules, position, passed_ms).step()
+    return await _Scan(read, bucket, rules, position, passed_ms, passed_ms - locks_late_ms).step()
 
 
 class _Scan:
-    def __init__(self, read: Read, bucket: str, rules: Rules, position: _Position, passed_ms: int) -> None:
+    def __init__(
+        self, read: Read, bucket: str, rules: Rules, position: _Position, passed_ms: int, unlocked_ms: int
+    ) -> None:
         self._read = read
         self._bucket = bucket
         self._rules = rules
         self._at = position
         self._passed_ms = passed_ms
+        self._unlocked_ms = unlocked_ms
         self._due: list[Due] = []
         self._rows = 0
         self._locked = 0
@@ -173,7 +179,7 @@ class _Scan:
         if ending is None or ending.due_ms > self._passed_ms:
             return False
         removes = action == "noncurrent" and not ending.storage_class  # no lock stops a move or a delete marker
-        if removes and _is_locked(version.lock, self._passed_ms):
+        if removes and _is_locked(version.lock, self._unlocked_ms):
             self._locked += 1
             return False
         facts = version.revision, ending.tags, successor, ending.newer

@@ -49,6 +49,7 @@ from api.workers.throttle import SharedPace
 from api.workers.worker import Worker, note_error, note_postponed
 from cluster.backoff import Backoff
 from cluster.errors import Unavailable, suppress_refused
+from cluster.idle import is_idle
 from cluster.limits import Timings
 from cluster.log import get_logger
 from cluster.tasks import open_calls
@@ -149,6 +150,8 @@ class Reconciler:
         async def step() -> float:
             self._scan_shared = trio.Event()
             await scans.work()
+            if is_idle():
+                return POLL_S
             with trio.move_on_after(POLL_S):
                 await self._scan_shared.wait()
             return 0.0

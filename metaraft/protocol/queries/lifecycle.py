@@ -49,7 +49,7 @@ class ScansFound(msgspec.Struct, frozen=True, tag="scans_found"):
     """One page of the buckets that have a scan to begin or to finish.
 
     `buckets` counts all buckets with rules that the page covers. `cursor` is where to continue, None at the end.
-    `passed_ms` is the latest time that has certainly come.
+    `passed_ms` is the time by which rules act.
     """
 
     due: tuple[tuple[Bucket, LifecycleScan], ...]

@@ -3,6 +3,7 @@
 import errno
 from collections import Counter
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -424,3 +425,21 @@ async def test_a_backup_holds_deleted_chunks_until_they_fill_a_disk(tmp_path: Pa
         monkeypatch.setattr(NodeState, "nearly_full", True)
         assert await s.round() == Tally(deleted=3)
         assert "is nearly full" in o.meta.state.do(report).message
+
+
+async def test_an_idle_steward_collects_on_time_with_few_rounds(tmp_path, monkeypatch):
+    async with steward(tmp_path) as (o, s):
+        await stored(o, "a")
+        await delete(o, "a")
+        worker, rounds, minute, collected = s.with_timings(horizon_s=3600).worker(s.epoch), [], 0, []
+        monkeypatch.setattr(garbage_collector, "idle_since", lambda: -1)
+        clock = SimpleNamespace(**vars(trio) | {"current_time": lambda: 1e9 + 60 * minute})
+        monkeypatch.setattr(garbage_collector, "trio", clock)
+        for minute in range(180):
+            before = len(o.meta.commits)
+            await worker.step()
+            s.horizon.note(o.meta.state.now_ms + 1, o.meta.state.machine.revision())
+            o.meta.state.now_ms += 60_000
+            rounds += [minute] * (len(o.meta.commits) > before)
+            collected += [minute] * (not replicas(o))
+        assert (rounds, collected[0]) == ([0, 60, 61, 121], 61)

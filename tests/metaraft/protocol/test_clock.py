@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from metaraft.protocol.clock import TOLERANCE_MS
+from metaraft.protocol.clock import PAUSE_MS_MAX, TOLERANCE_MS
 from metaraft.protocol.commands.steward import ConfirmClock, Touch
 from metaraft.protocol.envelope import Batch
 from metaraft.protocol.iam.commands import CreateProfile
@@ -12,6 +12,9 @@ from metaraft.protocol.iam.model import Entity, InstanceProfile
 from metaraft.protocol.iam.queries import GetEntity
 from metaraft.protocol.messages import encode
 from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.queries.lifecycle import ListScans
+from metaraft.query.present_time import RowsAtPresent
+from metaraft.rows.lookups import state_of
 from metaraft.server.state_clock import StateClock
 from tests.metaraft.metadata import START_MS, Metadata, envelope, put, results, with_bucket
 
@@ -24,11 +27,12 @@ class Leader:
 
     def __init__(self, level=3):
         self.metadata, self.real_ms, self.wrong_ms = with_bucket(Metadata(level)), START_MS, 0
+        self.is_synchronized = False
         self.restart(0)
 
     def restart(self, down_ms):
         self.real_ms += down_ms
-        self.timer = StateClock()
+        self.timer = StateClock(synchronized=lambda: self.is_synchronized)
         self.timer.lead(self.metadata.machine.state_time_ms, self.real_ms / 1000, self.real_ms + self.wrong_ms)
         self.do(Touch())
 
@@ -105,3 +109,49 @@ def test_nothing_is_early(steps):
         down_ms += duration_ms * is_down
         assert leader.clock.passed_ms <= leader.real_ms + TOLERANCE_MS
         assert leader.date_ms() >= leader.real_ms - down_ms - TOLERANCE_MS
+
+
+def late_ms(leader):
+    """How late expiry and retention are."""
+    expiry_ms = leader.metadata.ask(ListScans(24 * HOUR_MS)).passed_ms
+    return leader.real_ms - expiry_ms, leader.real_ms - leader.clock.passed_ms
+
+
+def test_expiry_keeps_up_on_a_machine_that_is_off_each_night_and_retention_does_not():
+    leader = Leader(level=4)
+    for night in range(1, 31):
+        leader.is_synchronized = False
+        leader.restart(14 * HOUR_MS)
+        assert late_ms(leader) == (14 * HOUR_MS, night * 14 * HOUR_MS)
+        leader.is_synchronized = True
+        leader.run(10 * HOUR_MS)
+        assert late_ms(leader) == (0, night * 14 * HOUR_MS)
+    assert leader.clock.advice.startswith("expiry is on time, and retention is 18 days late")
+    leader.wrong_ms = 24 * HOUR_MS  # a jump while it runs is no pause
+    leader.run(1000)
+    assert late_ms(leader)[0] == 0
+
+
+@pytest.mark.parametrize(("level", "down_ms"), [(4, PAUSE_MS_MAX + 1), (3, HOUR_MS)])
+def test_a_long_pause_and_a_pause_below_level_4_need_an_operator(level, down_ms):
+    leader = Leader(level)
+    leader.is_synchronized = True
+    leader.restart(down_ms)
+    assert late_ms(leader) == (down_ms, down_ms)
+
+
+def test_a_new_leader_counts_the_time_since_the_last_entry_that_it_received():
+    leader, follower = Leader(), StateClock()
+    leader.run(HOUR_MS)
+    follower.note_entries(leader.real_ms / 1000)
+    leader.real_ms += HOUR_MS
+    follower.lead(0, leader.real_ms / 1000, leader.real_ms)
+    leader.timer = follower
+    leader.run(1000)
+    assert leader.clock.counted_ms == leader.real_ms
+
+
+def test_a_query_sees_the_time_since_the_last_entry():
+    leader = Leader()
+    state = state_of(RowsAtPresent(leader.metadata.rows, HOUR_MS))
+    assert state.state_time_ms == state.date_ms == state.expiry_ms == leader.real_ms + HOUR_MS

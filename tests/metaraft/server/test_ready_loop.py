@@ -67,7 +67,7 @@ class GatedDatabase:
     commit_s = 2 * INLINE_S_MAX
 
     def __init__(self) -> None:
-        self.applied = 0
+        self.applied = self.changes = 0
         self.state_time_ms = 0
         self.preallocated = Preallocation(1 << 20, 1 << 20)
         self.rooms_asked = 0

@@ -1,0 +1,32 @@
+"""Shows the present time to queries for due work. The rows of an idle cluster have a time that is minutes old.
+
+This time decides nothing: the command that does the work brings its own reading of the clock.
+"""
+
+from collections.abc import Iterator
+
+from metaraft.protocol.clock import Reading
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.lookups import state_of
+from metaraft.rows.schema import STATE_KEY, Reader
+
+
+class RowsAtPresent:
+    """A `Reader` whose clocks have advanced by the time since the last entry."""
+
+    def __init__(self, rows: Reader, elapsed_ms: int) -> None:
+        self._rows = rows
+        state = state_of(rows)
+        state.state_time_ms += elapsed_ms
+        if state.clock is not None:
+            state.clock = state.clock.after(Reading(state.clock.wall_ms + elapsed_ms, elapsed_ms))
+        self._state = encode_row(state)
+
+    def get(self, key: bytes) -> bytes | None:
+        return self._state if key == STATE_KEY else self._rows.get(key)
+
+    def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
+        return self._rows.first(start, stop)
+
+    def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return self._rows.scan(start, stop)
