@@ -96,6 +96,8 @@ async def run_api(
 ) -> RoleExit:
     """Serve on both ports until `stopping` or new settings, then complete open requests."""
     apps = compose(config, node.name, me, credentials, cluster_key)
+    code, workers = RoleExit.DONE, apps.nodes.workers
+    workers.phase = "starting"
     graceful_s = _GRACEFUL_SHARE * config.timings.shutdown_s
     tls = Certificate(node.tls_cert, node.tls_key).context if node.tls_cert else None
 
@@ -111,8 +113,6 @@ async def run_api(
         code = RoleExit.AGAIN
         begin_shutdown(stopping, config.timings.shutdown_s)
 
-    code, workers = RoleExit.DONE, apps.nodes.workers
-    workers.phase = "starting"
     apps.process.ports |= {"object": ports.object.getsockname()[1], "operator": ports.operator.getsockname()[1]}
     async with trio.open_nursery() as services:
         await start_services(services, apps, config, me)
