@@ -15,6 +15,7 @@ from api.replication.abilities import is_unsupported
 from api.replication.description import ORIGIN
 from api.replication.target import Remote
 from api.s3.formats.headers import METADATA
+from api.s3.protocol.unsupported_headers import SNOWBALL
 from cluster.errors import Refused
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Version
@@ -41,6 +42,7 @@ def changed_headers(version: Version, shown: Message) -> list[str]:
     wanted = {"content-type": version.content_type, **version.headers}
     wanted |= {METADATA + name: value for name, value in version.user_metadata.items()}
     wanted.pop(ORIGIN, None)
+    wanted.pop(SNOWBALL, None)
     return [name for name, value in wanted.items() if _text(value) != _text(shown.get(name, ""))]
 
 

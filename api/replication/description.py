@@ -15,6 +15,7 @@ from api.http.ranges import Span
 from api.s3.formats.headers import METADATA, object_headers
 from api.s3.formats.locks import lock_headers
 from api.s3.protocol.checksums import HEADERS
+from api.s3.protocol.unsupported_headers import SNOWBALL
 from cluster.limits import KIB, MIB, UPLOAD_PARTS_MAX
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, PartHead, Version
 from metaraft.protocol.replication import Route
@@ -100,11 +101,13 @@ def algorithm_of(version: Version, pieces: Sequence[Piece]) -> ChecksumAlgorithm
 
 def object_description(version: Version, route: Route, now_ms: float, *, raw: bool) -> dict[str, str]:
     """The headers that give a replica the metadata, tags, lock and encryption of a version. With `raw`, user metadata
-    is sent in UTF-8 as it is stored."""
+    is sent whole, and in UTF-8 as it is stored."""
     shown = dict(object_headers(version))
     shown.pop("x-amz-tagging-count", None)
     if raw:
         shown |= {METADATA + name: value for name, value in version.user_metadata.items()}
+    else:
+        shown.pop(SNOWBALL, None)  # MinIO would unpack the replica over other keys
     shown.pop(ORIGIN, None)
     headers = dict(forwarded_header(name, value.encode().decode("latin-1")) for name, value in shown.items())
     if version.tags:

@@ -155,7 +155,7 @@ async def test_s12_an_archive_is_one_object_whatever_names_it_contains() -> None
     async with two_users() as on:
         for name, statuses in (
             ("x-amz-meta-rustfs-snowball-auto-extract", (200, 404)),
-            ("x-amz-meta-snowball-auto-extract", (501, 501)),
+            ("x-amz-meta-snowball-auto-extract", (501, 404)),
             ("x-minio-extract", (501, 501)),
         ):
             assert (await on.ann("PUT", "/anns/a.tar", archive.getvalue(), {name: "true"})).status == statuses[0]

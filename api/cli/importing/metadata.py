@@ -12,6 +12,7 @@ from api.client.s3_writes import lasting_lock, lock_in, put_document, tagging_do
 from api.http.storage_classes import STORAGE_CLASS
 from api.s3.formats.headers import CONTENT_HEADERS, METADATA, REDIRECT
 from api.s3.formats.locks import lock_headers
+from api.s3.protocol.unsupported_headers import SNOWBALL
 from cluster.errors import Corrupt, Refused
 from metaraft.protocol.classes import STANDARD
 
@@ -26,13 +27,15 @@ def describe(
     `response` is the source's response to a GET of `path` with the query `which`. `client` reads tags and the ACL.
     `has_lock` means that the bucket in this cluster has object lock.
     """
-    given = {name.lower(): value for name, value in response.headers.items()}
+    given = {name.lower(): value for name, value in response.headers.items() if name.lower() != SNOWBALL}
     names = ("content-type", *CONTENT_HEADERS, REDIRECT)
     headers = dict(forwarded_header(name, given[name]) for name in given if name in names or name.startswith(METADATA))
     headers |= _encryption(given)
     if given.get(STORAGE_CLASS, STANDARD) != STANDARD:
         headers[STORAGE_CLASS] = given[STORAGE_CLASS]
     lost, lock = list(_lost(given)), lock_headers(lasting_lock(lock_in(response.headers), time.time() * 1000))
+    if SNOWBALL in response.headers:
+        lost.append(f"the header {SNOWBALL}, which would unpack the copy")
     if has_lock:
         headers.update(lock)
     elif lock:

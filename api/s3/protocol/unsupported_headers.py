@@ -14,8 +14,15 @@ FORCE_CREATE = "x-minio-force-create"
 FORCE_DELETE = "x-minio-force-delete"
 
 _OF_MINIO = ("x-minio-", SNOWBALL)
-_EXTENDED = {SNOWBALL: ("PutObject",), FORCE_CREATE: ("CreateBucket",), FORCE_DELETE: ("DeleteBucket", "DeleteObject")}
-"""The operations that act on a header of MinIO."""
+_EXTENDED = {
+    SNOWBALL: ("PutObject", "CopyObject"),
+    FORCE_CREATE: ("CreateBucket",),
+    FORCE_DELETE: ("DeleteBucket", "DeleteObject"),
+}
+"""The operations that act on a header of MinIO. A copy stores `SNOWBALL` like other user metadata."""
+
+_OF_MINIO_READS = ("x-minio-extract", "x-minio-check-replication-ready")
+"""The only headers of MinIO that ask a read for another response."""
 
 _FEATURES: Mapping[str, str] = {
     "x-amz-object-lock-event-hold": "an event hold",
@@ -65,7 +72,8 @@ def refuse_unsupported(operation: Operation, request: Request) -> None:
 
 def refuse_header(name: str, value: str, operation: Operation) -> None:
     """Raises Refused for one header of an operation, or for the form field of that name."""
-    if name.startswith(_OF_MINIO) and value.lower() != "false":
+    is_read = operation.method in ("GET", "HEAD")
+    if name.startswith(_OF_MINIO_READS if is_read else _OF_MINIO) and value.lower() != "false":
         raise not_implemented(f"MinIO's {name[:80]!r} in this operation")
     if name == _MFA:
         raise Refused("InvalidRequest", "MFA delete is not supported; remove the header x-amz-mfa")

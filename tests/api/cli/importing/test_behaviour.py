@@ -9,6 +9,7 @@ from api.client.s3 import S3Client
 from cluster.config import S3Config
 from tests.api.cli.importing.between_clusters import _environment, in_thread, read, run  # noqa: F401 - a fixture
 from tests.api.cli.importing.buckets import put
+from tests.api.s3.minio.packing import EXTRACT, packed
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import running_cluster
 
@@ -47,5 +48,18 @@ async def test_a_key_with_a_leading_slash_never_takes_the_place_of_another_objec
         [(name, reason)] = imported()["errors"].items()
         assert (name, "s3.like_minio" in reason) == ("box//a", True)
         assert here.call("GET", "/box/a").body() == b"without"
+
+    await between(test, S3Config(), S3Config(like_minio=True))
+
+
+async def test_an_archive_with_the_metadata_of_a_snowball_upload_is_not_unpacked():
+    def test(there, here, imported):
+        put(there, "box", "x.tar", packed("a"))
+        copy = {"x-amz-copy-source": "box/x.tar", "x-amz-metadata-directive": "REPLACE"}
+        there.call("PUT", "/box/x.tar", headers=copy | EXTRACT).body()
+        report = imported()
+        assert not report["errors"]
+        assert "snowball-auto-extract" in json.dumps(report)
+        assert here.call("GET", "/box/x.tar").body() == packed("a")
 
     await between(test, S3Config(), S3Config(like_minio=True))

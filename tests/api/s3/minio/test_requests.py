@@ -237,3 +237,11 @@ async def test_all_else_that_the_sdks_of_minio_send_is_refused():
             assert code(await root(method, target, headers=headers)) == "NotImplemented", (target, headers)
         excluding = VERSIONING.replace(b"</Status>", b"</Status><ExcludeFolders>true</ExcludeFolders>")
         assert code(await root("PUT", "/box?versioning", excluding)) == "NotImplemented"
+
+
+async def test_headers_of_minio_that_ask_for_nothing_are_accepted():
+    copy = {"x-amz-copy-source": "box/a", "x-amz-metadata-directive": "REPLACE"}
+    async with box("a", like_minio=False) as root:
+        assert code(await root("PUT", "/box/b", headers=copy | EXTRACT)) == ""
+        found = await root("HEAD", "/box/b", headers={"x-minio-source-proxy-request": "true"} | FORCE | EXTRACT)
+        assert EXTRACT.items() <= found.headers.items()
