@@ -147,16 +147,15 @@ def _follow_variables(config: Config, key: Credentials | None, values: dict[str,
         if keys := [name for name in values if change_settings(config, {name: values[name]}, write=False) != config]:
             say(f"all hosts share their settings, so only `trilith settings set` changes {', '.join(keys)}")
         return config
-    config = settings.store_settings(config, values)
     if key is not None and is_new_key:
         settings.replace_root_key(config, key)
         say("the root key has changed; the former one is refused")
-    return config
+    return settings.store_settings(config, values)
 
 
 def _warn(config: Config, ignored: Sequence[Path]) -> None:
     if read_credentials(config.path(config.identity.credentials)) == settings.WELL_KNOWN_KEY:
-        say("warning: everybody knows the default root key; set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD")
+        say("warning: everybody knows the default root key; set MINIO_ROOT_USER=minioadmin and MINIO_ROOT_PASSWORD")
     if config.copies == 1 and not config.coded:
         say("this cluster keeps one copy of each object, so the loss of a drive loses data")
     if ignored:

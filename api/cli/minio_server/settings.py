@@ -9,7 +9,7 @@ from api.cli.minio_server.variables import Variables
 from cluster.config import Config, S3Config
 from cluster.disk import write_file
 from cluster.errors import Refused
-from cluster.identity import Credentials, write_credentials
+from cluster.identity import Credentials, read_credentials, write_credentials
 from cluster.local.key_files import accepted_file
 from cluster.local.sections import Document, edit_config
 from cluster.local.settings import change_settings
@@ -31,9 +31,17 @@ def given_root_key(variables: Variables) -> Credentials | None:
 
 
 def replace_root_key(config: Config, key: Credentials) -> None:
-    """Make this the only root key of a stopped cluster on one machine."""
+    """Make this the only root key of a stopped cluster on one machine. Raises Refused (BadConfig) for another name,
+    which would be another account: its users could not reach the buckets, and the former users would be hidden."""
+    file = config.path(config.identity.credentials)
+    if key.access_key != (name := read_credentials(file).access_key):
+        raise Refused(
+            "BadConfig",
+            f"the buckets and users of this cluster belong to the root user {name}, so only its password can change: "
+            f"set MINIO_ROOT_USER={name}. `mc admin accesskey create` adds a key with another name",
+        )
     accepted_file(config).unlink(missing_ok=True)
-    write_credentials(config.path(config.identity.credentials), key)
+    write_credentials(file, key)
 
 
 def given_settings(variables: Variables) -> dict[str, Any]:

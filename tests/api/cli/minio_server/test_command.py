@@ -108,13 +108,19 @@ def test_the_addresses_count_for_one_start(started, words, variables, wanted):
 def test_the_root_key_follows_the_variables_and_never_returns_to_the_default():
     assert "everybody knows" in run()
     assert root() == Credentials("minioadmin", "minioadmin")
-    assert "has changed" in run(ACCESS_KEY="old", SECRET_KEY="older-names")
-    assert root() == Credentials("old", "older-names")
+    assert "has changed" in run(ACCESS_KEY="minioadmin", SECRET_KEY="older-names")
+    assert root() == Credentials("minioadmin", "older-names")
     Path("password").write_text("from-a-file\r\n", "utf-8-sig")
-    Path("env").write_text('# the key\nexport MINIO_ROOT_USER="shop"\nMINIO_ROOT_PASSWORD_FILE=password\n')
+    Path("env").write_text('# the key\nexport MINIO_ROOT_USER="minioadmin"\nMINIO_ROOT_PASSWORD_FILE=password\n')
     run(CONFIG_ENV_FILE="env", ROOT_USER="loses")
     assert "root key" not in run()
-    assert root() == Credentials("shop", "from-a-file")
+    assert root() == Credentials("minioadmin", "from-a-file")
+
+
+def test_the_root_user_keeps_its_name_which_identifies_the_account():
+    run(ROOT_USER="shop", ROOT_PASSWORD="long-secret")
+    assert "MINIO_ROOT_USER=shop" in run(code=1, ROOT_USER="other", ROOT_PASSWORD="other-secret")
+    assert root() == Credentials("shop", "long-secret")
 
 
 def test_an_incomplete_root_key_does_not_fall_back_to_the_default():
