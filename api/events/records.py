@@ -100,12 +100,7 @@ def event_record(change: Change, source: Source, configuration_id: str) -> dict[
 def minio_record(change: Change, source: Source, configuration_id: str, version: Version | None) -> dict[str, Any]:
     """As `event_record`, for a receiver that was written for MinIO. `version` is the changed one, if it exists."""
     record, address = event_record(change, source, configuration_id), change.origin.address
-    changed = record["s3"]["object"]
-    changed["key"] = quote_plus(change.key)
-    if version is not None:
-        own = {_capitalized(f"x-amz-meta-{name}"): value for name, value in version.user_metadata.items()}
-        changed["contentType"] = version.content_type
-        changed["userMetadata"] = own | version.headers | {"content-type": version.content_type}
+    record["s3"]["object"] |= {"key": quote_plus(change.key)} | minio_metadata(version)
     return record | {
         "eventVersion": "2.0",
         "eventSource": "minio:s3",
@@ -113,6 +108,15 @@ def minio_record(change: Change, source: Source, configuration_id: str, version:
         "requestParameters": record["userIdentity"] | {"region": source.region, "sourceIPAddress": address},
         "source": {"host": address, "port": "", "userAgent": ""},
     }
+
+
+def minio_metadata(version: Version | None) -> dict[str, Any]:
+    """The fields that MinIO adds to the object of a record."""
+    if version is None:
+        return {}
+    own = {_capitalized(f"x-amz-meta-{name}"): value for name, value in version.user_metadata.items()}
+    headers = own | version.headers | {"content-type": version.content_type}
+    return {"contentType": version.content_type, "userMetadata": headers}
 
 
 def _capitalized(header: str) -> str:

@@ -112,7 +112,7 @@ def s3_components(
         buckets=buckets,
         cors=CorsHandlers(buckets, default_rules(section)),
         posts=posts,
-        listening=Listening(authentication, authorizer, operations.feeds, regions, now),
+        listening=Listening(authentication, authorizer, operations, regions, now, with_metadata=section.like_minio),
         handlers={
             **BucketHandlers(buckets, NewBuckets(acls), regions).table(),
             **BucketRuleHandlers(acls).table(),

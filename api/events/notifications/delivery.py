@@ -9,20 +9,18 @@ from dataclasses import dataclass, field
 
 import trio
 
+from api.events.changed_versions import changed_version
 from api.events.notifications.messages import event_message, gap_message, stream_id
 from api.events.notifications.rules import Selector
-from api.events.records import REMOVING, Source, event_record, minio_record
+from api.events.records import Source, event_record, minio_record
 from api.events.senders import Sender, load
 from api.events.targets import destination_of
 from api.feed.follower import Handler
 from cluster.config import Config
-from cluster.errors import suppress_refused
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.feed import Change, Feed, Gap, Subscription
-from metaraft.protocol.model import Version, Which
-from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.queries.targets import GetTarget
 from metaraft.protocol.targets import MessageFormat, Target
 
@@ -128,7 +126,7 @@ class _Notifier:
         assert rule_id is not None, "only wanted changes are handled"
         bucket = self._source.bucket
         if self._format == "minio":
-            record = minio_record(change, self._source, rule_id, await self._version(change))
+            record = minio_record(change, self._source, rule_id, await changed_version(self._meta.read, bucket, change))
             body = {"EventName": record["eventName"], "Key": f"{bucket}/{change.key}", "Records": [record]}
         else:
             body = {"Records": [event_record(change, self._source, rule_id)]}
@@ -137,13 +135,3 @@ class _Notifier:
     async def handle_gap(self, gap: Gap) -> None:
         if self._format == "aws":  # a receiver for MinIO would reject the notice, which would hold back all events
             await self._sender.send(gap_message(self._stream, self._source.bucket, self._generation, gap))
-
-    async def _version(self, change: Change) -> Version | None:
-        """The changed version, unless it is gone. A feed does not record content types and metadata."""
-        if change.kind not in REMOVING:
-            which = Which(None if change.null else change.version)
-            with suppress_refused("NoSuchBucket", "NoSuchKey", "NoSuchVersion"):
-                found = await self._meta.read(GetObject(self._source.bucket, change.key, False, which))
-                if found.version.revision == change.version:
-                    return found.version
-        return None

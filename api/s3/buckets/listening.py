@@ -7,7 +7,7 @@ outages of the metadata.
 """
 
 import time
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from functools import partial
 from urllib.parse import parse_qsl
@@ -16,21 +16,23 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from api.access.authorizer import Authorizer
+from api.access.authorizer import MISSING, Authorizer
 from api.access.call import Call
 from api.access.principal import Context
+from api.events.changed_versions import changed_version
 from api.events.notifications.rules import wildcard_filter
-from api.events.records import Source, event_record, kinds_of
+from api.events.records import Source, event_record, kinds_of, minio_metadata
 from api.http.messages import Request, Response
-from api.operations.feeds import ORIGIN_ACTION, SWITCH_ACTION, Feeds
+from api.operations.feeds import ORIGIN_ACTION, SWITCH_ACTION
+from api.operations.operations import Operations
 from api.s3.auth.authentication import SignatureAuthentication
 from api.s3.formats.regions import Regions
 from api.s3.permissions.condition_keys import request_facts
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Refused, Unavailable, suppress_refused
 from cluster.limits import KEY_BYTES_MAX
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.feed import Change, Origin
-from metaraft.protocol.model import Bucket
+from metaraft.protocol.model import Bucket, Version, Which
 from metaraft.protocol.queries.feeds import ReadChanges
 
 OPERATION = "ListenBucketNotification"
@@ -55,13 +57,17 @@ class Listening:
         self,
         authentication: SignatureAuthentication,
         authorizer: Authorizer,
-        feeds: Feeds,
+        operations: Operations,
         regions: Regions,
         now: Callable[[], float] = time.time,
+        *,
+        with_metadata: bool,
     ) -> None:
         self._authentication = authentication
         self._authorizer = authorizer
-        self._feeds = feeds
+        self._operations = operations
+        self._feeds = operations.feeds
+        self._with_metadata = with_metadata
         self._regions = regions
         self._now = now
 
@@ -84,15 +90,27 @@ class Listening:
         with_origin = await self._authorizer.allows(ORIGIN_ACTION, ObjectName(name, ""), call, context)
         source = Source(name, bucket.owner, self._regions.of(bucket))
 
-        def line(change: Change) -> bytes:
+        async def line(change: Change) -> bytes:
             if change.kind not in kinds or not matches(change.key):
                 return b""
             record = event_record(change if with_origin else replace(change, origin=Origin()), source, "")
             record["eventName"], record["s3"]["object"]["key"] = f"s3:{record['eventName']}", change.key
+            if self._with_metadata:
+                record["s3"]["object"] |= minio_metadata(await self._readable(name, change, call, context))
             return msgspec.json.encode({"Records": [record]}) + b"\n"
 
         query = ReadChanges(bucket.bucket_id, cursor, prefix=prefix)
         return Response(200, _HEADERS, stream=lambda: aclosing(self._lines(bucket, query, line, call)))
+
+    async def _readable(self, name: str, change: Change, endless: Call, context: Context) -> Version | None:
+        """The changed version, if the caller may read it. It takes a new call, because a call keeps its decisions."""
+        call = self._operations.objects.renewed(Call(endless.principal, endless.deadline, endless.trace_id))
+        which = Which(None if change.null else change.version) if change.versioned else None
+        action = "s3:GetObjectVersion" if change.versioned else "s3:GetObject"
+        with suppress_refused("AccessDenied", *MISSING):
+            if await self._authorizer.allows(action, ObjectName(name, change.key, which), call, context):
+                return await changed_version(partial(call.read, self._operations.meta), name, change)
+        return None
 
     async def _begin(self, name: str, call: Call, context: Context) -> tuple[Bucket, int]:
         """The bucket with its feed on, and the cursor of this moment."""
@@ -109,7 +127,7 @@ class Listening:
         return await self._feeds.bucket(name, call), cursor
 
     async def _lines(
-        self, bucket: Bucket, query: ReadChanges, line: Callable[[Change], bytes], call: Call
+        self, bucket: Bucket, query: ReadChanges, line: Callable[[Change], Awaitable[bytes]], call: Call
     ) -> AsyncGenerator[bytes]:
         """Raises Refused, which breaks the connection, if the caller has lost the right or the feed has ended."""
         yield _PING
@@ -117,9 +135,10 @@ class Listening:
             try:
                 found = await self._feeds.changes(bucket, query, PING_S, call)
                 await call.authority.renew(call)  # a key or a session may have expired
+                lines = [await line(change) for change in found.changes]
             except Unavailable:
                 await trio.sleep(_RETRY_S)
                 yield _PING
                 continue
             query = replace(query, after=found.cursor)
-            yield b"".join(map(line, found.changes)) or _PING
+            yield b"".join(lines) or _PING

@@ -7,6 +7,7 @@ import trio
 
 from api.http.messages import NO_BODY, Request
 from chaos.harness.signing import Signer
+from cluster.config import S3Config
 from cluster.limits import Limits
 from metaraft.protocol.commands.feeds import TrimFeed
 from tests.api.whole_cluster import ACCESS, SECRET, refused, running_cluster
@@ -172,6 +173,22 @@ async def test_listening_as_in_minio_switches_the_feed_on_and_filters_the_record
                 [record] = json.loads(await anext(lines))["Records"]
             assert (record["eventName"], record["s3"]["object"]["key"]) == ("s3:ObjectCreated:Put", "open/a b.jpg")
             assert record["requestParameters"]["sourceIPAddress"] == address
+
+
+async def test_with_like_minio_a_listener_gets_the_metadata_that_it_may_read():
+    events = "events=s3%3AObjectCreated%3A%2A&prefix=open%2F"
+    async with running_cluster(chunkds=1, s3=S3Config(like_minio=True)) as cluster:
+        await make_box(cluster)
+        lister = await add_reader(cluster)
+        responses, seen = [await listen(cluster, events), await listen(cluster, events, lister)], []
+        for room in ("replaced", "blue"):
+            await cluster.call("PUT", "/buckets/box/objects/open/a", b"", {"x-amz-meta-room": room})
+        for response in responses:
+            async with response.stream() as lines:
+                await anext(lines)
+                changed = [json.loads(one)["Records"][0]["s3"]["object"] for one in (await anext(lines)).splitlines()]
+            seen.append([one.get("userMetadata", {}).get("X-Amz-Meta-Room") for one in changed])
+        assert seen == [[None, "blue"], [None, None]]
 
 
 @pytest.mark.parametrize("mode", ["public-read", "authenticated-read"])
