@@ -210,7 +210,7 @@ def test_systemd_starts_the_unit_with_its_restrictions_and_stops_it(image: Image
         container.retry(*PUT, given=DATA)
         assert container.retry(*GET) == DATA
         status = container.run("cat", f"/proc/{shown('MainPID')}/status")
-        for fact in ("Uid:\t1000", "NoNewPrivs:\t1", "Seccomp:\t2", "CapBnd:\t0000000000000000"):
+        for fact in ("Uid:\t1000", "NoNewPrivs:\t1", "Seccomp:\t2", "CapBnd:\t0000000000000400"):  # low ports
             assert fact in status
         edge = """
             mkdir /data/edge && trilith edge add near > /data/edge/token && chown -R 1000 /data/edge
