@@ -16,6 +16,7 @@ from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import Siblings
 from api.operator.metrics.token import PREFIX, derived_tokens
 from cluster.config import MetricsConfig
+from cluster.errors import Unavailable
 from cluster.identity import NodeIdentity, make_ca, make_token, write_cluster_keys
 from cluster.sealing import ClusterKeys
 from metaraft.protocol.calls import MetaCalls
@@ -29,6 +30,7 @@ from metaraft.protocol.commands.backups import (
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.replication import SetReplication
 from metaraft.protocol.commands.targets import SetTarget
+from metaraft.protocol.iam.rates import Rates
 from metaraft.protocol.messages import MemberStatus, MirrorStatus
 from metaraft.protocol.model import Coded
 from metaraft.protocol.replication import Rules
@@ -128,6 +130,9 @@ async def test_the_reference_has_every_metric_and_no_other(monkeypatch) -> None:
     async with running_cluster(metrics=MetricsConfig(buckets=("default",)), stewards=1) as cluster:
         await cluster.get("/objects/none")
         await cluster.put("/buckets/default/quota", b'{"bytes_max": 1, "objects_max": 1}')
+        cluster.apps.rates.count_bytes(("user", "ann"), Rates(bytes_per_s=1), 1000)
+        with pytest.raises(Unavailable):
+            cluster.apps.rates.check_backlog(("user", "ann"))
         await cluster.apps.meta.commit(CreateBucket("coded", "root", Coded(2, 1)), deadline=trio.current_time() + 60)
         rule = b'{"id": "a", "target": "hook", "events": ["s3:ObjectAcl:Put"]}'
         for path, body in (
