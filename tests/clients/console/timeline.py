@@ -107,7 +107,7 @@ def keep_and_erase(visitor: Visitor) -> None:
     visitor.press("Keep a history")
     visitor.finish("History", "Save")
     visitor.see("Every change is kept for 7 days.")
-    visitor.page.locator(".window").get_by_title("Browse").click()
+    visitor.page.locator(".window").get_by_text("Browse").click()
     visitor.see("later.txt")
 
     visitor.go("timeline/shop")
