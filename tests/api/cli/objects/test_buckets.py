@@ -31,9 +31,10 @@ def test_the_number_of_copies_is_changed() -> None:
 
 def test_a_bucket_is_shown_with_missing_disks() -> None:
     mode = json_response(access="public-read", other_statements=2)
-    with scripted(json_response(**FACTS, converting=False, disks=2), json_response(quotas=[]), mode) as script:
+    rates = json_response(requests_per_s=None, bytes_per_s=None)
+    with scripted(json_response(**FACTS, converting=False, disks=2), json_response(quotas=[]), rates, mode) as script:
         lines = trilith(script, "bucket", "show", "box").stdout.splitlines()
-    assert requests(script) == ["GET /buckets/box", "GET /buckets/box/quota", "GET /buckets/box/access"]
+    assert requests(script) == [f"GET /buckets/box{path}" for path in ("", "/quota", "/limits", "/access")]
     assert lines == [
         "box  2 objects  2.0 KiB",
         "  copies 3",
