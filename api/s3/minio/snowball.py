@@ -7,6 +7,7 @@ fails the request and leaves the objects that were stored before.
 
 import mimetypes
 from collections.abc import Iterator, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 
 import trio
@@ -14,6 +15,7 @@ import trio
 from api.access.authority import Authority
 from api.access.call import Call
 from api.access.principal import tag_facts
+from api.data.buffers import SMALL_BYTES
 from api.encryption.headers import parse_choice
 from api.http.conditions import NO_CONDITION
 from api.http.digests import ExpectedDigests
@@ -36,8 +38,11 @@ from api.s3.protocol.unsupported_headers import SNOWBALL, not_implemented
 from cluster.errors import Refused, TrilithError
 from cluster.limits import KIB
 
-CONCURRENT_PUTS = 16
-"""Files of one archive that are stored at once (chosen: too few to delay other requests)."""
+CONCURRENT_PUTS = 64
+"""Files of one archive that are stored at once (chosen: small files then share the syncs of disks and metadata)."""
+
+CONCURRENT_LARGE_PUTS = 16
+"""How many of these files may need the buffer of a whole chunk (chosen: too few to delay other requests)."""
 
 _OPTION = "x-amz-meta-minio-snowball-"
 _RECORD = "minio.metadata."
@@ -85,13 +90,15 @@ class _Extraction:
                 await self._put(key, member, notes, is_trial=True)
                 last[key] = member.start
         keys, errors = {start: key for key, start in last.items()}, list[TrilithError]()
+        large = trio.Semaphore(CONCURRENT_LARGE_PUTS)
 
         async def store(waiting: Iterator[archives.Member]) -> None:
             while not errors and (member := next(waiting, None)):
                 await trio.lowlevel.checkpoint()
                 try:
-                    if member.start in keys:
-                        await self._put(keys[member.start], member, notes, is_trial=False)
+                    async with large if member.size > SMALL_BYTES else nullcontext():
+                        if member.start in keys and not errors:
+                            await self._put(keys[member.start], member, notes, is_trial=False)
                 except TrilithError as error:
                     errors.append(error)
 

@@ -3,6 +3,9 @@
 import gzip
 from contextlib import asynccontextmanager
 
+import trio
+
+from api.operations.objects import Objects
 from api.s3.minio import archives, forced_deletes, snowball
 from api.s3.protocol.documents import DocumentMemory
 from cluster.config import S3Config
@@ -11,6 +14,7 @@ from tests.api.s3.minio.packing import EXTRACT, packed
 from tests.api.s3.permissions.users import allow, policy, root_of, user
 from tests.api.s3.signed_client import EMPTY, HOST, UNSIGNED, code
 from tests.api.whole_cluster import running_cluster
+from tests.polling import until
 from tests.seeded import random_bytes
 
 FORCE = {"x-minio-force-delete": "true"}
@@ -52,6 +56,24 @@ async def test_the_files_of_an_archive_become_objects():
         options = {"x-amz-meta-minio-snowball-prefix": "p", "x-amz-meta-minio-snowball-ignore-dirs": "true"}
         assert code(await root("PUT", "/box/x.tar", packed("e/", "e/f"), EXTRACT | options)) == ""
         assert await keys(root) == ["a.txt", "b/c", "d/", "p/e/f"]
+
+
+async def test_small_files_of_an_archive_do_not_wait_for_the_places_of_large_ones(monkeypatch):
+    began = []
+
+    async def put(*_, size, **__):
+        began.append(size)
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(Objects, "put", put)
+    monkeypatch.setattr(snowball, "SMALL_BYTES", 1)
+    archive = packed(*(f"large/{n}" for n in range(20)), data=b"xx")[: 20 * 1024]
+    archive += packed(*(f"small/{n}" for n in range(40)), data=b"x")
+    async with box() as root, trio.open_nursery() as nursery:
+        nursery.start_soon(root, "PUT", "/box/x.tar", archive, EXTRACT)
+        await until(lambda: began.count(1) == 40 and began.count(2) >= 16)
+        assert began.count(2) == 16
+        nursery.cancel_scope.cancel()
 
 
 async def test_s12_an_archive_stores_nothing_unless_all_of_it_is_signed_and_allowed(monkeypatch):
