@@ -39,7 +39,8 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         text = f"the quota of {one.kind} {one.name} is {int(100 * one.share)} % full"
         report.add("advice", text, one.kind, "set", one.name, "--quota" if is_size else "--quota-objects", "LIMIT")
     for kind, name in survey.workers.limited:
-        report.add("advice", f"the rate limit of {kind} {name} refuses requests", "trace", f"--{kind}", name)
+        trace = ("trace", "--user", name) if kind == "user" else ("trace", "--bucket", name)
+        report.add("advice", f"the rate limit of {kind} {name} refuses requests", *trace)
     report.measure(_QUOTAS, quotas, kind="kind", name="name")
     usage = {}
     for bucket in ("", *survey.config.metrics.buckets):
