@@ -67,10 +67,22 @@ def connect_any(
     raise OSError("; ".join(f"{one.address} port {one.port}: {error}" for one, error in errors.items())) from first
 
 
+def limit_sending(connected: socket.socket | None, *, is_patient: bool) -> None:
+    """Let a connection to one of several servers end when its bytes are not taken for `LOST_S`, unless `is_patient`.
+
+    Keepalive does not work while bytes wait. But this limit also ends an upload that a healthy server holds back, for
+    example for a rate limit.
+    """
+    if connected is None:  # another thread has closed the client
+        return
+    if hasattr(socket, "TCP_USER_TIMEOUT") and connected.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE):
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0 if is_patient else 1000 * LOST_S)
+
+
 def _detect_lost_host(connected: socket.socket) -> None:
     """A host without power sends no reset. Keepalive tells it from a server that only takes long to respond."""
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    options = {"TCP_KEEPIDLE": LOST_S // 3, "TCP_KEEPINTVL": LOST_S // 3, "TCP_USER_TIMEOUT": 1000 * LOST_S}
+    options = {"TCP_KEEPIDLE": LOST_S // 3, "TCP_KEEPINTVL": LOST_S // 3, "TCP_KEEPCNT": 2}
     for name, value in options.items():
         if hasattr(socket, name):  # only Linux has all
             connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

@@ -27,7 +27,7 @@ from urllib.parse import quote, urlencode, urlsplit
 import msgspec
 
 from api.client.endpoint import Access, how_to_start
-from api.client.failover import Server, connect_any, note_failure
+from api.client.failover import Server, connect_any, limit_sending, note_failure
 from api.native.schema import ErrorBody
 from api.outbound.retry_after import retry_after_s
 from cluster.backoff import Backoff
@@ -192,8 +192,9 @@ class Client:
         target = path + ("?" + urlencode(query, quote_via=quote) if query else "")
         unknown: OutcomeUnknown | None = None
         for attempt in itertools.count(1):
+            is_patient = body is not None and not (repeatable and attempt == 1 < self._attempts)
             try:
-                return self._once(method, target, sent, body, size)
+                return self._once(method, target, sent, body, size, is_patient=is_patient)
             except (Unavailable, OutcomeUnknown) as error:
                 self.close()
                 if self._server is not None:
@@ -248,14 +249,20 @@ class Client:
         return _host_of(self.endpoint)
 
     def _once(
-        self, method: str, target: str, headers: dict[str, str], body: Callable[[], Source] | None, size: int | None
+        self,
+        method: str,
+        target: str,
+        headers: dict[str, str],
+        body: Callable[[], Source] | None,
+        size: int | None,
+        *,
+        is_patient: bool,
     ) -> Response:
         try:
             connection = self._connected()
+            limit_sending(connection.sock, is_patient=is_patient)
             line, sent = target, self.sign(method, target, headers)
-            if (
-                self._proxy is not None and urlsplit(self.endpoint).scheme == "http"
-            ):  # HTTPS goes through a tunnel instead
+            if self._proxy is not None and urlsplit(self.endpoint).scheme == "http":  # HTTPS goes through a tunnel
                 line, sent = f"http://{self.host}{target}", sent | self._proxy.headers
             connection.putrequest(method, line, skip_host=True, skip_accept_encoding=True)
             for name, value in ({"Host": self.host} | sent).items():

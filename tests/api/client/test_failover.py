@@ -60,6 +60,19 @@ def test_a_request_that_cannot_be_repeated_reaches_one_host(lacking):
         assert [seen.target for seen in second.seen] == ["/buckets"]
 
 
+def test_only_an_upload_with_a_retry_ahead_gives_up_on_a_host_that_holds_it_back(down):
+    def body():
+        limits_ms.append(client._connection.sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT))
+        return io.BytesIO(b"abc")
+
+    limits_ms = []
+    with scripted(hanging_up, answering(201), answering(201)) as host:
+        for repeatable in (True, False):
+            with client_of(host.endpoint, down) as client:
+                client.call("PUT", "/objects/x", body=body, size=3, repeatable=repeatable)
+    assert limits_ms == [1000 * failover.LOST_S, 0, 0]
+
+
 def test_a_presigned_request_keeps_the_host_that_it_has_signed(down):
     with scripted(answering(200)) as second, client_of(down, second.endpoint) as client:
         put(client, presigned=True)
