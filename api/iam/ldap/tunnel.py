@@ -37,7 +37,7 @@ def tunnel(url: str, context: ssl.SSLContext, timeout_s: float) -> Iterator[str]
         finally:
             for each in (listener, secure):
                 with suppress(OSError):
-                    socket.socket.shutdown(each, socket.SHUT_RDWR)  # ends the relay; that of TLS is not thread-safe
+                    socket.socket.shutdown(each, socket.SHUT_RDWR)  # ends the relay; TLS shutdown is not thread-safe
             relay.join()
 
 
