@@ -128,7 +128,7 @@ async def run_api(
         services.start_soon(apps.operations.feeds.end_waits, stopping)
         async with trio.open_nursery() as serving:
             start = partial(serve, ids=apps.ids, stopping=stopping, graceful_s=graceful_s)
-            open_port = partial(open_public_port, config, workers)
+            open_port = partial(open_public_port, config, workers, has_tls=tls is not None)
             with_public = partial(start, open_later=partial(open_port, "object", ports.object))
             await serving.start(with_public, "own", apps.object, listeners(ports.object), apps.connections)
             with_public = partial(start, open_later=partial(open_port, "operator", ports.operator))

@@ -25,14 +25,22 @@ _WORKER = "public_port"
 _log = get_logger("http")
 
 
-async def open_public_port(config: Config, workers: WorkerStates, name: PortName, local: socket.socket) -> Listener:
+async def open_public_port(
+    config: Config, workers: WorkerStates, name: PortName, local: socket.socket, *, has_tls: bool
+) -> Listener:
     """Wait until the configuration has `s3.public_listen`, and listen there. `local` is the port on loopback. This
     never returns if the two sockets could have the same address, and would share their connections."""
     local_host, port = local.getsockname()[:2]
-    if not is_loopback(local_host) or (name == "operator" and not config.s3.public_operator):
+    if (has_tls and not is_loopback(local_host)) or (name == "operator" and not config.s3.public_operator):
         await trio.sleep_forever()
     host = await wait_configured(config, lambda present: present.s3.public_listen or None)
     if is_loopback(host):
+        await trio.sleep_forever()
+    if not is_loopback(local_host):
+        workers.add(f"{name}_https").note_error(
+            f"port {port} serves plain HTTP to other machines; restart `trilith server` on this host, or start "
+            "`trilith up` with that port on loopback"
+        )
         await trio.sleep_forever()
     folder, logged = config.path(config.identity.tls), ""
     local.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # or else the two sockets exclude each other

@@ -15,6 +15,7 @@ import time
 
 from api.admin.action import Admin
 from api.cli.hosts.copies import BY_HAND, COPIES, gains_copies
+from api.cli.local.first_start import plain_port_warning
 from api.cli.output import say
 from api.cli.session import administer, operate_members
 from api.data.space import disks_in_use, host_of_disk
@@ -141,11 +142,11 @@ def open_to_clients(config: Config, access: PublicAccess) -> Config:
 
     Raises Refused (OtherHosts, BadConfig, BadKeys, BadName), Unavailable.
     """
-    host = own_host(config)
+    host, warning = own_host(config), plain_port_warning(config)
     for listen, port in (parse_listen(api.object_listen) for api in local_nodes_only(config).api):
         if not is_loopback(listen):
             raise Refused("BadConfig", "object_listen opens the object port already; leave out --public-url")
-        if not config.s3.public_listen and listens_on_all_addresses(port):
+        if not (config.s3.public_listen or warning) and listens_on_all_addresses(port):
             advice = "start this host with a plain `trilith up`, or leave out --public-url"
             raise Refused("BadConfig", f"port {port} is open on all addresses already; {advice}")
     if other_hosts(config):
@@ -155,4 +156,6 @@ def open_to_clients(config: Config, access: PublicAccess) -> Config:
             "OtherHosts", "the cluster has several hosts: leave out --public-url, and see `trilith certificate --help`"
         )
     provide(config.path(config.identity.tls), access, [host])
+    if warning:
+        say(warning)
     return change_settings(config, {"s3.public_url": access.url, "s3.public_listen": all_addresses(host)}, write=True)

@@ -15,7 +15,7 @@ from cluster.config import Config
 from cluster.errors import Refused
 from cluster.identity import Credentials
 from cluster.local.public import AUTHORITY_PATH, PublicAccess, has_authority, key_pin
-from cluster.ports import join_listen, parse_listen
+from cluster.ports import join_listen, listens_on_all_addresses, parse_listen
 from cluster.text import decode_json
 
 ROOT_VARIABLES = ("TRILITH_ROOT_ACCESS_KEY", "TRILITH_ROOT_SECRET_KEY")
@@ -111,6 +111,16 @@ def public_endpoint(config: Config, host: str) -> str:
     if not config.api or not config.s3.public_listen:
         return ""
     return f"https://{join_listen(host, parse_listen(config.api[0].object_listen)[1])}"
+
+
+def plain_port_warning(config: Config) -> str:
+    """What to say when HTTPS is turned on while `trilith server` has the object port open without it; otherwise empty.
+    `config` is the configuration before that change."""
+    if config.s3.like_minio and not config.s3.public_listen:
+        for api in config.api:
+            if not api.tls_cert and listens_on_all_addresses(parse_listen(api.object_listen)[1]):
+                return "warning: this host serves plain HTTP until you restart it; other machines then need HTTPS"
+    return ""
 
 
 def stale_url_advice(config: Config, gone: Collection[str], host: str) -> str:

@@ -232,19 +232,27 @@ def _report(endpoints: Endpoints, config: Config, folder: Path) -> None:
     if found is not None:
         say(readiness.describe(found))
     elif config.api:
-        objects = objects_shown(config, endpoints.object)
-        say(welcome(folder, config.path(config.run), objects, endpoints.operator, has_bucket=not config.s3.like_minio))
+        objects, operator = objects_shown(config, endpoints.object), operator_shown(config, endpoints.operator)
+        logs = config.path(config.run)
+        say(welcome(folder, logs, objects, operator, endpoints.operator, has_bucket=not config.s3.like_minio))
     else:
         say(f"This host's nodes run: {', '.join(node.name for node in config.nodes)}")
 
 
 def objects_shown(config: Config, url: str) -> str:
     """The object port for display. `s3.public_listen` opens it to other machines, but only with TLS."""
-    if (
-        config.s3.public_listen
-        and not is_loopback(config.s3.public_listen)
-        and is_loopback(parse_listen(config.api[0].object_listen)[0])
-    ):
+    return _with_public_port(config, config.api[0].object_listen, url)
+
+
+def operator_shown(config: Config, url: str) -> str:
+    """The operator port for display."""
+    return (
+        _with_public_port(config, config.api[0].operator_listen, url) if config.s3.public_operator else as_listened(url)
+    )
+
+
+def _with_public_port(config: Config, listen: str, url: str) -> str:
+    if config.s3.public_listen and not is_loopback(config.s3.public_listen) and is_loopback(parse_listen(listen)[0]):
         return f"{url} (HTTPS for other machines)"
     return as_listened(url)
 
@@ -258,14 +266,16 @@ def as_listened(url: str) -> str:
     return f"{scheme}://{join_listen('::' if ':' in host else '0.0.0.0', port)} (all addresses of this host)"  # noqa: S104
 
 
-def welcome(folder: Path, logs: Path, objects: str, operator_url: str, *, has_bucket: bool = True) -> str:
+def welcome(
+    folder: Path, logs: Path, objects: str, operator: str, operator_url: str, *, has_bucket: bool = True
+) -> str:
     """The message with endpoints, files, and commands to copy."""
     where = "" if folder == Path("data") else f" --dir {shlex.quote(str(folder))}"
     command = _shortest(program())
     first = "" if has_bucket else f"\n  {command} bucket add default{where}"
     return f"""Trilith is ready.
   objects   {objects}
-  operator  {as_listened(operator_url)}
+  operator  {operator}
   console   {operator_url}/console/
   keys      {folder / "credentials.json"}
   logs      {logs}

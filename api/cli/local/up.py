@@ -442,8 +442,9 @@ def _print_outcome(folder: Path, endpoints: Endpoints) -> None:
     if endpoints.missing is not None:
         say(readiness.describe(endpoints.missing))
     elif endpoints.operator:
-        objects = foreground.objects_shown(load(folder / FILE_NAME), endpoints.object)
-        operator = foreground.as_listened(endpoints.operator)
+        config = load(folder / FILE_NAME)
+        objects = foreground.objects_shown(config, endpoints.object)
+        operator = foreground.operator_shown(config, endpoints.operator)
         click.echo(f"Trilith is ready: objects {objects}, operator {operator}\nkeys {folder / 'credentials.json'}")
     else:
         names = ", ".join(node.name for node in local_nodes_only(load(folder / FILE_NAME)).nodes)

@@ -34,7 +34,7 @@ from cluster.local.hosts import is_open_to_hosts
 from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.settings import change_settings
 from cluster.local.supervisor import RUN_NAME, locked
-from cluster.ports import parse_listen
+from cluster.ports import is_loopback, parse_listen
 
 _BITNAMI = Path("/bitnami/minio")
 """Services that were written for Bitnami's image have no command, and mount their volume here or at `data` below."""
@@ -98,7 +98,7 @@ def server(
     _warn(config, [one for one in others if certs_dir is None or one != certs_dir.resolve()])
     applying = [partial(apply_at_start, apply_file)] if apply_file else []
     steps = [partial(_make_buckets, buckets, empty), partial(store_targets, targets), *applying]
-    run_in_foreground(folders[0], shape | listeners, steps)
+    run_in_foreground(folders[0], shape | _behind_public_ports(config, listeners), steps)
 
 
 def _exit_at_sigterm() -> None:
@@ -122,6 +122,17 @@ def _listeners(variables: Variables, address: str | None, console: str | None) -
     )
     admin_host, admin_port = parse(console if variables.switch("BROWSER") is not False and console else "127.0.0.1:0")
     return {"listen": host, "port": port, "admin_listen": admin_host, "admin_port": admin_port, "insecure_listen": True}
+
+
+def _behind_public_ports(config: Config, listeners: dict[str, Any]) -> dict[str, Any]:
+    """Keep plain HTTP on loopback for each port that the cluster serves with its certificate, as on the other hosts."""
+    if not config.s3.public_listen or any(api.tls_cert for api in config.api):
+        return listeners
+    ports = ("listen", "admin_listen") if config.s3.public_operator else ("listen",)
+    found = listeners | {name: "127.0.0.1" for name in ports if not is_loopback(listeners[name])}
+    if config.s3.public_operator and not found["admin_port"]:
+        found["admin_port"] = None  # the port in cluster.toml, which the other hosts have too
+    return found
 
 
 def _open(folders: Sequence[Path], given: dict[str, Any]) -> Config:

@@ -7,7 +7,7 @@ import msgspec
 from cryptography import x509
 
 from api.cli.grammar import Verbs
-from api.cli.local.first_start import advice_for_clients
+from api.cli.local.first_start import advice_for_clients, plain_port_warning
 from api.cli.options import config_of, dir_option
 from api.cli.output import say
 from api.cli.sharing import Sharing
@@ -90,8 +90,9 @@ def _spread(config: Config, sharing: Sharing) -> None:
     sharing.publish({CERTIFICATE: read_item(config, CERTIFICATE), CERTIFICATE_USE: b""})
     is_open = any(api.tls_cert or api.insecure_listen for api in config.api)
     if not config.s3.public_listen and not is_open:
+        warning = plain_port_warning(config)
         sharing.publish({f"{SETTING}s3.public_listen": msgspec.json.encode(all_addresses(own_host(config)))})
-        say("the S3 port opens to other machines, with TLS")
+        say(warning or "the S3 port opens to other machines, with TLS")
     _show(config_of(config.base))
     sharing.report()
 

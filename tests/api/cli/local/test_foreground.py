@@ -29,17 +29,23 @@ def test_a_port_that_is_open_on_all_addresses_is_printed_so(monkeypatch: pytest.
     )
     config.s3 = S3Config()
     objects = foreground.objects_shown(config, "https://127.0.0.1:9000")
-    text = foreground.welcome(Path("data"), Path("logs"), objects, "http://127.0.0.1:9001")
+    operator = foreground.operator_shown(config, "http://127.0.0.1:9001")
+    text = foreground.welcome(Path("data"), Path("logs"), objects, operator, "http://127.0.0.1:9001")
     assert "objects   https://0.0.0.0:9000 (all addresses of this host)\n  operator  http://127.0.0.1:9001\n" in text
     assert foreground.as_listened("http://[::1]:9000").startswith("http://[::]:9000 ")
 
 
+def test_a_public_operator_port_is_not_printed_as_plain_http_on_all_addresses():
+    config = SimpleNamespace(s3=S3Config(public_listen="0.0.0.0", public_operator=True), api=[ApiConfig(name="a")])
+    assert foreground.operator_shown(config, "http://127.0.0.1:1") == "http://127.0.0.1:1 (HTTPS for other machines)"
+
+
 def test_printed_example_commands_can_be_copied_unchanged() -> None:
     folder = Path("/a b/c'd")
-    text = foreground.welcome(folder, folder / "logs", "http://o:1", "http://p:2")
+    text = foreground.welcome(folder, folder / "logs", "http://o:1", "http://p:2", "http://p:2")
     command = next(line for line in text.splitlines() if " ls " in line)
     assert shlex.split(command)[-4:] == ["ls", "default", "--dir", str(folder)]
-    assert "--dir" not in foreground.welcome(Path("data"), folder / "logs", "http://o:1", "http://p:2")
+    assert "--dir" not in foreground.welcome(Path("data"), folder / "logs", "http://o:1", "http://p:2", "http://p:2")
 
 
 def test_the_detached_process_gets_the_same_options() -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from api.cli.local import up
+from api.cli.local import first_start, up
 from api.cli.main import main
 from api.cli.minio_server import command
 from api.cli.minio_server.folders import expand, foreign_folders
@@ -13,6 +13,7 @@ from cluster.config import FILE_NAME, load
 from cluster.exit_codes import CommandExit
 from cluster.identity import Credentials, read_credentials
 from cluster.local import create
+from cluster.local.settings import change_settings
 
 pytestmark = pytest.mark.usefixtures("started")
 
@@ -166,3 +167,16 @@ def test_a_new_cluster_takes_copies_that_its_disks_can_keep():
     assert "needs as many disks" in run("init d --copies 4", code=1)
     run("init d --copies 1")
     assert (config().copies, len(config().chunkd)) == (1, 3)
+
+
+def test_the_certificate_of_the_cluster_ends_plain_http_at_the_next_start(started, monkeypatch):
+    monkeypatch.setattr(first_start, "listens_on_all_addresses", lambda port: port == 9000)
+    run()
+    assert "plain HTTP until you restart" in run("certificate renew s3.example.com --dir d")
+    run("server d --console-address :82")
+    assert (started["listen"], started["admin_listen"]) == ("127.0.0.1", "0.0.0.0")
+    change_settings(config(), {"s3.public_operator": True}, write=True)
+    run("server d --console-address :82")
+    assert (started["admin_listen"], started["admin_port"]) == ("127.0.0.1", 82)
+    run()
+    assert started["admin_port"] is None
