@@ -248,6 +248,12 @@ class Client:
         """The value of the Host header."""
         return _host_of(self.endpoint)
 
+    def _scheme_advice(self) -> str:
+        """A port with TLS closes a plain connection without a response."""
+        if urlsplit(self.endpoint).scheme != "http" or is_loopback(_place_of(self.endpoint)[0]):
+            return ""
+        return f"; if {self.host} serves TLS, its URL must begin with https://"
+
     def _once(
         self,
         method: str,
@@ -291,7 +297,7 @@ class Client:
         try:
             received = connection.getresponse()
         except (OSError, http.client.HTTPException) as error:
-            message = f"the connection was lost before the response: {lost or error!r}"
+            message = f"the connection was lost before the response: {lost or error!r}{self._scheme_advice()}"
             if method in ("GET", "HEAD") or not whole:  # an incomplete body is never stored
                 raise Unavailable("ConnectionLost", message) from error
             raise OutcomeUnknown("ConnectionLost", message) from error

@@ -308,5 +308,7 @@ def _invalid(place: str, table: dict[str, Any], shape: type[Table]) -> str | Non
         return f"{place}: a number is too large"
     except msgspec.ValidationError as error:
         reason, _, inner = str(error).replace(" | null", "").partition(" - at `$")
+        if inner.startswith(".rights[...]"):
+            inner, reason = ".rights", f"{reason}; each bucket takes a list of: {', '.join(get_args(Right.__value__))}"
         return unknown_key(table, shape, f"{place}.") or f"{place}{inner.rstrip('`')}: {reason}"
     return None

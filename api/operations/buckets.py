@@ -17,6 +17,7 @@ from api.operations.names import check_bucket, may_exist
 from cluster.config import CODING
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from cluster.limits import LIST_LIMIT_MAX
+from cluster.text import plural
 from metaraft.protocol.client import AccessMetadata, Metadata
 from metaraft.protocol.commands.buckets import (
     CreateBucket,
@@ -156,7 +157,7 @@ class Buckets:
         disks = await self.disks(call)
         copies_max = min(COPIES_MAX, max(1, 2 * disks - 1))
         if not 1 <= copies <= copies_max:
-            message = f"copies is {copies}; with {disks} disks it can be 1 to {copies_max}"
+            message = f"copies is {copies}; with {plural(disks, 'disk')} it can be 1 to {copies_max}"
             raise Refused("InvalidArgument", message, limit={"copies_max": copies_max})
         return Replicated(copies)
 

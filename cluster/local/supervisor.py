@@ -295,7 +295,7 @@ class Supervisor:
                 continue
             child.restarts += 1
             if end == RoleExit.AGAIN:  # it requested the restart
-                self._report(f"{child.name} {describe_exit(end)} and is started again at once")
+                self._report(f"{child.name} restarts at its own request")
                 continue
             if child.was_ready or trio.current_time() - started >= _STABLE_S:
                 backoff = timings.restart_backoff_min_s

@@ -16,6 +16,7 @@ from api.admin.disks.last_replicas import has_replica, look_elsewhere, removed_d
 from api.admin.disks.movement import loses_coding, loses_zone, why_needed
 from api.data.space import disks_of_node
 from cluster.errors import Refused
+from cluster.text import plural
 from metaraft.protocol.commands.disks import RemoveDisk
 from metaraft.protocol.model import Disk
 from metaraft.protocol.queries.chunks import ListedChunk
@@ -45,8 +46,8 @@ class Removal(Plan, frozen=True):
             return f"{name} has no chunks left, {f'but {self.needed}' if self.needed else 'and can be removed'}"
         risk = f"{report.missing} of them are on no other disk that responds"
         if self.serves:
-            return f"{name} has {report.chunks} chunks, and must be drained first; {risk}"
-        return f"{report.chunks} chunks would lose the replica on {name}; {risk}"
+            return f"{name} has {plural(report.chunks, 'chunk')}, and must be drained first; {risk}"
+        return f"{plural(report.chunks, 'chunk')} would lose the replica on {name}; {risk}"
 
 
 async def plan_removal(admin: Admin, name: str) -> Removal:
@@ -109,7 +110,7 @@ def _risk(plan: Removal) -> Risk | None:
         is_draining = plan.disk is not None and plan.disk.state == "draining"
         step = "It is being drained" if is_draining else f"`trilith disk drain {name}` moves them to other disks"
         advice = f"{step}, and `trilith disk list` shows when that is done"
-        return Risk("NotDrained", f"{name} has {report.chunks} chunks", advice)
+        return Risk("NotDrained", f"{name} has {plural(report.chunks, 'chunk')}", advice)
     if plan.needed is not None:
         advice = f"Add a disk first, or use `trilith disk drain {name} --force`"
         return Risk("NotDrained", f"{name} is needed: {plan.needed}", advice)

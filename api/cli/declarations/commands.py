@@ -3,6 +3,7 @@
 import difflib
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -50,8 +51,13 @@ def apply_file(file: str, find_port: Callable[[], Access], *, plan: bool = False
     """Read a file, apply it at the operator port, and print the outcome. Exits if the file is refused."""
     try:
         declaration, path = read_declaration(file), "/declaration/plan" if plan else "/declaration"
-        with Client(find_port(), timeout_s=_TIMEOUT_S) as client:
-            applied = decode(client.send_json("POST", path, declaration), Applied)
+        with _client(find_port()) as client:
+            try:
+                applied = decode(client.send_json("POST", path, declaration), Applied)
+            except KeyboardInterrupt:
+                if not plan:
+                    say("interrupted, but the cluster may go on to apply the file; --plan shows what is left")
+                raise
     except Refused as error:
         if error.code != "InvalidDeclaration" or as_json:
             raise
@@ -60,6 +66,17 @@ def apply_file(file: str, find_port: Callable[[], Access], *, plan: bool = False
         say("nothing was changed")
         sys.exit(CommandExit.REFUSED)
     print_json(applied) if as_json else _print(applied, plan=plan)
+
+
+@contextmanager
+def _client(access: Access) -> Iterator[Client]:
+    try:
+        with Client(access, timeout_s=_TIMEOUT_S) as client:
+            yield client
+    except Refused as error:
+        if error.code == "AccessDenied":
+            error.message += "; this command needs the root key"
+        raise
 
 
 def _print(applied: Applied, *, plan: bool) -> None:
@@ -125,7 +142,7 @@ def export(folder: Path | None, directory: str | None, endpoint: str | None, as_
     trilith export --secrets secrets > site.toml  for another cluster
     """
     if folder is None:
-        with Client(find_operator(directory, endpoint), timeout_s=_TIMEOUT_S) as client:
+        with _client(find_operator(directory, endpoint)) as client:
             found = decode(client.call("GET", "/declaration"), Exported)
     elif endpoint is not None:
         raise click.UsageError("no port reveals secrets; run --secrets in a shell on any host of the cluster")

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from api.cli.declarations.reading import read_declaration
+from api.client.http import Client
 from cluster.errors import Refused
 from metaraft.protocol.commands.buckets import SetVersioning
 from tests.api.cli.served import commands
@@ -196,3 +197,23 @@ def test_files_are_found_beside_the_file_and_may_come_from_windows(tmp_path):
     (tmp_path / "site.toml").write_bytes('[key.a]\r\nsecret = { file = "secret" }\r\n'.encode("utf-16"))
     (tmp_path / "secret").write_bytes("sesame\r\n".encode("utf-8-sig"))
     assert read_declaration(str(tmp_path / "site.toml")).key["a"].secret == "sesame"
+
+
+async def test_an_interrupted_command_says_that_the_cluster_may_go_on(tmp_path, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    async with running_site(tmp_path) as site:
+        monkeypatch.setattr(Client, "send_json", interrupt)
+        assert "may go on" in (await site.apply("[bucket.photos]", code=130)).stderr
+        assert "may go on" not in (await site.apply("[bucket.photos]", "--plan", code=130)).stderr
+
+
+async def test_refusals_name_the_valid_rights_and_the_needed_key(tmp_path):
+    async with running_site(tmp_path) as site:
+        assert "read, write, delete" in (await site.apply(APP.replace("read", "raed"), code=1)).stderr
+        await site.apply(APP, SECRET="first-secret")
+        done = await site.apply(
+            "[bucket.more]", code=4, AWS_ACCESS_KEY_ID="app-key", AWS_SECRET_ACCESS_KEY="first-secret"
+        )
+        assert "needs the root key" in done.stderr

@@ -31,7 +31,7 @@ async def test_a_node_that_serves_is_drained_first(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         await stored(o, "k")
         made = await removal(o)
-        with pytest.raises(Refused, match=r"has 1 chunks. `trilith disk drain n1`") as raised:
+        with pytest.raises(Refused, match=r"has 1 chunk. `trilith disk drain n1`") as raised:
             await apply_removal(admin_of(o), made)
         assert raised.value.code == "NotDrained"
         assert "must be drained first; 0 of them are on no other disk" in made.describe()
