@@ -122,12 +122,14 @@ UNPACKING = re.compile(
 UNPACKING_NOTHING_OF_CLIENTS = [
     "api/console/files.py",
     "api/console/zips/writer.py",
+    "api/steward/report_steps.py",
+    "chaos/combined/reported_objects.py",
     "api/cli/importing/iam_export.py",
     "api/backup/destination.py",
     "api/data/frames.py",
 ]
-"""Files of the product itself, a writer that only packs, files that the operator names, and frames that the server has
-compressed. The last two are decompressed up to a limit."""
+"""Files of the product itself, two writers that only pack, a fault run that reads its own inventories, files that the
+operator names, and frames that the server has compressed. The last two are decompressed up to a limit."""
 
 UNPACKING_WITHIN_LIMITS = "api/s3/minio/archives.py"
 """Reads snowball uploads, only with `s3.like_minio`. `tests/api/s3/minio/test_archives.py` checks its limits."""

@@ -4,8 +4,8 @@ import hashlib
 import io
 import json
 import os
-import random
 from datetime import UTC, datetime, timedelta
+from random import Random
 
 import urllib3
 from minio import Minio, S3Error
@@ -21,7 +21,7 @@ from minio.versioningconfig import VersioningConfig
 
 BUCKET, LOCKED = "python", "python-locked"
 URL = f"http://{os.environ['ADDRESS']}/{BUCKET}"
-LARGE = random.Random(1).randbytes(6 << 20)
+LARGE = Random(1).randbytes(6 << 20)
 TOMORROW = datetime.now(UTC) + timedelta(days=1)
 TAGS = Tags.new_object_tags()
 TAGS["state"] = "paid"

@@ -1,9 +1,9 @@
 """The reader of archives gives the right files or a refusal, with bounded work and memory (S25)."""
 
 import gzip
-import random
 import tarfile
 from contextlib import suppress
+from random import Random
 
 import pytest
 from awscrt.checksums import crc32c
@@ -90,7 +90,7 @@ def test_s25_decompression_takes_small_steps_and_ends_at_the_limit(monkeypatch):
 
 
 def test_damage_causes_no_other_error_than_a_refusal():
-    chance = random.Random(1)
+    chance = Random(1)
     for sent in (STREAM, TAR[:3072], gzip.compress(TAR, mtime=0)) * 300:
         damaged = bytearray(sent)
         damaged[chance.randrange(len(sent))] = chance.randrange(256)
