@@ -15,6 +15,7 @@ from api.access.identities import identity_of, principal_of, role_session, user_
 from api.access.key_uses import KeyUses
 from api.access.principal import Principal
 from api.access.sessions import LdapUser, Session, check_expiry, open_session
+from api.admission.places import look_up_place
 from cluster.errors import Corrupt, Refused
 from cluster.identity import Credentials, random_credentials
 from cluster.log import get_logger
@@ -83,7 +84,10 @@ class Keyring:
 
     async def find(self, access_key: str, *, deadline: float, trace_id: str = "") -> KnownKey | None:
         """The key of that name, or None. Raises Unavailable, Corrupt (BadSeal)."""
-        return self._cached_key(access_key) or await self._query(access_key, deadline, trace_id)
+        if (known := self._cached_key(access_key)) is not None:
+            return known
+        async with look_up_place():
+            return await self._query(access_key, deadline, trace_id)
 
     def is_cached(self, access_key: str) -> bool:
         """Whether the key is known to exist, as it is after `match`. Makes no query, whose time would reveal that."""
@@ -106,11 +110,15 @@ class Keyring:
         constant time; it may be called twice. Raises Unavailable, Corrupt (BadSeal).
         """
         found: KnownKey | None
-        for found in self._variants(self._current_key(access_key)):
+        current = self._current_key(access_key)
+        for found in self._variants(current):
             if matches(found.secret):
                 break
         else:
-            found = await self._query(access_key, deadline, trace_id)
+            # A user whose cached key is outdated does not wait behind the unknown keys from the same address.
+            old = None if current else self._cache.get(access_key)
+            async with look_up_place(f"user {old.principal.sender}" if old and matches(old.secret) else ""):
+                found = await self._query(access_key, deadline, trace_id)
             if not matches(self._decoy if found is None else found.secret):
                 return None
         if self._uses is not None and access_key != self.root:
@@ -160,14 +168,15 @@ class Keyring:
         is_current = known is not None and known.revision != 0 and self._is_current(known)
         if not fresh and known is not None and is_current and self._now() < known.expires_at:
             return known
-        if session.ldap is not None and self._ldap is not None:
-            known = await self._ldap(session, session.ldap, deadline)
-        elif session.role_id:
-            known = await self._role_session(session, deadline, trace_id)
-        else:
-            parent = await self.marked(session.parent, session.mark, deadline, trace_id, fresh=fresh)
-            principal = user_session(parent.principal, session)
-            known = KnownKey(principal, session.secret, parent.revision, expires_at=parent.expires_at)
+        async with look_up_place(f"sessions of {session.parent or session.role_id or session.name}"):
+            if session.ldap is not None and self._ldap is not None:
+                known = await self._ldap(session, session.ldap, deadline)
+            elif session.role_id:
+                known = await self._role_session(session, deadline, trace_id)
+            else:
+                parent = await self.marked(session.parent, session.mark, deadline, trace_id, fresh=fresh)
+                principal = user_session(parent.principal, session)
+                known = KnownKey(principal, session.secret, parent.revision, expires_at=parent.expires_at)
         if len(self._sessions) >= CACHE_MAX:
             del self._sessions[next(iter(self._sessions))]
         self._sessions[session] = known

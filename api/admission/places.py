@@ -2,11 +2,13 @@
 
 A request counts for a user only after it has proved that user's secret. Every other request counts for its address.
 So a request with credentials takes its place in the authentication, which does not wait if the key is cached. If the
-authentication fails or the body is read first, the request takes a place of its address.
+authentication fails or the body is read first, the request takes a place of its address. Credentials that
+are not cached need a query before that, and `look_up_place` limits these queries.
 """
 
 import math
-from collections.abc import Callable, Sized
+from collections.abc import AsyncIterator, Callable, Sized
+from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from typing import Protocol
 
@@ -24,6 +26,9 @@ from metaraft.protocol.iam.rates import Rates
 
 WAIT_S = 5.0
 """How long a request to the object port waits for a place (chosen: as long as for memory)."""
+
+LOOK_UP_WAIT_S = 1.0
+"""How long a request waits until its credentials may be looked up (chosen)."""
 
 SHARED_S = 10.0
 """Callers take turns for this long after a port has had two of them (chosen)."""
@@ -66,6 +71,7 @@ class Places:
     ) -> None:
         self.highest = limits.requests_in_flight_max
         self.slots = FairSlots(most or (lambda: self.highest), idle)
+        self.look_ups = FairSlots(lambda: self.highest)
         self.wait_s = wait_s
         self.connections = connections
         self.rates = rates or RateLimiter()
@@ -157,6 +163,23 @@ class Ticket(msgspec.Struct):
 
 current_ticket = ContextVar[Ticket | None]("ticket", default=None)
 """The ticket of the request that this task serves. Requests that the console makes on its behalf share it."""
+
+
+@asynccontextmanager
+async def look_up_place(owner: str = "") -> AsyncIterator[None]:
+    """Limit the look-ups of credentials by requests that have no place yet. A look-up counts for the `owner` of the
+    credentials, or for the address if that is empty. Raises Unavailable (SlowDown)."""
+    ticket = current_ticket.get()
+    if ticket is None or ticket.has_place:
+        yield
+        return
+    slots, caller = ticket.places.look_ups, owner or network_of(ticket.client)
+    if not slots.take_nowait(caller) and not await slots.take(caller, trio.current_time() + LOOK_UP_WAIT_S):
+        raise _too_many(slots.most(), slots.held.get(caller, 0))
+    try:
+        yield
+    finally:
+        slots.release(caller)
 
 
 def _too_many(most: int, held: int) -> Unavailable:

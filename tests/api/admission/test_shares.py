@@ -56,6 +56,31 @@ async def test_naming_the_key_of_a_user_takes_a_place_of_the_address(s3, path):
         await until(lambda: statuses == [200, 403 if s3 else 401])
 
 
+async def test_look_ups_of_unknown_keys_are_limited_and_known_users_pass(monkeypatch):
+    monkeypatch.setattr("api.admission.places.LOOK_UP_WAIT_S", 0)
+    async with running_cluster(chunkds=1) as cluster, served(cluster) as root:
+        await add_ann_and_bob(cluster)
+        slots = cluster.apps.object.port.places.look_ups
+
+        async def statuses(key, secret):
+            found = []
+            for s3, path in ((True, "/"), (False, "/buckets")):
+                connection = Connection(replace(root, access_key=key, secret_key=secret), s3=s3)
+                found.append((await connection.request("GET", path)).status)
+                connection.close_nowait()
+            return found
+
+        fill(slots, "192.0.2.1")
+        assert await statuses("UNKNOWN", "wrong") == [403, 401]
+        assert await statuses("ANNKEY", ANN_SECRET) == [200, 200]
+        assert slots.held == {"192.0.2.1": 456}
+        fill(slots, "127.0.0.1")
+        for _ in ("cached", "outdated"):
+            assert await statuses("UNKNOWN", "wrong") == await statuses("ANNKEY", "wrong") == [503, 503]
+            assert await statuses("ANNKEY", ANN_SECRET) == [200, 200]
+            monkeypatch.setattr("api.access.keyring.Keyring._is_current", lambda *_: False)
+
+
 @pytest.mark.parametrize("cap", ["connections_max", "connections_per_address_max"])
 async def test_a_user_cannot_keep_all_connections(cap):
     limits = Limits(disk_reserve_bytes=0, free_bytes_min=0, **{cap: 18})
