@@ -163,6 +163,10 @@ class IssuerSignIn:
             session = await self._roles.assume(request, config, token, identity, more, self._sessions.lasts_s)
         except Refused as error:
             raise Refused(error.code, error.message + failure) from None
+        if failure and (needed := await self._roles.needed_claims(request, session, identity)):
+            message = f"your role depends on claims that the ID token lacks ({', '.join(needed)})"
+            request.notes.refuse(message)
+            raise Unavailable("IssuerUnavailable", message + failure)
         return await self._sessions.begin(request, session)
 
     def _config(self, issuer: str) -> OidcConfig:

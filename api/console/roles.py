@@ -8,19 +8,20 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from api.access.policies.condition_keys import Claim
+from api.access.identities import compiled
+from api.access.policies.condition_keys import SESSION_CLAIMS, Claim
 from api.access.sessions import Session, open_session
 from api.http.messages import Handler, Request, WholeBody
 from api.iam.protocol.arns import arn_of
 from api.iam.protocol.responses import VERSIONS
-from api.iam.sts.claims import USER_INFO, seal_claims
+from api.iam.sts.claims import USER_INFO, restricting_claims, seal_claims
 from api.s3.protocol import xml
 from cluster.errors import Refused, Unavailable, suppress_refused
 from cluster.oidc import OidcConfig
 from cluster.sealing import Sealer
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.iam.model import Entity, Role
-from metaraft.protocol.iam.queries import GetEntity
+from metaraft.protocol.iam.queries import GetEntity, GetRoleIdentity
 
 if TYPE_CHECKING:
     from api.iam.sts.tokens import Identity
@@ -72,6 +73,16 @@ class Roles:
         raise Refused(
             "AccessDenied", f"there is no role for you: {', '.join(reasons)}. The issuer sent: {shown[:1000]}"
         )
+
+    async def needed_claims(self, request: Request, session: Session, identity: "Identity") -> list[str]:
+        """The claims that an ID token lacks, and by which the role of its session might refuse or restrict the user."""
+        query = GetRoleIdentity(session.role_id)
+        found = await self.meta.read(query, deadline=request.deadline, trace_id=request.request_id)
+        names = restricting_claims(compiled(found.role.trust_policy, "trust"), identity.provider, identity.claims)
+        for policy in filter(None, (*found.policies, found.boundary)):
+            tested = restricting_claims(compiled(policy.document, "identity"), identity.provider, identity.claims)
+            names |= tested.intersection(SESSION_CLAIMS)
+        return sorted(names)
 
     async def _find(self, request: Request, name: str) -> Role | None:
         query = GetEntity(Entity("role", self.account, name))

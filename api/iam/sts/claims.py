@@ -45,3 +45,16 @@ def why_not_trusted(trust: Policy, provider: str, claims: tuple[Claim, ...]) -> 
         f"the claim {key.removeprefix(prefix)} {'has no accepted value' if key in facts else 'is missing'}"
         for key in min(unmet, key=len)
     )
+
+
+def restricting_claims(policy: Policy, provider: str, claims: tuple[Claim, ...]) -> set[str]:
+    """The names of the missing claims with which a policy might allow less than it does without them."""
+    facts, prefix = claim_keys(provider, claims), f"{provider.lower()}:"
+    found = set[str]()
+    for statement in policy.statements:
+        conditions = [one for one in statement.conditions if one.key.startswith(prefix) and not one.variables]
+        if statement.allows and all(one.holds(facts) for one in conditions):
+            found.update(one.key for one in conditions)
+        elif not statement.allows and all(one.holds(facts) for one in conditions if one.key in facts):
+            found.update(statement.keys)
+    return {key.removeprefix(prefix) for key in found - facts.keys() if key.startswith(prefix)}

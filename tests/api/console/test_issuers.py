@@ -112,6 +112,32 @@ async def test_a_refusal_names_the_claim_that_a_role_lacks(issuer) -> None:
         assert "sts:TagSession" in refused(await sign_in(ann, issuer), 403, "AccessDenied")["message"]
 
 
+async def test_a_failure_of_user_info_lifts_no_restriction(issuer) -> None:
+    async with cluster_with(issuer) as cluster:
+        root, ann, provider = await root_of(cluster), Person(cluster), issuer.url.removeprefix("http://")
+        trust = json.loads(unquote((await root.done("GetRole", RoleName="staff"))["Role"]["AssumeRolePolicyDocument"]))
+        allow, left = trust["Statement"], {f"{provider}:state": "left"}
+        deny = allow | {"Effect": "Deny"}
+        issuer.claims = {"sub": "17", "groups": ["staff"]}
+        for statements, expected in (
+            ([allow, deny | {"Condition": {"StringEquals": left}}], [200, 403, 503]),
+            ([allow | {"Condition": allow["Condition"] | {"StringNotEquals": left}}], [200, 403, 503]),
+            ([allow, deny | {"Condition": {"StringEquals": left | {f"{provider}:sub": "18"}}}], [200, 200, 200]),
+            ([allow, allow | {"Condition": {"StringEquals": left}}], [200, 200, 200]),
+        ):
+            document = json.dumps({"Statement": statements})
+            await root.done("UpdateAssumeRolePolicy", RoleName="staff", PolicyDocument=document)
+            for info, status in zip(({"sub": "17"}, {"sub": "17", "state": "left"}, None), expected, strict=True):
+                issuer.user_info = info
+                assert (await sign_in(ann, issuer)).status == status, (statements, info)
+        guests = {"StringLike": {f"{provider}:email": "guest*"}}
+        document = json.dumps({"Statement": {"Effect": "Deny", "Action": "s3:*", "Resource": "*", "Condition": guests}})
+        await root.done("PutRolePolicy", RoleName="staff", PolicyName="guests", PolicyDocument=document)
+        assert "lacks (email)" in refused(await sign_in(ann, issuer), 503, "IssuerUnavailable")["message"]
+        issuer.claims["email"] = "ann@example.com"
+        assert (await sign_in(ann, issuer)).status == 200
+
+
 def test_the_claims_of_user_info_are_bound_to_their_token() -> None:
     sealer, claims = Sealer(CLUSTER_KEY), (("groups", ("admins",)),)
     sealed = seal_claims(sealer, "token", claims)
