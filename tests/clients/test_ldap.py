@@ -151,9 +151,9 @@ async def test_a_removed_user_and_a_server_that_is_down_get_clear_refusals(slapd
         await w.shows("ok", 0)
         slapd.kill()
         answer = await assume(cluster, "bob")
-        assert (answer.status, f"127.0.0.1:{slapd.port} cannot be reached" in answer.body.decode()) == (503, True)
+        assert (answer.status, b"cannot be used" in answer.body, b"127.0.0.1" in answer.body) == (503, True, False)
         assert [(await one("GET", "/default")).status for one in (ann, bob)] == [403, 200]
-        await w.shows("degraded", 0, "cannot be reached", "trilith ldap test")
+        await w.shows("degraded", 0, f"127.0.0.1:{slapd.port} cannot be reached", "trilith ldap test")
 
 
 async def test_an_administrator_with_400_groups_uses_the_console(slapd):

@@ -80,6 +80,9 @@ class LdapUsers:
                 )
         except trio.TooSlowError:
             raise unavailable("the LDAP directory did not respond in time") from None
+        except Unavailable as error:  # the reason names servers and files, and the caller may be anybody
+            _log.warning("ldap_unavailable", reason=error.message)
+            raise unavailable("the LDAP directory cannot be used; the log has the reason as ldap_unavailable") from None
         if person is None:  # the name is not logged, because people type passwords there
             raise Refused("AccessDenied", "the password is wrong, or the directory has no such user")
         notes.user = f"ldap:{person.name}"
@@ -123,16 +126,16 @@ class LdapUsers:
         if len(self._known) >= CACHE_MAX:
             del self._known[next(iter(self._known))]
         self._known[user] = known
-        async with known.lock:
-            if time.time() >= known.read_s + RECHECK_S:
-                with trio.move_on_after(_LOOK_UP_S):
+        with trio.move_on_after(_LOOK_UP_S):
+            async with known.lock:
+                if time.time() >= known.read_s + RECHECK_S:
                     await trio.to_thread.run_sync(
                         self._look_up, user, known, abandon_on_cancel=True, limiter=self._look_ups
                     )
-                known.read_s = time.time()
         return known.policies
 
     def _look_up(self, user: LdapUser, known: _Known) -> None:
+        known.read_s = time.time()  # set by the thread, so that a look-up that got no thread stays due
         person = None
         try:
             with suppress(Refused):

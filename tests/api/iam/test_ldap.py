@@ -6,8 +6,10 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from api.access.policies.minio import from_minio
+from api.access.sessions import LdapUser
 from api.cli.main import main
-from api.iam.ldap.directory import Directory, filled
+from api.iam.ldap import users
+from api.iam.ldap.directory import Directory, filled, unavailable
 from cluster.config import FILE_NAME, Config, dump, load
 from cluster.ldap import LdapConfig
 from cluster.local.settings import change_settings, setting_keys, setting_value
@@ -80,3 +82,28 @@ async def test_sign_in_needs_a_directory_and_level_4(ldap, status, code):
     async with running_cluster(chunkds=1, level=3, ldap=ldap) as cluster:
         assert (await Person(cluster).call("GET", "/ldap")).json == {"offered": ldap is not None}
         refused(await Person(cluster).call("POST", "/ldap", {"name": "ann", "password": "x"}), status, code)
+
+
+async def test_a_failed_sign_in_names_no_server(monkeypatch):
+    def fail(*_):
+        raise unavailable(f"the LDAP server {LDAP.urls[0]} failed")
+
+    monkeypatch.setattr(Directory, "authenticate", fail)
+    async with running_cluster(chunkds=1, ldap=LDAP) as cluster:
+        answer = await Person(cluster).call("POST", "/ldap", {"name": "ann", "password": "x"})
+        assert "127.0.0.1" not in str(refused(answer, 503, "DirectoryUnavailable"))
+
+
+async def test_a_recheck_that_gets_no_thread_stays_due(monkeypatch):
+    asked = []
+    monkeypatch.setattr(Directory, "find", lambda _, login: asked.append(login))
+    ldap = users.LdapUsers(Config(format=1, cluster_id="", ldap=LDAP), None, "root")
+    ann = LdapUser("ann", "uid=ann", "ann", ("all",))
+    ldap._look_ups.total_tokens = 1
+    monkeypatch.setattr(users, "_LOOK_UP_S", 0.05)
+    ldap._look_ups.acquire_on_behalf_of_nowait("another")
+    assert await ldap._present_policies(ann, 0) == ("all",)
+    ldap._look_ups.release_on_behalf_of("another")
+    monkeypatch.setattr(users, "_LOOK_UP_S", 600)
+    for _ in range(2):
+        assert (await ldap._present_policies(ann, 0), asked) == ((), ["ann"])
