@@ -29,13 +29,14 @@ WAIT_S = 1.0
 class ClusterWorkers:
     """The workers by the name of their process, with Unix times on this host's clock. Nothing is known of a process
     that is missing. `steward` is the process that works under the newest lease, if one is known, and `garbage` is
-    its backlog. `limited` is as in `WorkerStates`, for all processes."""
+    its backlog. `limited` and `restarts_stalled` are as in `WorkerStates`, for all processes."""
 
     by_process: dict[str, list[WorkerState]]
     steward: str | None
     garbage: GarbageState | None = None
     limited: tuple[tuple[str, str], ...] = ()
     phases: dict[str, Phase] = field(default_factory=dict)
+    restarts_stalled: bool = False
 
 
 async def read_workers(nodes: Nodes) -> ClusterWorkers:
@@ -60,8 +61,9 @@ async def read_workers(nodes: Nodes) -> ClusterWorkers:
     by_process = {name: one.states for name, one in sorted(found.items()) if one.epoch in (0, epoch)}
     limited = tuple(sorted({each for one in found.values() for each in one.limited}))
     phases = {name: one.phase for name, one in found.items()}
+    stalled = any(one.restarts_stalled for one in found.values())
     return ClusterWorkers(
-        by_process, steward if epoch else None, found[steward].garbage if epoch else None, limited, phases
+        by_process, steward if epoch else None, found[steward].garbage if epoch else None, limited, phases, stalled
     )
 
 

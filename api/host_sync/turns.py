@@ -25,6 +25,9 @@ process that has noticed it misses one that fails to come back (chosen)."""
 STEADY_S = 2.0
 """How long a new process serves before it counts as healthy, so that load balancers use it again (chosen)."""
 
+STALLED_S = 120.0
+"""The restarts are stalled if no process has become healthy for this long (chosen: several times a slow restart)."""
+
 ROUND_S = 0.5
 
 
@@ -37,10 +40,15 @@ async def wait_for_turn(config: Config, nodes: Nodes) -> None:
         return
     seen, unaware, hosted = set[str](), {*names}, _hosted(nodes)
     gathered_at = trio.current_time() + GATHER_S
+    served, advanced_at = set[str](), trio.current_time()
     while True:
         phases = {name: phase for name, phase in (await read_workers(nodes)).phases.items() if name in names}
         seen |= phases.keys()
-        unaware &= {name for name, phase in phases.items() if phase == "serving"}
+        serving = {name for name, phase in phases.items() if phase == "serving"}
+        unaware &= serving
+        if serving - served:
+            advanced_at = trio.current_time()
+        served, own.restarts_stalled = serving, trio.current_time() >= advanced_at + STALLED_S
         is_late, lost = trio.current_time() >= gathered_at, hosted - _hosted(nodes)
         is_clear = (is_late or not unaware) and _is_turn_of(me, phases, seen - lost)
         if (is_clear and own.phase == "leaving") or (is_late and own.phase == "starting"):

@@ -71,6 +71,8 @@ class WorkerStates(msgspec.Struct, array_like=True):
     limited: list[tuple[str, str]] = []
     """The kinds and names of the users and buckets whose rate limits have just refused requests."""
     phase: Phase = "serving"
+    restarts_stalled: bool = False
+    """Whether this process waits for its restart, and the restarts before it have stopped advancing."""
 
     def add(self, name: str) -> WorkerState:
         self.states.append(WorkerState(name))

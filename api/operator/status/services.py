@@ -24,7 +24,11 @@ def read(survey: Survey, report: Report) -> None:
     if waiting := sorted(name for name, phase in phases.items() if phase == "waiting"):
         unhealthy = [one.name for one in known if one.role == "api" and phases.get(one.name, "starting") == "starting"]
         when = f"after a healthy start of {listed(unhealthy)}" if unhealthy else "one after another"
-        report.add("advice", f"earlier settings are still in use by {listed(waiting)}; the restarts follow {when}")
+        text = f"earlier settings are still in use by {listed(waiting)}; the restarts follow {when}"
+        if survey.workers.restarts_stalled:
+            report.add("degraded", f"a change of settings is stalled: {text}", "settings", "list")
+        else:
+            report.add("advice", text)
     report.measure([_UP], known, service="name", role="role")
 
 

@@ -14,7 +14,12 @@ NAMES = ("api-1", "api-2", "api-3")
 
 
 @pytest.fixture
-def changed(monkeypatch, tmp_path):
+def reports():
+    return {}
+
+
+@pytest.fixture
+def changed(monkeypatch, tmp_path, reports):
     """Yields the published phases, the processes whose host is up, and those that have left. A change reaches each
     process after its delay."""
 
@@ -32,6 +37,7 @@ def changed(monkeypatch, tmp_path):
         async def restart(name, delay_s):
             await trio.sleep(delay_s)
             nodes = SimpleNamespace(workers=WorkerStates(phase=phases[name]), me=SimpleNamespace(name=name))
+            reports[name] = nodes.workers
             await turns.wait_for_turn(config, nodes)
             del phases[name]
             left.append(name)
@@ -79,3 +85,12 @@ async def test_a_process_that_never_became_healthy_takes_a_correction(changed, a
 async def test_a_host_that_the_change_does_not_concern_only_delays_the_others(changed, autojump_clock):
     async with changed((3600, 0, 0)) as (_, _, left):
         assert left == ["api-2"]
+
+
+async def test_the_restarts_are_stalled_while_no_process_becomes_healthy(changed, reports, autojump_clock):
+    async with changed((0, 0, 0)) as (phases, _, _):
+        assert not reports["api-3"].restarts_stalled
+        for phase in ("starting", "serving"):
+            phases["api-1"] = phase
+            await trio.sleep(turns.STALLED_S - 30)
+            assert reports["api-3"].restarts_stalled == (phase == "starting")

@@ -10,6 +10,7 @@ from chunkd.protocol.messages import PollerReport
 from cluster.config import UnixAddress
 from cluster.rpc.server import Peer
 from tests.api.cli.status_facts import facts_of
+from tests.api.operator.status.watched import watched
 from tests.api.whole_cluster import make_config
 
 
@@ -34,3 +35,11 @@ def test_a_daemon_forgets_a_process_that_hangs_with_an_open_connection(tmp_path:
     early, late = pollers.note_poll(api, DOWN_S - 1), pollers.note_poll(api, DOWN_S)
     assert (sorted(early.heard), early.is_complete) == (["api-1", "steward-1"], False)
     assert (late.heard, late.is_complete) == (("api-1",), True)
+
+
+async def test_stalled_restarts_are_not_ok() -> None:
+    async with watched() as w:
+        w.cluster.apps.nodes.workers.phase = "waiting"
+        await w.shows("ok", 0, "earlier settings are still in use")
+        w.cluster.apps.nodes.workers.restarts_stalled = True
+        await w.shows("degraded", 0, "a change of settings is stalled", "trilith settings list")
