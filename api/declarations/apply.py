@@ -118,6 +118,8 @@ class _Planner:
                 await part.write(self._site, name, wanted)
                 if (after := await part.read(self._site, name)) != before:
                     self.steps.append((part.write, entry._replace(table=wanted)))
+        if given and part.check is not None:
+            await part.check(self._site, name, table)
         is_new = str(entry) in self._new
         for field, value in after.items():
             if value != before[field] or (is_new and field in given):

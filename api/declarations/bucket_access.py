@@ -87,14 +87,30 @@ async def _write_policy(site: Site, name: str, table: BucketTable) -> None:
         policy = await site.parse_policy(table.policy, "bucket", name) if table.policy else None
     if table.access is not None:
         policy = _with_document(policy, with_mode(None if policy is None else policy.text, name, table.access), name)
-        if table.access != "private" and rules.block.restrict_buckets:
-            site.warnings.append(f"the bucket {name} is not {table.access}, because its block_public has `policies`")
-        exposures = report(replace(rules, policy=policy), name).still_public if table.access == "private" else ()
-        site.warnings.extend(f"the bucket {name} is still public by {one.by}" for one in exposures if one.certain)
     if policy is not None and (table.policy or table.access != "private"):
         accept_policy(policy, _for_new_rules(rules, table))
     stored = None if policy is None else stored_policy(policy.text, policy.incarnations).encode()
     await site.commit(SetBucketSetting(name, model.BUCKET_POLICY, stored))
+
+
+async def _check_mode(site: Site, name: str, table: BucketTable) -> None:
+    """Refuse an access mode that other rules defeat. An export can have such a rule beside a mode other than private,
+    so that gets only a warning."""
+    rules = await _rules(site, name)
+    exposures = [one.by for one in report(rules, name).still_public if one.certain]
+    if table.access in ("private", "authenticated-read") and exposures:
+        reason = f"it stays public by {' and '.join(exposures)}"
+        remedy = 'declare `policy` or `acl` without that; `policy = ""` and `acl = {}` remove them'
+        is_declared = table.access != "private" and bool(table.policy or table.acl)
+    elif table.access not in (None, "private") and rules.block.restrict_buckets:
+        reason, remedy = "its block_public has `policies`", "declare `block_public` without that"
+        is_declared = table.block_public is not None
+    else:
+        return
+    message = f"the bucket {name} is not {table.access}, because {reason}"
+    if not is_declared:
+        raise Refused("InvalidArgument", f"{message}; {remedy}")
+    site.warnings.append(message)
 
 
 def _with_document(before: Policy | None, document: str | None, name: str) -> Policy | None:
@@ -107,5 +123,5 @@ def _with_document(before: Policy | None, document: str | None, name: str) -> Po
 PARTS = [
     Part(_read_block, _write_block),
     Part(_read_acl, _write_acl),
-    Part(_read_policy, _write_policy, only_given=True),
+    Part(_read_policy, _write_policy, only_given=True, check=_check_mode),
 ]

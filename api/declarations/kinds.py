@@ -17,12 +17,13 @@ class Part[T: Table]:
 
     `read` returns every field of the part, in one canonical spelling. `write` gets the file's table, in which the
     missing fields of the part have their present values, unless it takes `only_given` fields. A part
-    without `write` is fixed at the creation.
+    without `write` is fixed at the creation. `check` refuses a table that is not true of the rehearsed result.
     """
 
     read: Callable[[Site, str], Awaitable[Fields]]
     write: Write[T] | None = None
     only_given: bool = False
+    check: Write[T] | None = None
 
 
 @dataclass(frozen=True, slots=True)

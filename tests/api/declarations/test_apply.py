@@ -217,3 +217,24 @@ async def test_refusals_name_the_valid_rights_and_the_needed_key(tmp_path):
             "[bucket.more]", code=4, AWS_ACCESS_KEY_ID="app-key", AWS_SECRET_ACCESS_KEY="first-secret"
         )
         assert "needs the root key" in done.stderr
+
+
+OPEN = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::default/a*"}
+
+
+@pytest.mark.parametrize(
+    ("present", "mode", "remedy"),
+    [
+        (f"policy = '{json.dumps({'Statement': OPEN})}'", "private", 'policy = ""'),
+        (f"policy = '{json.dumps({'Statement': OPEN})}'", "authenticated-read", 'policy = ""'),
+        ('block_public = []\nownership = "ObjectWriter"\nacl = { "*" = ["READ"] }', "private", "acl = {}"),
+        ('block_public = ["policies"]\naccess = "public-read"', "public-read", "block_public = []"),
+    ],
+)
+async def test_an_access_mode_that_other_rules_defeat_is_refused(tmp_path, present, mode, remedy):
+    async with running_site(tmp_path) as site:
+        await site.apply(f"[bucket.default]\n{present}")
+        before, text = await site.export(), f'[bucket.new]\n[bucket.default]\naccess = "{mode}"\n'
+        assert f"is not {mode}" in (await site.apply(text, code=1)).stderr
+        assert await site.export() == before
+        assert "warning" not in (await site.apply(text + remedy)).stderr
