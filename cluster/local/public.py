@@ -88,17 +88,29 @@ def provide(folder: Path, access: PublicAccess, hosts: Iterable[str]) -> None:
         issue(folder, [*names, *hosts], hosts)
 
 
+def check_access(folder: Path, access: PublicAccess) -> None:
+    """Raise what `provide` would raise for this certificate or these names, and change nothing."""
+    if access.certificate is not None:
+        _checked_chain(access.certificate, access.key or access.certificate)
+    else:
+        require_permitted(folder, [urlsplit(access.url).hostname or "", *access.names])
+
+
 def install(folder: Path, certificate: Path, key: Path) -> None:
     """Use a certificate of another authority. Raises Refused (BadKeys)."""
-    try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(certificate, key, password="")
-        chain = x509.load_pem_x509_certificates(certificate.read_bytes())  # without a key in the same file
-    except (OSError, ValueError) as error:
-        raise Refused("BadKeys", f"the certificate {certificate} and the key {key} cannot be used: {error}") from error
+    chain = _checked_chain(certificate, key)
     write_public(folder, KEY, key.read_bytes())
     write_public(folder, CERTIFICATE, b"".join(one.public_bytes(serialization.Encoding.PEM) for one in chain))
     for name in (AUTHORITY_KEY, AUTHORITY):
         (folder / name).unlink(missing_ok=True)
+
+
+def _checked_chain(certificate: Path, key: Path) -> list[x509.Certificate]:
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(certificate, key, password="")
+        return x509.load_pem_x509_certificates(certificate.read_bytes())  # without a key in the same file
+    except (OSError, ValueError) as error:
+        raise Refused("BadKeys", f"the certificate {certificate} and the key {key} cannot be used: {error}") from error
 
 
 def has_authority(folder: Path) -> bool:

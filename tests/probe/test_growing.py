@@ -253,6 +253,10 @@ def test_a_server_with_one_folder_gains_its_copies_with_its_third_host(hosts: Ho
         try:
             block_until((first / "endpoints.json").exists)
             hosts.run(1, "put", "-", "photos/k", input=content)
+            failing = ("host", "add", "--address", address_of(1), "--secret-file", str(first / "missing"))
+            assert "BadSecret" in trilith(1, *failing, "--dir", str(first), check=False).stderr
+            disks = json.loads(trilith(1, "disk", "list", "--json", "--dir", str(first)).stdout)
+            assert [disk["host"] for disk in disks] == [address_of(1)]
             with hosts.invitation("host", "add", "--address", address_of(1)) as (token, _):
                 for host in (2, 3):
                     trilith(host, "join", token, str(hosts.folders[host]), timeout_s=PATIENCE_S)

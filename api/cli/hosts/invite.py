@@ -31,7 +31,7 @@ from api.cli.hosts.copies import gains_copies, raise_copies
 from api.cli.hosts.exchange import InvitationServer, fingerprint, make_context
 from api.cli.hosts.invitation import Invitation
 from api.cli.hosts.leftovers import remove_leftovers
-from api.cli.hosts.opening import one_machine, open_to_clients, open_to_hosts, other_hosts
+from api.cli.hosts.opening import check_public_access, one_machine, open_to_clients, open_to_hosts, other_hosts
 from api.cli.hosts.protocol import SECRET_BYTES, Token, encode_token
 from api.cli.hosts.shared_secret import read_secret, shared_token
 from api.cli.local.first_start import advice_for_clients, public_options, stale_url_advice, take_public_access
@@ -103,8 +103,10 @@ def invite(
     """
     if replace is not None and hosts not in (None, 1):
         raise click.UsageError("--replace invites one host")
-    access = take_public_access(public)
-    config = open_to_hosts(config_of(directory), address)
+    access, config = take_public_access(public), config_of(directory)
+    if access is not None:
+        check_public_access(config, access)
+    config = open_to_hosts(config, address)
     if access is not None:
         config = open_to_clients(config, access)
         say(advice_for_clients(config, own_host(config)))

@@ -14,6 +14,7 @@ import socket
 import time
 
 from api.admin.action import Admin
+from api.admin.hosts.places import publish_addresses
 from api.cli.hosts.copies import BY_HAND, COPIES, gains_copies
 from api.cli.local.first_start import plain_port_warning
 from api.cli.output import say
@@ -24,7 +25,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.identity import make_ca, make_node_certificate
 from cluster.local.address import address_advice
 from cluster.local.hosts import is_open_to_hosts, local_nodes_only, own_host
-from cluster.local.public import PublicAccess, provide
+from cluster.local.public import PublicAccess, check_access, provide
 from cluster.local.sections import set_dials
 from cluster.local.settings import change_settings
 from cluster.ports import (
@@ -72,6 +73,8 @@ def open_to_hosts(config: Config, host: str | None) -> Config:
         _wait_listening(config, node)
     if members := [node for node in opened if isinstance(node, MemberConfig)]:
         operate_members(config, lambda operator: _publish_members(operator, members))
+    if opened:
+        administer(config, _publish_disks, quiet=True)
     return config
 
 
@@ -131,24 +134,41 @@ async def _publish_members(operator: Operator, members: list[MemberConfig]) -> N
             await set_address(operator, node.slot, node.dial)
 
 
+async def _publish_disks(admin: Admin) -> None:
+    await publish_addresses(admin.meta.client, admin.config, await admin.space())
+
+
 def other_hosts(config: Config) -> set[str]:
     """The addresses of the other hosts that have a disk. Raises Unavailable."""
     disks = disks_in_use(administer(config, Admin.space, quiet=True))
     return {*map(host_of_disk, disks)} - {"", own_host(config)}
 
 
-def open_to_clients(config: Config, access: PublicAccess) -> Config:
-    """Serve clients on other machines, here and on the hosts that join. Returns the new configuration.
-
-    Raises Refused (OtherHosts, BadConfig, BadKeys, BadName), Unavailable.
-    """
-    host, warning = own_host(config), plain_port_warning(config)
-    for listen, port in (parse_listen(api.object_listen) for api in local_nodes_only(config).api):
+def check_public_access(config: Config, access: PublicAccess) -> None:
+    """Raises Refused (BadConfig, BadKeys, BadName) if this host cannot serve clients in that way."""
+    check_access(config.path(config.identity.tls), access)
+    warning = plain_port_warning(config)
+    for api in local_nodes_only(config).api:
+        listen, port = parse_listen(api.object_listen)
         if not is_loopback(listen):
             raise Refused("BadConfig", "object_listen opens the object port already; leave out --public-url")
         if not (config.s3.public_listen or warning) and listens_on_all_addresses(port):
             advice = "start this host with a plain `trilith up`, or leave out --public-url"
+            if api.tls_cert:
+                advice = (
+                    "this host has its own certificate, so leave out --public-url. When the hosts have joined, run "
+                    "`trilith certificate set CERTIFICATE KEY` and "
+                    f"`trilith settings set s3.public_listen=0.0.0.0 s3.public_url={access.url}`"
+                )
             raise Refused("BadConfig", f"port {port} is open on all addresses already; {advice}")
+
+
+def open_to_clients(config: Config, access: PublicAccess) -> Config:
+    """Serve clients on other machines, here and on the hosts that join. Returns the new configuration.
+
+    `check_public_access` comes first. Raises Refused (OtherHosts), Unavailable.
+    """
+    host, warning = own_host(config), plain_port_warning(config)
     if other_hosts(config):
         if config.s3.public_listen and config.s3.public_url == access.url:  # a repeated command
             return config

@@ -180,3 +180,14 @@ def test_the_certificate_of_the_cluster_ends_plain_http_at_the_next_start(starte
     assert (started["admin_listen"], started["admin_port"]) == ("127.0.0.1", 82)
     run()
     assert started["admin_port"] is None
+
+
+def test_a_public_url_is_refused_before_the_cluster_opens_to_hosts(monkeypatch):
+    monkeypatch.setattr("api.cli.hosts.opening.listens_on_all_addresses", lambda _port: True)
+    monkeypatch.setattr("api.cli.hosts.invite.open_to_hosts", lambda *_: pytest.fail("the cluster was opened"))
+    for name in ("public.crt", "private.key"):
+        Path(name).touch()
+    run("server d --certs-dir .")
+    add = "host add --address 127.0.0.2 --public-url https://s3.example.com --dir d"
+    assert "`trilith certificate set" in run(add, code=1)
+    assert "BadKeys" in run(f"{add} --tls-cert public.crt --tls-key private.key", code=1)
