@@ -123,6 +123,7 @@ class Nodes:
         self._followed: tuple[Disk, ...] | None = None
         self._targets = WriteTargets(())
         self._discovered = trio.Event()
+        self.disks_changed = trio.Event()  # set and replaced at each change
         self._timings = config.timings
         self.space = SpaceView(meta, config)
         self.workers = WorkerStates()  # of this process; each poll carries them
@@ -341,6 +342,8 @@ class Nodes:
             with suppress(TrilithError):  # the metadata is unavailable; the nodes are still the same
                 if (info := await self.space.read()).disks != self._followed:
                     self._follow(info, nursery)
+                    self.disks_changed.set()
+                    self.disks_changed = trio.Event()
                 self._discovered.set()
             await doze(self._timings.reconnect_s)
 

@@ -37,6 +37,7 @@ class ClusterWorkers:
     limited: tuple[tuple[str, str], ...] = ()
     phases: dict[str, Phase] = field(default_factory=dict)
     restarts_stalled: bool = False
+    removed_disks: dict[str, str] = field(default_factory=dict)  # by chunk daemon, a steward of its host
 
 
 async def read_workers(nodes: Nodes) -> ClusterWorkers:
@@ -62,9 +63,9 @@ async def read_workers(nodes: Nodes) -> ClusterWorkers:
     limited = tuple(sorted({each for one in found.values() for each in one.limited}))
     phases = {name: one.phase for name, one in found.items()}
     stalled = any(one.restarts_stalled for one in found.values())
-    return ClusterWorkers(
-        by_process, steward if epoch else None, found[steward].garbage if epoch else None, limited, phases, stalled
-    )
+    removed = {disk: name for name, one in found.items() for disk in one.removed_disks}
+    garbage = found[steward].garbage if epoch else None
+    return ClusterWorkers(by_process, steward if epoch else None, garbage, limited, phases, stalled, removed)
 
 
 async def publish_workers(nodes: Nodes) -> None:

@@ -35,6 +35,7 @@ from api.steward.lease import StewardLease
 from api.steward.lifecycle import Expiration
 from api.steward.new_members import start_new_members
 from api.steward.orphans import OrphanSweep
+from api.steward.removed_disks import report_removed_disks
 from api.steward.repair.reconciler import Reconciler
 from api.steward.replication import replication_worker
 from api.steward.rewrapping import Rewrapping
@@ -127,6 +128,7 @@ async def run_steward(
         await nursery.start(writer.run)
         nursery.start_soon(reader.notes.run)
         nursery.start_soon(start_new_members, config, meta)
+        nursery.start_soon(report_removed_disks, config, nodes)
         nursery.start_soon(remove_stale_mirrors, config, meta, nodes)
         backups = _pausable(ScheduledBackups(config, meta, nursery).worker(), nodes)
         nursery.start_soon(run_workers, [backups], config.timings, nodes.workers)

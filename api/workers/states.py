@@ -73,6 +73,8 @@ class WorkerStates(msgspec.Struct, array_like=True):
     phase: Phase = "serving"
     restarts_stalled: bool = False
     """Whether this process waits for its restart, and the restarts before it have stopped advancing."""
+    removed_disks: list[str] = []
+    """The chunk daemons that a steward's host keeps although their disks were removed."""
 
     def add(self, name: str) -> WorkerState:
         self.states.append(WorkerState(name))

@@ -67,6 +67,11 @@ def read(survey: Survey, report: Report) -> None:
             report.add("degraded", text, *_remedy(disk), host=disk.host, node=disk.name, since_ms=disk.down_since_ms)
         if disk.loading and report.is_failing("loading", disk.name, age_s=0):
             report.add("advice", f"{disk.name} is still listing its chunks", host=disk.host, node=disk.name)
+    for name, steward in sorted(survey.workers.removed_disks.items()):
+        if all(disk.name != name for disk in disks):  # it may have been added again since the report
+            host = next((one.host for one in facts.services if one.name == steward), "")
+            text = f"{name} is removed, but its host keeps its process; end that before you unmount the drive"
+            report.add("advice", text, "disk", "remove", name, host=host)
     present = [(disk.name, disk.state) for disk in disks]
     report.measure_states(
         "trilith_disk_state", "State of the daemon and its disk.", ("disk", "state"), _STATES, present

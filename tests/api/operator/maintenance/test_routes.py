@@ -9,7 +9,9 @@ import trio
 
 from api.admin.disks import requests
 from api.operator.maintenance import checks, slow_work
+from cluster.config import FILE_NAME, dump
 from cluster.disk import lock_file
+from cluster.local.sections import remove_section
 from tests.api.cli.served import NO_KEYS, Trilith
 from tests.api.operator.administrators import root_of, statement
 from tests.api.served_cluster import served
@@ -18,8 +20,8 @@ from tests.polling import until
 
 
 @asynccontextmanager
-async def remote_commands():
-    async with running_cluster(chunkds=4) as cluster, served(cluster, operator=True) as port:
+async def remote_commands(**options):
+    async with running_cluster(chunkds=4, **options) as cluster, served(cluster, operator=True) as port:
         keys = {"AWS_ACCESS_KEY_ID": ACCESS, "AWS_SECRET_ACCESS_KEY": SECRET, "AWS_ENDPOINT_URL": port.endpoint}
         yield Trilith(NO_KEYS | keys), cluster
 
@@ -110,3 +112,19 @@ async def test_work_is_limited_and_ends_when_its_client_goes_away(monkeypatch) -
             await until(began.is_set)
             refused(await cluster.call("POST", "/checks", app=cluster.apps.operator), 503, "SlowDown")
         await until(ended.is_set)
+
+
+async def test_the_status_names_a_removed_disk_until_its_host_has_dropped_it() -> None:
+    async def commands():
+        findings = (await cluster.call("GET", "/status", app=cluster.apps.operator)).json["findings"]
+        return [one["command"] for one in findings if "is removed" in one["text"]]
+
+    async with remote_commands(stewards=1) as (trilith, cluster):
+        cluster.config.path(FILE_NAME).write_text(dump(cluster.config))
+        await cluster.start("steward-1")
+        await trilith("disk", "drain", "chunk-1", "--yes")
+        await trilith("disk", "remove", "chunk-1", "--yes")
+        (command,) = await until(commands)
+        assert command.endswith(f"disk remove chunk-1 --dir {cluster.config.base}")
+        remove_section(cluster.config.base, "chunk-1")
+        await until(commands, lambda found: not found)

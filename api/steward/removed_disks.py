@@ -1,0 +1,26 @@
+"""Reports the chunk daemons that this host keeps although their disks were removed from another machine."""
+
+from contextlib import suppress
+
+import trio
+
+from api.data.nodes import Nodes
+from api.data.space import was_removed
+from cluster.config import Config
+from cluster.errors import TrilithError
+from cluster.idle import doze
+from cluster.local.hosts import local_nodes_only
+from cluster.node_keys.host_keys import reloaded
+
+
+async def report_removed_disks(config: Config, nodes: Nodes) -> None:
+    """Look after each change of the disks, and then until no such daemon is left. Runs until cancelled."""
+    while True:
+        with suppress(TrilithError, OSError):  # the next round tries again
+            changed, space = nodes.disks_changed, await nodes.space.read()
+            here = await trio.to_thread.run_sync(lambda: local_nodes_only(reloaded(config)), abandon_on_cancel=True)
+            names = [node.name for node in here.chunkd if was_removed(space, node.name, bytes.fromhex(node.disk_id))]
+            nodes.workers.removed_disks = names
+            if not names:
+                await changed.wait()
+        await doze(config.timings.reconnect_s)
