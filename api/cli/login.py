@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import click
 
 from api.cli.grammar import Verbs
-from api.cli.options import TEXT, json_option
+from api.cli.options import TEXT, json_option, yes_option
 from api.cli.output import confirm, print_json, say, table
 from api.client import profiles
 from api.client.authority import fetch_authority
@@ -20,6 +20,7 @@ from api.client.http import Client
 from api.client.ports import find_port, read_ports
 from api.client.progress import shown
 from cluster.errors import Refused, Unavailable, suppress_refused
+from cluster.ports import is_loopback
 from cluster.typed_files import read_secret, read_text
 
 
@@ -31,6 +32,7 @@ from cluster.typed_files import read_secret, read_text
 @click.option("--pin", help="Trust the cluster's own authority; `trilith certificate list` on a host prints the pin.")
 @click.option("--ca", metavar="FILE", help="Trust the authorities in this PEM file (or AWS_CA_BUNDLE).")
 @click.option("--operator-endpoint", metavar="URL", help="URL of the operator port, if a proxy gives it another.")
+@yes_option
 def login(
     url: str,
     name: str | None,
@@ -39,6 +41,7 @@ def login(
     pin: str | None,
     ca: str | None,
     operator_endpoint: str | None,
+    yes: bool,
 ) -> None:
     """Keep the URL of a cluster and your key in a profile, which later commands use.
 
@@ -49,6 +52,7 @@ def login(
         raise click.UsageError("--pin needs a URL with https://, and excludes --ca")
     name = name or profiles.by_option() or re.sub(r"[^a-z0-9.]+", "-", urlsplit(first).hostname or "").strip("-")
     file = profiles.file_of(name)
+    _confirm_plain_http([first, *others, *(require_endpoints(operator_endpoint) if operator_endpoint else ())], yes=yes)
     access = Access(first, "", "", fallbacks=tuple(others), confirmed=False)
     authority = _authority(access, pin, ca or os.environ.get("AWS_CA_BUNDLE"))
     with tempfile.NamedTemporaryFile(buffering=0) as trusted:
@@ -64,6 +68,15 @@ def login(
     if operator:
         click.echo(f"the console is at {operator[0]}")
     _use(name)
+
+
+def _confirm_plain_http(urls: list[str], *, yes: bool) -> None:
+    """Ask before a secret goes to another machine without TLS. Raises Refused (NotConfirmed)."""
+    if plain := [url for url in map(urlsplit, urls) if url.scheme == "http" and not is_loopback(url.hostname or "")]:
+        places = shown(", ".join(url.geturl() for url in plain))
+        say(f"warning: this login and later commands send your secret key unencrypted to {places}")
+        if not yes:
+            confirm("nothing was sent; use https://, or give --yes on a network that you trust")
 
 
 def _authority(access: Access, pin: str | None, ca: str | None) -> bytes:

@@ -54,7 +54,7 @@ def connect_any(
             try:
                 connected = connect(server, wait_s)
             except OSError as error:
-                errors[server] = error
+                errors[server] = _explained(error)
                 note_failure(server)
                 continue
             connected.settimeout(timeout_s)
@@ -65,6 +65,13 @@ def connect_any(
     if len(set(map(str, errors.values()))) == 1:
         raise first
     raise OSError("; ".join(f"{one.address} port {one.port}: {error}" for one, error in errors.items())) from first
+
+
+def _explained(error: OSError) -> OSError:
+    """OpenSSL has two names for a response that is not TLS, depending on its version."""
+    if getattr(error, "reason", "") in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
+        return OSError("the port does not serve TLS; if it serves plain HTTP, its URL begins with http://")
+    return error
 
 
 def limit_sending(connected: socket.socket | None, *, is_patient: bool) -> None:

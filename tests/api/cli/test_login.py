@@ -98,3 +98,18 @@ def test_the_default_profile_yields_to_everything_that_names_a_cluster(monkeypat
     profiles.file_of("named").write_text("{")
     with pytest.raises(Refused, match="is damaged"):
         find_remote(None, None)
+
+
+async def test_a_secret_goes_to_another_machine_without_tls_only_after_consent(monkeypatch) -> None:
+    async with both_ports() as (_, objects, operator):
+        assert "unencrypted" not in (await trilith("login", objects, **KEYS)).stderr
+        monkeypatch.setattr("api.cli.login.is_loopback", lambda _host: False)
+        for words in ((objects,), (objects.replace("http:", "https:"), "--operator-endpoint", operator)):
+            assert f"unencrypted to {words[-1]}" in (await trilith("login", *words, code=1, **KEYS)).stderr
+        assert "unencrypted" in (await trilith("login", objects, "--yes", **KEYS)).stderr
+
+
+async def test_https_to_a_plain_port_is_explained() -> None:
+    async with both_ports() as (_, objects, _):
+        refusal = (await trilith("login", objects.replace("http:", "https:"), code=5, **KEYS)).stderr
+        assert ("does not serve TLS" in refusal, "_ssl.c" in refusal) == (True, False)
