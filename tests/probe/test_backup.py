@@ -260,7 +260,7 @@ def test_check_names_the_objects_that_lost_all_replicas(restored: Restored) -> N
         ("default", "one-chunk", "null", 1)
     ]
     text = site.trilith(*check, code=CommandExit.INCOMPLETE)
-    assert "default/one-chunk version null: 1 chunks missing" in text
+    assert "default/one-chunk version null: 1 chunk missing" in text
     files[0].write_bytes(data)
     found = json.loads(site.trilith(*check, "--json", code=CommandExit.INCOMPLETE))
     assert (found["missing"], found["thin"], found["objects_thin"]) == (0, 1, 1)

@@ -13,7 +13,7 @@ from api.data.layout import Layout, Site
 from api.steward.repair.replica_plan import DiskSet
 from cluster.config import Config, address
 from cluster.ports import host_of
-from cluster.text import human_bytes, human_seconds
+from cluster.text import human_bytes, human_seconds, plural
 from metaraft.protocol.classes import CLASS_NAMES, new_shortage, taking_disks
 from metaraft.protocol.model import Coded, Disk, Replicated, SpaceInfo, scheme_for
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
@@ -31,9 +31,8 @@ class Movement(msgspec.Struct):
         """The movement as text, with the time that a ceiling of the repair allows."""
         if not self.replicas:
             return "no replicas are copied"
-        text = (
-            f"{'about ' if self.is_estimate else ''}{self.replicas} replicas with {human_bytes(self.bytes)} are copied"
-        )
+        about, verb = "about " if self.is_estimate else "", "is" if self.replicas == 1 else "are"
+        text = f"{about}{plural(self.replicas, 'replica')} with {human_bytes(self.bytes)} {verb} copied"
         if (ceiling := config.limits.repair_bytes_per_s) is None:
             return text
         return f"{text}, in about {human_seconds(max(60, self.bytes / max(1, ceiling)))} at limits.repair_bytes_per_s"

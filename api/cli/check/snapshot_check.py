@@ -56,7 +56,7 @@ def check_chunks(directory: str | None, repair: bool, source: str | None, as_jso
 
 def _print(report: Report, *, is_repaired: bool) -> None:
     for one in report.objects[:SHOWN_MAX]:
-        click.echo(f"{name_of(one)}: {one.missing} chunks missing, {one.thin} with too few replicas")
+        click.echo(f"{name_of(one)}: {plural(one.missing, 'chunk')} missing, {one.thin} with too few replicas")
     count = report.objects_missing + report.objects_thin
     if count > SHOWN_MAX:
         click.echo(f"... and {count - SHOWN_MAX} more; --json names up to 100,000")

@@ -9,7 +9,7 @@ from api.cli.output import describe_space, print_json, table
 from api.cli.session import operate
 from api.client.http import Client, decode
 from api.client.ports import find_remote_operator
-from cluster.text import human_bytes, human_seconds
+from cluster.text import human_bytes, human_seconds, plural
 
 
 @click.command("list")
@@ -49,5 +49,5 @@ def describe(node: ListedDisk) -> str:
         if left == 0:
             parts.append("drained: it can be removed")
         else:
-            parts.append("draining" if left is None else f"draining, {left} chunks left")
+            parts.append("draining" if left is None else f"draining, {plural(left, 'chunk')} left")
     return ", ".join(parts) or "up"

@@ -31,6 +31,7 @@ from cluster.local.hints import status, stop_process
 from cluster.local.hosts import local_nodes_only
 from cluster.local.supervisor import RUN_NAME, ask_to_start
 from cluster.process import read_pid
+from cluster.text import plural
 
 START_S = 60.0
 """How long a daemon may take to start on its new disk (chosen)."""
@@ -100,7 +101,8 @@ def replace(name: str, directory: str | None, disk_id: str | None, lose_chunks: 
     click.echo(f"{name} is on disk {administer(config, act, quiet=True).hex()}, in place of {plan.old.disk_id.hex()}")
     left = plan.report.chunks - plan.report.missing
     if left:
-        say(f"{left} chunks had a replica on the old one; the steward makes new ones, see {status(config.base)}")
+        chunks = plural(left, "chunk")
+        say(f"{chunks} had a replica on the old one; the steward makes new ones, see {status(config.base)}")
         say("keep the old disk until that reports ok: the other replicas are verified as they are copied")
 
 

@@ -27,6 +27,7 @@ from cluster.local.create import Origin, create, require_utf8_path
 from cluster.local.restored import Restored, Snapshot, read_restored
 from cluster.local.setup import unpack_setup
 from cluster.local.supervisor import RUN_NAME, locked
+from cluster.text import plural
 from metaraft.backup.backup_file import read_setup
 
 
@@ -158,6 +159,6 @@ def adopt(folder: Path, directory: str | None, name: str | None, owner: str | No
         print_json({"name": node.name, "directory": node.directory, **msgspec.structs.asdict(done)})
         return
     was = "it was before" if done.cluster_id == config.cluster_id else f"it was cluster {done.cluster_id}'s"
-    click.echo(f"{node.name}: disk {done.disk_id} with {done.chunks} chunks is this cluster's; {was}")
+    click.echo(f"{node.name}: disk {done.disk_id} with {plural(done.chunks, 'chunk')} is this cluster's; {was}")
     if done.taken_back:
         click.echo(f"{node.name}: {done.taken_back} of them had been deleted, and were brought back")

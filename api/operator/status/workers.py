@@ -12,6 +12,9 @@ from cluster.text import plural
 _OF_OUTSIDE_SERVICES = ("audit_webhook", "vault_tokens")
 """Their errors name the remedy. A restart does not help, and loses the audit lines that wait."""
 
+_OF_PLAIN_PORTS = ("object_https", "operator_https")
+"""They attempt nothing (`api.server.public_port`). Their error is the whole finding, with its remedy."""
+
 _WORKERS: tuple[Row[WorkerFacts], ...] = (
     ("trilith_worker_failing", "Whether it keeps failing or hangs.", lambda one: one.state in ("failing", "stuck")),
     ("trilith_worker_success_timestamp_seconds", "Its last success, Unix time.", lambda one: one.succeeded_s),
@@ -47,6 +50,8 @@ def _report_worker(state: WorkerState, service: ServiceFacts, quorum_since_s: fl
     if since_s is not None:
         severity: Severity = "degraded" if is_failing or state.condition == "stuck" else "advice"
         may_help = state.condition == "stuck" or (is_failing and state.name not in _OF_OUTSIDE_SERVICES)
-        words = ("process", "restart", service.name) if may_help else ()
+        words: tuple[str, ...] = ("process", "restart", service.name) if may_help else ()
         text = f"the worker {state.name} of {service.name} {fault}"
+        if state.name in _OF_PLAIN_PORTS:
+            text, words = f"{service.name}: {state.error}", ()
         report.add(severity, text, *words, host=service.host, since_ms=int(1000 * since_s))

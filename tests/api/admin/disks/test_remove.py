@@ -118,7 +118,7 @@ async def test_a_plan_counts_the_replicas_that_move(tmp_path: Path) -> None:
         config = o.disks.config
         found = await leaving(admin, first.disk_id)
         assert (found.replicas, found.bytes, admin.progress.counts) == (1, size, [1])
-        assert found.describe(config).endswith(" are copied")
+        assert found.describe(config) == "1 replica with 19.5 KiB is copied"
         assert "in about 60 seconds at" in found.describe(replace(config, limits=Limits(repair_bytes_per_s=MIB)))
         unchanged = await rebalancing(admin, first, *others)
         assert unchanged.describe(config) == "no replicas are copied"

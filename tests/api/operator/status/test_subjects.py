@@ -582,3 +582,9 @@ async def test_many_findings_are_counted_and_keep_the_time_when_they_were_first_
             value(await scrape(w.cluster), "trilith_findings", subject="edges", severity="advice") == FINDINGS_MAX + 2
         )
         assert (await w.facts())["findings"] == findings
+
+
+async def test_a_port_that_waits_for_https_is_not_called_a_failed_worker():
+    async with watched() as w:
+        w.cluster.apps.nodes.workers.add("object_https").note_error("port 9000 serves plain HTTP")
+        await until(w.status, lambda shown: "api-1: port 9000 serves plain HTTP" in shown[1])
