@@ -27,6 +27,7 @@ PAGE = Path(__file__).resolve().parent.parent / "docs" / "compatibility.md"
 TESTS = (
     "tests/api/s3",
     "tests/api/classes/test_s3.py",
+    "tests/api/cli/objects/test_lost_content.py",
     "tests/api/encryption/test_defaults.py",
     "tests/api/encryption/test_matrix.py",
     "tests/api/encryption/test_requests.py",

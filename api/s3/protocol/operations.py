@@ -13,6 +13,7 @@ from api.encryption.headers import (
     SOURCE_CUSTOMER,
     SSE,
 )
+from api.http.content_check import CHECK_CONTENT
 from api.s3.protocol.checksums import HEADERS
 from api.s3.protocol.operation import Operation, Target
 from api.s3.protocol.unimplemented import UNIMPLEMENTED
@@ -135,7 +136,13 @@ OPERATIONS: tuple[Operation, ...] = (
         "CreateBucket",
         "PUT",
         "bucket",
-        understood=(*_DIGESTS, *_ACL, "x-amz-bucket-object-lock-enabled", "x-amz-object-ownership"),
+        understood=(
+            *_DIGESTS,
+            *_ACL,
+            "x-amz-bucket-object-lock-enabled",
+            "x-amz-object-ownership",
+            "x-minio-force-create",
+        ),
         errors=(
             "BucketAlreadyExists",
             "BucketAlreadyOwnedByYou",
@@ -252,7 +259,13 @@ OPERATIONS: tuple[Operation, ...] = (
         values=(("list-type", "2"),),
         parameters=(*_LISTING, "continuation-token", "start-after", "fetch-owner"),
     ),
-    _listing("ListObjectVersions", "GET", "versions", parameters=(*_LISTING, "key-marker", "version-id-marker")),
+    _listing(
+        "ListObjectVersions",
+        "GET",
+        "versions",
+        parameters=(*_LISTING, "key-marker", "version-id-marker"),
+        understood=("x-amz-optional-object-attributes", *CHECK_CONTENT),
+    ),
     _bucket(
         "ListMultipartUploads",
         "GET",
@@ -296,10 +309,10 @@ OPERATIONS: tuple[Operation, ...] = (
             name,
             method,
             parameters=("versionId", "partNumber", *_RESPONSE_HEADERS),
-            understood=(*_CONDITIONS, "if-range", "range", "x-amz-checksum-mode", *_CUSTOMER_KEY),
+            understood=(*_CONDITIONS, "if-range", "range", "x-amz-checksum-mode", *_CUSTOMER_KEY, *own),
             errors=("InvalidPartNumber", "InvalidRange", "InvalidRequest", "PreconditionFailed", *_VERSION_ERRORS),
         )
-        for name, method in (("GetObject", "GET"), ("HeadObject", "HEAD"))
+        for name, method, own in (("GetObject", "GET", ()), ("HeadObject", "HEAD", (*CHECK_CONTENT,)))
     ),
     _object(
         "DeleteObject",

@@ -214,7 +214,9 @@ async def acts_as_named(s3: Composed, operation: Operation, ask: Example) -> Non
             is_condition = is_condition or name.startswith("x-amz-rename-source-")
             is_lock = name.startswith("x-amz-object-lock-")  # a lock is never ignored
             is_origin = name == "x-trilith-replica" and operation.name != "PostObject"  # nor is a replica's origin
-            expected = 501 if is_condition or is_lock else 400 if is_origin or "side-encryption" in name else again
+            is_minios = operation.method not in ("GET", "HEAD") and name.startswith("x-minio-")
+            is_refused = is_condition or is_lock or is_minios
+            expected = 501 if is_refused else 400 if is_origin or "side-encryption" in name else again
             assert await with_damaged(name) == expected, (operation.name, name)
     read = s3.read[operation.name]
     for name in understood(operation):
