@@ -179,8 +179,8 @@ def _nodes(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iterator[
     for service in facts.services:
         if in_full or service.state != "up":
             host = f" on {service.host}" if service.host else ""
-            share = f"  {service.slices} of {SLICES} slices" if 0 < (service.slices or 0) < SLICES else ""
-            yield f"  {service.name:<10} {service.state:<10}{host}{share}".rstrip()
+            share = f" {service.slices} of {SLICES} slices " if 0 < (service.slices or 0) < SLICES else ""
+            yield f"  {service.name:<10} {service.state:<10}{share}{host}".rstrip()
 
 
 def _backups(facts: StatusFacts) -> Iterator[str]:
