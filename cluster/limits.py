@@ -179,6 +179,7 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     scrub_interval_s: float = 21600.0  # interval in which a member verifies all its rows, in the background: 6 hours
     absent_after_s: float = 900.0  # replicas of a chunk daemon that is down this long are made elsewhere: 15 minutes
     chunk_scrub_s: float = 1209600.0  # interval in which a chunk daemon verifies all its replicas: 14 days
+    verify_after_read_age_s: float = 600.0  # a read of a younger object does not have all its replicas verified
     space_age_s: float = 1.0  # maximum age of an API's view of revision and disks
 
 

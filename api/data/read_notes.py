@@ -3,8 +3,12 @@
 A read verifies only the blocks that it takes from one replica, perhaps from the page cache. It says nothing about the
 other replicas. A read costs one entry in a table here, and each daemon gets one call in `INTERVAL_S` at most. Notes
 that do not fit or cannot be sent are dropped: a later read or the scrub finds the same faults.
+
+Reads of a version younger than `timings.verify_after_read_age_s` leave no notes. The daemons verified its bytes when
+they stored them, and many objects are read once, right after their upload.
 """
 
+import time
 from collections import defaultdict
 from contextlib import suppress
 
@@ -15,6 +19,7 @@ from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import IDS_MAX
 from cluster.errors import TrilithError
 from cluster.limits import Timings
+from metaraft.protocol.model import Version
 
 INTERVAL_S = 1.0
 """How long notes are collected (chosen)."""
@@ -28,6 +33,10 @@ class ReadNotes:
         self._timings = timings
         self._holders: dict[tuple[int, bytes], tuple[bytes, ...]] = {}
         self._noted = trio.Event()
+
+    def is_due(self, version: Version) -> bool:
+        """Whether reads of a version are noted. They also are if its time is far ahead of this host's clock."""
+        return abs(time.time() - version.created_ms / 1000) >= self._timings.verify_after_read_age_s
 
     def add(self, space: int, chunk_id: bytes, holders: tuple[bytes, ...]) -> None:
         """Note that a chunk is being read."""

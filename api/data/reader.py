@@ -140,7 +140,7 @@ class Reader:
     ) -> None:
         """Pass all bytes of the pages to the sink, through one buffer or two in turn. Raises when a chunk cannot be
         read."""
-        turns = cycle(buffers)
+        turns, is_noted = cycle(buffers), self.notes.is_due(pages.version)
 
         async def next_buffer() -> memoryview:
             if len(buffers) == 1:
@@ -150,10 +150,11 @@ class Reader:
 
         async def reader_at(location: Location, segment: Segment) -> ReplicaReader | StripeReader:
             if not isinstance(location, ListedStripe):
-                self.notes.add(context.space, segment.chunk_id, location)
+                if is_noted:
+                    self.notes.add(context.space, segment.chunk_id, location)
                 look_up = partial(locations.holders, segment)
                 return ReplicaReader(segment, location, await next_buffer(), context, look_up)
-            for fragment in location.fragments:
+            for fragment in location.fragments if is_noted else ():
                 self.notes.add(context.space, fragment.fragment_id, fragment.holders)
             return StripeReader(
                 segment,

@@ -153,6 +153,7 @@ class Pages:
         clock: Callable[[], float],
         key: ObjectKey | None = None,
     ) -> None:
+        self.version = found.version
         self.decryption = Decryption(found.version, key)
         self._key = key
         self._body = found.version.body

@@ -1,9 +1,11 @@
 """A read has all holders verify their replicas, whichever replica and whichever way its bytes took."""
 
+import time
 from pathlib import Path
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from api.data import read_notes
 from api.steward.repair.reconciler import Reconciler
@@ -24,7 +26,7 @@ def _short_interval(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.exhaustive
 async def test_all_damaged_files_of_a_disk_are_mended_after_their_objects_were_read(tmp_path: Path) -> None:
     sizes = [5 * KIB] * 22 + [200 * KIB, 300 * KIB, MIB] * 2  # in a call, in a transfer, as a passed file
-    async with running_operations(tmp_path) as o:
+    async with running_operations(tmp_path, verify_after_read_age_s=0) as o:
         o.disks.nursery.start_soon(o.disks.reader.notes.run)
         contents = {f"k{number}": random_bytes(size) for number, size in enumerate(sizes)}
         for key, data in contents.items():
@@ -69,3 +71,17 @@ async def test_notes_are_bounded_and_a_daemon_of_an_earlier_release_disturbs_no_
                 notes.add(1, number.to_bytes(32), (old.disk_id, new.disk_id))
             await until(lambda calls=calls: len(sent) == calls)
         assert sent == [IDS_MAX] * 2
+
+
+@pytest.mark.parametrize("size", [5 * KIB, 300 * KIB])
+async def test_a_version_that_was_just_written_is_not_verified_again(tmp_path, monkeypatch, size):
+    async with running_operations(tmp_path) as o:
+        noted = []
+        monkeypatch.setattr(o.disks.reader.notes, "add", lambda _space, chunk_id, _holders: noted.append(chunk_id))
+        await o.put("k", random_bytes(size))
+        found = await o.find("k")
+        for age_s, is_noted in ((0, False), (400, False), (601, True), (-3600, True)):
+            noted.clear()
+            version = replace(found.version, created_ms=int((time.time() - age_s) * 1000))
+            await o.content(replace(found, version=version))
+            assert noted == [*found.holders] * is_noted
