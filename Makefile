@@ -29,7 +29,7 @@ help:
 	@echo 'make test-guarantees  a test on real processes for each guarantee; boto3, the AWS CLI and rclone'
 	@echo 'make test-full  all other tests, from where it stopped; PARTS=... chooses among: $(PARTS)'
 	@echo 'make versions   a cluster on the lowest and on the newest libraries that pyproject.toml allows'
-	@echo 'make bench      figures of a cluster on this machine, beside the limits of the machine'
+	@echo 'make bench      Trilith beside MinIO, on three hosts and on one machine; MINIO=... chooses rows and options'
 	@echo 'make compatibility  writes docs/compatibility.md from the tests of the S3 dialect'
 	@echo 'make deb        a Debian package in dist'
 	@echo 'make setup      the environment in $(VENV)'
@@ -84,8 +84,14 @@ versions:
 compatibility: setup
 	$(BIN)/python -m tests.compatibility
 
+# ARGS selects `trilith chaos bench`, which compares with the limits of the machine or with a running store.
 bench: setup
+ifeq ($(ARGS),)
+	@.ci/packages bench $(if $(findstring --perf,$(MINIO)),perf) >&2
+	@PATH="$(CURDIR)/.clients/bin:$$PATH:/usr/sbin" exec $(BIN)/python -P -m chaos minio $(MINIO)
+else
 	$(BIN)/python -P -m chaos bench $(ARGS)
+endif
 
 deb: setup
 	.ci/deb/build $(BIN)/python dist

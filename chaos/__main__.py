@@ -10,8 +10,8 @@ def main() -> None:
     """Run benchmarks, inject faults, and simulate the cluster.
 
     \b
-    benchmarks        bench, scaling, stalls, overload, listings, access-checks, encryption, compression, notifications,
-                      copy, coding, edge, disks, repair-time, snapshots
+    benchmarks        bench, minio, scaling, stalls, overload, listings, access-checks, encryption, compression,
+                      notifications, copy, coding, edge, disks, repair-time, snapshots
     simulation        sim: metadata; chunks: data and steward; mutants and unguarded test the simulators
     fault injection   run: all kinds at once; kill, pause, net, clock, fsync, disk-full: one kind;
                       transfers: transactions and snapshots; ledger sums their runs

@@ -1,11 +1,13 @@
 """Commands that run the benchmarks, each on a cluster of its own."""
 
 import functools
+import os
 import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import click
@@ -35,9 +37,16 @@ from chaos.bench import (
     stalls,
     upkeep,
 )
+from chaos.bench.cpu_profile import CAUSES, Profiler
 from chaos.bench.machine_limits import python_text
+from chaos.bench.minio import tables
+from chaos.bench.minio.stores import ROLES
+from chaos.bench.minio.workloads import WORKLOADS, build_client
 from chaos.bench.scaling import Row, Scaling
+from chaos.harness.programs import output_of
+from chaos.harness.termination import interrupted_once
 from chaos.sim import many_disks, repair_time
+from cluster.errors import Refused
 from cluster.limits import MIB, Limits
 from cluster.log import quiet
 from cluster.text import human_bytes
@@ -120,6 +129,66 @@ def bench(seconds: float, against: str | None, on_hosts: bool, folder: Path, jso
     else:
         report = trio.run(functools.partial(comparison.run, folder, url=against, seconds=seconds, say=click.echo))
     _save(report, json_file)
+
+
+@click.command("minio")
+@click.argument("rows", nargs=-1, type=click.Choice(list(WORKLOADS)))
+@click.option("--table", "only", type=click.Choice(list(tables.TABLES)), help="Measure only this table.")
+@click.option("--rounds", type=_COUNT, help="Rounds of each row (default: 3 on three hosts, 1 on one machine).")
+@click.option("--seconds", type=_SECONDS, help="Length of a round (default: 3 on three hosts, 5 on one machine).")
+@click.option("--perf", is_flag=True, help="Also profile Trilith with `perf`, and group its CPU time by cause.")
+@interrupted_once()
+@_benchmark
+def compare_with_minio(
+    rows: tuple[str, ...],
+    only: str | None,
+    rounds: int | None,
+    seconds: float | None,
+    perf: bool,
+    folder: Path,
+    json_file: Path | None,
+) -> None:
+    """Compare Trilith with MinIO, on three hosts with HTTPS and on one machine.
+
+    Prints two Markdown tables with the chosen rows (default: all). It needs the programs `minio` and `go`, which
+    `make bench` installs. The hosts are network namespaces, which need root.
+    """
+    if only == "machine" and (missing := set(rows) - set(tables.TABLES[only].workloads)):
+        raise click.UsageError(f"Only the table of three hosts has the row {missing.pop()}.")
+    if only != "machine" and os.geteuid() != 0:
+        raise Refused("NoNamespaces", "three hosts are network namespaces, which need root; --table machine does not")
+    version = output_of("minio", "--version").splitlines()[0]
+    client, profiler = build_client(folder.resolve()), Profiler(folder) if perf else None
+    click.echo(f"{python_text()}\n{version}")
+    report = {}
+    for name, table in tables.TABLES.items():
+        if only in (None, name) and (workloads := [one for one in table.workloads if one in rows or not rows]):
+            chosen = replace(
+                table, workloads=workloads, rounds=rounds or table.rounds, seconds=seconds or table.seconds
+            )
+            report[name] = _print_minio_table(folder, chosen, client, profiler)
+            _save(report, json_file)
+
+
+def _print_minio_table(folder: Path, table: tables.Table, client: Path, profiler: Profiler | None) -> list[tables.Row]:
+    rows: list[tables.Row] = []
+
+    def done(row: tables.Row) -> None:
+        rows.append(row)
+        ours, theirs = row.trilith, row.minio
+        rates = ours.per_s, theirs.per_s, ours.per_s / theirs.per_s
+        figures = *rates, ours.cpu_ms, theirs.cpu_ms, *ours.cpu_ms_by_role.values()
+        _print_row(row.workload, row.clients, *(f"{one:,.{(one < 100) + (one < 10)}f}" for one in figures))
+
+    click.echo(f"\n{table.title}, {table.rounds} × {table.seconds:g} s. CPU times are in ms for one operation.\n")
+    _print_head("workload", "clients", "Trilith per s", "MinIO per s", "ratio", "Trilith CPU", "MinIO CPU", *ROLES)
+    tables.run(folder, table, client, profiler, done)
+    if profiler is not None:
+        click.echo("\nTrilith's CPU time by cause:\n")
+        _print_head("workload", *CAUSES)
+        for row in rows:
+            _print_row(row.workload, *(f"{100 * share:.0f} %" for share in row.causes.values()))
+    return rows
 
 
 @click.command()
@@ -520,6 +589,7 @@ def _save(report: object, file: Path | None) -> None:
 
 COMMANDS: tuple[click.Command, ...] = (
     bench,
+    compare_with_minio,
     scaling,
     measure_disks,
     measure_repair_time,

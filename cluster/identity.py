@@ -318,11 +318,11 @@ def read_public_key(pem: bytes) -> ec.EllipticCurvePublicKey:
     return key
 
 
-def self_signed(name: str) -> tuple[bytes, bytes]:
+def self_signed(name: str, *extensions: x509.ExtensionType) -> tuple[bytes, bytes]:
     """A self-signed certificate and its private key, both PEM. Clients must know the certificate in advance."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(oid.NameOID.COMMON_NAME, name)])
-    certificate = sign_certificate(subject, subject, key.public_key(), key)
+    certificate = sign_certificate(subject, subject, key.public_key(), key, *extensions)
     return certificate.public_bytes(serialization.Encoding.PEM), _pem(key)
 
 

@@ -7,7 +7,7 @@ run on the second host, whose member rarely leads.
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -33,8 +33,11 @@ def run(folder: Path, *, seconds: float, say: Callable[[str], object]) -> list[t
 
 
 @contextmanager
-def three_hosts(folder: Path, disks: int = 1) -> Iterator[dict[int, LocalCluster]]:
-    """A cluster that is made as the manual says, with so many disks on each host. Raises RuntimeError."""
+def three_hosts(folder: Path, disks: int = 1, options: Sequence[str] = ()) -> Iterator[dict[int, LocalCluster]]:
+    """A cluster that is made as the manual says, with `disks` on each host and further `options` of `trilith init`.
+
+    Raises RuntimeError.
+    """
     hosts = {host: LocalCluster(folder / f"host-{host}") for host in HOSTS}
 
     def command(host: int, *arguments: str, check: bool = True) -> None:
@@ -53,7 +56,7 @@ def three_hosts(folder: Path, disks: int = 1) -> Iterator[dict[int, LocalCluster
     with ExitStack() as stop:
         for host in HOSTS:
             stop.callback(command, host, "down", check=False)
-        command(first, "init", "--address", address_of(first), *disks_of(first))
+        command(first, "init", "--address", address_of(first), *disks_of(first), *options)
         command(first, "up", "--detach")
         with entered(first):
             line = "host", "add", "--count", str(len(others)), "--dir", str(hosts[first].folder)

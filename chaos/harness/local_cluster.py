@@ -45,7 +45,11 @@ class LocalCluster:
         return cls(folder, "--apis", str(default_apis()))
 
     def __enter__(self) -> Self:
-        self.up()
+        try:
+            self.up()
+        except KeyboardInterrupt:
+            self.command("down", str(self.folder), check=False)
+            raise
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -1,7 +1,8 @@
 """Graceful termination: SIGTERM cancels a run, so that it stops the processes it started."""
 
 import signal
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 
 import trio
 
@@ -24,3 +25,20 @@ async def unless_terminated[T](conduct: Callable[[], Awaitable[T]]) -> T:
         nursery.cancel_scope.cancel()
         return result
     raise Terminated
+
+
+@contextmanager
+def interrupted_once() -> Iterator[None]:
+    """For blocking code: Ctrl-C or SIGTERM raises KeyboardInterrupt, and further signals cannot disturb the cleanup."""
+
+    def interrupt(*_: object) -> None:
+        for number in before:
+            signal.signal(number, signal.SIG_IGN)
+        raise KeyboardInterrupt
+
+    before = {number: signal.signal(number, interrupt) for number in (signal.SIGINT, signal.SIGTERM)}
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)

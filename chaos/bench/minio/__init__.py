@@ -1,0 +1,1 @@
+"""The same workloads on Trilith and on MinIO, with MinIO's own client library."""

@@ -1,0 +1,136 @@
+"""Starts Trilith and MinIO side by side, on three hosts or on one machine. Both store their data with redundancy."""
+
+import os
+import ssl
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
+from ipaddress import ip_address
+from pathlib import Path
+from urllib.request import HTTPSHandler, ProxyHandler, build_opener
+
+from cryptography import x509
+
+from api.client.endpoint import Access
+from chaos.bench.hosts import HOSTS, three_hosts
+from chaos.bench.servers import Servers
+from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.namespaces import address_of, connected_hosts, entered
+from cluster.errors import Unavailable
+from cluster.identity import self_signed
+from cluster.ports import free_ports
+from cluster.process import read_pid
+
+BUCKET, CODED_BUCKET = "load", "coded"
+
+ROLES = {"API": ("api",), "members": ("meta",), "chunk daemons": ("chunk",), "others": ("steward", "supervisor")}
+"""Trilith's roles, each with the prefixes of its pid files."""
+
+_DISKS = 2  # on each host
+
+
+@dataclass(frozen=True)
+class Store:
+    """A running store, with its processes by role."""
+
+    name: str
+    access: Access
+    roles: dict[str, Servers]
+
+
+@contextmanager
+def on_three_hosts(folder: Path) -> Iterator[tuple[Store, Store]]:
+    """Both stores with HTTPS. The context runs on the first host. Raises Refused (NoNamespaces), Unavailable."""
+    first = HOSTS[0]
+    certificate, key = _write_certificate(folder / "certificates")
+    url = f"https://{address_of(first)}:9000"
+    options = f"--public-url={url}", f"--tls-cert={certificate}", f"--tls-key={key}"
+    with (
+        connected_hosts(len(HOSTS)),
+        three_hosts(folder, _DISKS, options) as hosts,
+        entered(first),
+        ExitStack() as stop,
+    ):
+        cluster = hosts[first]
+        directory = f"--dir={cluster.folder}"
+        cluster.wait_until(lambda: cluster.command("status", directory, check=False).returncode == 0)
+        cluster.command("bucket", "add", CODED_BUCKET, directory)
+        cluster.command("bucket", "set", CODED_BUCKET, "--coded=4+2", directory)
+        access = replace(cluster.access(), endpoint=url, ca_file=str(certificate))
+        minios = {host: replace(access, endpoint=f"https://{address_of(host)}:9100") for host in HOSTS}
+        drives = [f"{minios[host].endpoint}{folder}/minio-{host}-{disk}" for host in HOSTS for disk in range(_DISKS)]
+        processes = []
+        for host in HOSTS:
+            with entered(host):
+                processes.append(stop.enter_context(_minio_process(folder, minios[host], drives)))
+        cluster.wait_until(lambda: all(_is_ready(folder, minio, processes) for minio in minios.values()))
+        yield _trilith(access, [*hosts.values()]), _minio(minios[first], processes)
+
+
+@contextmanager
+def on_one_machine(folder: Path) -> Iterator[tuple[Store, Store]]:
+    """Trilith as `trilith up` starts it, and MinIO with four drives, both with HTTP. Raises Unavailable."""
+    with LocalCluster.for_machine(folder / "cluster") as cluster:
+        minio = replace(cluster.access(), endpoint=f"http://127.0.0.1:{free_ports(1)[0]}")
+        with _minio_process(folder, minio, [f"{folder}/minio-{{1...4}}"]) as process:
+            cluster.wait_until(lambda: _is_ready(folder, minio, [process]))
+            yield _trilith(cluster.access(), [cluster]), _minio(minio, [process])
+
+
+def _trilith(access: Access, hosts: Sequence[LocalCluster]) -> Store:
+    files = [file for host in hosts for file in host.folder.glob("run/*.pid")]
+    roles = {
+        role: Servers(tuple(pid for file in files if file.name.startswith(prefixes) and (pid := read_pid(file))))
+        for role, prefixes in ROLES.items()
+    }
+    return Store("Trilith", access, roles)
+
+
+def _minio(access: Access, processes: Sequence[subprocess.Popen[bytes]]) -> Store:
+    return Store("MinIO", access, {"server": Servers(tuple(process.pid for process in processes))})
+
+
+@contextmanager
+def _minio_process(folder: Path, access: Access, drives: Sequence[str]) -> Iterator[subprocess.Popen[bytes]]:
+    environ = {
+        "PATH": os.environ["PATH"],
+        "HOME": str(folder),
+        "MINIO_ROOT_USER": access.access_key,
+        "MINIO_ROOT_PASSWORD": access.secret_key,
+        "MINIO_UPDATE": "off",
+        "MINIO_BROWSER": "off",
+        "MINIO_CI_CD": "1",  # accepts drives that are folders on the system's disk
+    }
+    address = access.endpoint.partition("//")[2]
+    line = ["minio", "server", "--quiet", f"--certs-dir={folder}/certificates", f"--address={address}", *drives]
+    with (
+        (folder / "minio.log").open("a") as log,
+        subprocess.Popen(line, env=environ, stdout=log, stderr=log) as process,  # noqa: S603 - our own arguments
+    ):
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def _is_ready(folder: Path, minio: Access, processes: Sequence[subprocess.Popen[bytes]]) -> bool:
+    if any(process.poll() is not None for process in processes):
+        raise Unavailable("BenchmarkFailed", f"MinIO did not start: {(folder / 'minio.log').read_text()[-1000:]}")
+    opener = build_opener(ProxyHandler({}), HTTPSHandler(context=ssl.create_default_context(cafile=minio.ca_file)))
+    try:
+        with opener.open(f"{minio.endpoint}/minio/health/cluster", timeout=5):
+            return True
+    except OSError:
+        return False
+
+
+def _write_certificate(folder: Path) -> tuple[Path, Path]:
+    """Write a self-signed certificate for all hosts and its key, under the names that MinIO expects."""
+    addresses = x509.SubjectAlternativeName([x509.IPAddress(ip_address(address_of(host))) for host in HOSTS])
+    certificate, key = self_signed("benchmark", addresses)
+    (folder / "CAs").mkdir(parents=True)
+    for file in ("public.crt", "CAs/public.crt"):
+        (folder / file).write_bytes(certificate)
+    (folder / "private.key").write_bytes(key)
+    return folder / "public.crt", folder / "private.key"

@@ -1,0 +1,93 @@
+"""The workloads, and their measurement with the Go program in `client/`."""
+
+import os
+import subprocess
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import median
+from subprocess import PIPE
+from typing import Self
+
+from chaos.bench.minio.stores import BUCKET, CODED_BUCKET, Store
+from chaos.harness.programs import output_of
+from cluster.errors import Unavailable
+from cluster.limits import KIB, MIB
+
+
+@dataclass(frozen=True)
+class Workload:
+    """An operation that several clients repeat. Before each round, the `stored` objects that it reads are written."""
+
+    title: str
+    operation: str
+    clients: int
+    size: int
+    stored: int = 0
+    bucket: str = BUCKET
+
+
+WORKLOADS = {
+    "put-small": Workload("PUT 4 KiB", "put", 16, 4 * KIB),
+    "get-small": Workload("GET 4 KiB", "get", 16, 4 * KIB, 1000),
+    "head": Workload("HEAD", "head", 16, 4 * KIB, 1000),
+    "put-large": Workload("PUT 8 MiB", "put", 8, 8 * MIB),
+    "get-large": Workload("GET 8 MiB", "get", 8, 8 * MIB, 32),
+    "get-coded": Workload("GET 8 MiB, coded 4+2", "get", 8, 8 * MIB, 32, CODED_BUCKET),
+    "parts": Workload("64 MiB in parts", "parts", 4, 64 * MIB),
+    "mixed": Workload("mixed 64 KiB", "mixed", 16, 64 * KIB, 1000),
+}
+
+
+@dataclass(frozen=True)
+class Speed:
+    """Operations per second, and the CPU time of the servers for one operation."""
+
+    per_s: float
+    cpu_ms: float
+    cpu_ms_by_role: dict[str, float]
+
+    @classmethod
+    def median_of(cls, rounds: Sequence[Self]) -> Self:
+        """The median of each figure."""
+        roles = {role: median(one.cpu_ms_by_role[role] for one in rounds) for role in rounds[0].cpu_ms_by_role}
+        return cls(median(one.per_s for one in rounds), median(one.cpu_ms for one in rounds), roles)
+
+
+def build_client(folder: Path) -> Path:
+    """Compile the client into `folder`, and return the program. Raises Refused (ProgramFailed)."""
+    output_of("go", "build", "-C", Path(__file__).parent / "client", "-buildvcs=false", "-o", folder / "client")
+    return folder / "client"
+
+
+def measure(
+    client: Path, store: Store, name: str, seconds: float, around: AbstractContextManager[object] | None = None
+) -> Speed:
+    """Run one round of a workload, with its timed part inside the context `around`.
+
+    Raises Unavailable (BenchmarkFailed) if an operation fails, and OSError if a server has ended.
+    """
+    workload, access = WORKLOADS[name], store.access
+    line = [str(client), f"-endpoint={access.endpoint}", f"-prefix={name}", f"-duration={seconds:f}s"]
+    line += [f"-{flag}={value}" for flag, value in vars(workload).items() if flag != "title"]
+    environ = {
+        "AWS_ACCESS_KEY_ID": access.access_key,
+        "AWS_SECRET_ACCESS_KEY": access.secret_key,
+        "SSL_CERT_FILE": access.ca_file or os.devnull,
+    }
+    with subprocess.Popen(line, env=environ, stdin=PIPE, stdout=PIPE, stderr=PIPE, text=True) as process:  # noqa: S603
+        try:
+            assert process.stdout is not None
+            process.stdout.readline()  # the objects are stored
+            with around or nullcontext():
+                before_s = {role: servers.cpu_s() for role, servers in store.roles.items()}
+                output, error = process.communicate("\n")
+                used_s = {role: servers.cpu_s() - before_s[role] for role, servers in store.roles.items()}
+        finally:
+            process.kill()
+    if process.returncode:
+        raise Unavailable("BenchmarkFailed", f"{workload.title} failed on {store.name}: {error.strip()}")
+    operations, took_s = map(float, output.split())
+    roles = {role: 1000 * cpu_s / operations for role, cpu_s in used_s.items()}
+    return Speed(operations / took_s, sum(roles.values()), roles)

@@ -1,0 +1,17 @@
+"""Runs the programs of other projects that a benchmark needs."""
+
+import subprocess
+from pathlib import Path
+
+from cluster.errors import Refused
+
+
+def output_of(program: str, *arguments: str | Path) -> str:
+    """Run a program from the PATH, and return its output. Raises Refused (NoProgram, ProgramFailed)."""
+    try:
+        done = subprocess.run([program, *arguments], capture_output=True, text=True, check=False)  # noqa: S603
+    except FileNotFoundError:
+        raise Refused("NoProgram", f"this benchmark needs the program `{program}`, which is not on the PATH") from None
+    if done.returncode:
+        raise Refused("ProgramFailed", f"{program} failed: {done.stderr.strip()}")
+    return done.stdout
