@@ -184,7 +184,8 @@ class GarbageCollector:
         in S3. An upload to which such a rule applies is left to `api.steward.lifecycle`, however old it is.
         """
         clock = (await self._meta.read(GetSpace())).space.clock
-        now_ms = self._meta.client.state_time_ms if clock is None else clock.for_expiry.passed_ms
+        state_ms = self._meta.client.state_time_ms
+        now_ms = state_ms if clock is None else clock.for_expiry.earliest_ms(state_ms)
         if not now_ms:
             return
         made_before_ms = now_ms - int(self._timings.upload_abandoned_s * 1000)

@@ -77,6 +77,11 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
             subject = f"expiry is {'late' if self.for_expiry.unconfirmed_ms > 0 else 'on time'}, and retention is"
         return f"{subject} {late} late: {cause}; if the date is right, run: trilith clock --confirm"
 
+    def earliest_ms(self, state_time_ms: int) -> int:
+        """The time by the clock that is furthest behind. Unlike `passed_ms`, it follows no jump of the wall clock, so
+        it can measure ages that are shorter than the tolerance."""
+        return min(self.wall_ms, self.counted_ms, self.date_ms(state_time_ms))
+
     def date_ms(self, state_time_ms: int) -> int:
         """The date of what is written now.
 

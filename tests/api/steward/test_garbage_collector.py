@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+from msgspec.msgpack import encode
 
 from api.data.nodes import NodeState
 from api.http.conditions import NO_CONDITION
@@ -16,11 +17,13 @@ from api.steward.garbage_round import Tally
 from api.steward.horizon import Horizon
 from chunkd.store.pack_format import PACKED_BYTES_MAX
 from cluster.errors import Refused, Unavailable
+from metaraft.protocol.clock import TOLERANCE_MS, Reading
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.backups import BackupProgress, ReportBackup, StartBackup
 from metaraft.protocol.commands.chunks import Dereference, DropGarbage, DropHolder, MarkGarbage
 from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.commands.uploads import AbortUpload
+from metaraft.protocol.envelope import Batch
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.retry import level_too_low
 from tests.api.refusals import refusal
@@ -351,6 +354,24 @@ async def test_the_time_after_which_an_upload_is_abandoned_can_be_set(tmp_path: 
         o.meta.state.now_ms += 2001
         s.collector = s.with_timings(upload_abandoned_s=2)
         assert await s.round() == Tally(uploads=1)
+
+
+@pytest.mark.parametrize(
+    ("wall_ms", "state_ms"),
+    [(TOLERANCE_MS, 0), (HOUR_MS, 0), (TOLERANCE_MS, TOLERANCE_MS)],
+    ids=["a small jump", "a large jump", "a leader starts with a wrong clock"],
+)
+async def test_a_clock_that_is_ahead_aborts_no_young_upload(tmp_path, wall_ms, state_ms):
+    async with steward(tmp_path) as (o, s):
+        state, began_ms = o.meta.state, o.meta.state.now_ms
+        s.collector = s.with_timings(upload_abandoned_s=45)
+        state.machine.apply(encode(Batch(began_ms, (), Reading(began_ms, 0))))
+        await o.begin("a")
+        for age_ms, aborted in ((30_000, 0), (60_000, 1)):
+            state.now_ms = began_ms + age_ms + state_ms
+            state.machine.apply(encode(Batch(state.now_ms, (), Reading(began_ms + age_ms + wall_ms, 30_000))))
+            state.machine.flush()
+            assert await s.round() == Tally(uploads=aborted)
 
 
 # ---- stewards that were replaced, and members that do not respond
