@@ -16,7 +16,7 @@ from cluster.idle import doze, is_idle, note_activity
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.steward import AcquireLease, RenewShare
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.results import ShareGranted
@@ -28,6 +28,9 @@ RENEW_S = STEWARD_LEASE_MS / 1000 / 3
 IDLE_RENEW_S = 300.0
 """The interval of an idle steward that is alone. Its renewals only store the counted time, so a power failure loses up
 to this much of it (chosen: a third of the clock's tolerance)."""
+
+MIDNIGHT_MARGIN_S = 1.0
+"""An idle steward also renews this long after each midnight (chosen: it only estimates the leader's time)."""
 
 type Work = Callable[[int], Awaitable[None]]
 type ShareWorkers = Callable[[Share], Sequence[Worker]]
@@ -47,7 +50,7 @@ class _Run:
 class StewardLease:
     """One process's claim to the lease and to a share, under its node's name. `states` lists the share's workers."""
 
-    def __init__(self, holder: str, meta: Metadata, timings: Timings, states: WorkerStates | None = None) -> None:
+    def __init__(self, holder: str, meta: TimedMetadata, timings: Timings, states: WorkerStates | None = None) -> None:
         self._holder = holder
         self._meta = MetaCalls(meta, timings)
         self._timings = timings
@@ -84,9 +87,12 @@ class StewardLease:
         """Several stewards must notice each other's end. Nobody waits for the lease of the only steward."""
         if not is_alone:
             note_activity()
+        # Restores from an archive end at midnight, and readers see only the time of the last command.
+        day_s, now_s = self._timings.lifecycle_day_s, self._meta.client.state_time_ms / 1000
+        after_midnight = trio.current_time() + (MIDNIGHT_MARGIN_S - now_s) % day_s
         with trio.move_on_after(RENEW_S):
             await self._has_stopped.wait()
-        with trio.move_on_after(IDLE_RENEW_S):
+        with trio.move_on_after(IDLE_RENEW_S), trio.move_on_at(after_midnight):
             while is_alone and is_idle() and not self._has_stopped.is_set():
                 await doze(0)
 

@@ -7,7 +7,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from api.steward.lease import RENEW_S, StewardLease
+from api.steward.lease import IDLE_RENEW_S, RENEW_S, StewardLease
 from api.workers import worker as workers
 from api.workers.throttle import SharedPace
 from cluster.errors import Unavailable
@@ -76,6 +76,17 @@ async def test_another_process_takes_over_after_the_lease(autojump_clock: MockCl
     [(epoch, began, _)] = second.spans
     assert epoch == 2
     assert LEASE_S - RENEW_S <= began - ended <= LEASE_S + RENEW_S
+
+
+async def test_an_idle_steward_stores_the_time_at_midnight_when_restores_end(autojump_clock, monkeypatch):
+    monkeypatch.setattr("api.steward.lease.is_idle", lambda: True)
+    monkeypatch.setattr("api.steward.lease.doze", lambda _: trio.Event().wait())
+    meta, midnight_s = Clocked(), 86_400 + -START_MS / 1000 % 86_400
+    await trio.sleep_until(midnight_s - 100)
+    with trio.move_on_at(midnight_s + IDLE_RENEW_S):
+        await Worker("a", meta).run()
+    last_command_s = (meta.state.machine.state_time_ms - START_MS) / 1000
+    assert midnight_s < last_command_s < midnight_s + 2 * RENEW_S
 
 
 async def test_a_holder_that_cannot_renew_works_until_it_learns_of_its_successor(autojump_clock: MockClock) -> None:
