@@ -66,6 +66,7 @@ STATUS: dict[str, int] = {
     "NoSuchVersion": 404,
     "NotDrained": 409,
     "NotImplemented": 501,
+    "WrongClusterKey": 503,
     "ObjectLocked": 409,
     "OutsideHistory": 404,
     "PreconditionFailed": 412,
