@@ -44,10 +44,12 @@ FRAME_CPU_S_MAX = 0.25
 SEEN = (
     "overview",
     "cluster",
+    "requests",
     "buckets",
     "buckets/mixed/",
     "buckets/pictures/",
     "buckets/pictures/?show=note.txt",
+    "search/pictures/",
     "settings/pictures",
     "changes/pictures/",
     "timeline/shop",
