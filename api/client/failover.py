@@ -13,7 +13,7 @@ CONNECT_S = 2.0
 """How long a server has for the connection and the TLS handshake, before the next server is tried (chosen)."""
 
 LOST_S = 15
-"""A connection ends when the server's host has acknowledged nothing for this long, if there is another one (chosen)."""
+"""A client with several servers gives up a connection after this long without a TCP acknowledgement (chosen)."""
 
 
 class Server(NamedTuple):

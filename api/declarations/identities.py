@@ -6,7 +6,7 @@ The name of a group, role or policy outside the root key's account is `ACCOUNT/N
 import secrets
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from api.access.identities import compiled, stored_policy
 from api.access.rights import POLICY_NAME
@@ -63,18 +63,18 @@ async def _names(kind: EntityKind, site: Site) -> list[str]:
     return names
 
 
-def _part[T: Table](
-    kind: EntityKind,
-    read: Callable[[Site, Entity, EntityFound], Awaitable[Fields]],
-    write: Callable[[Site, Entity, EntityFound, T], Awaitable[None]] | None = None,
-) -> Part[Any]:
+class _EntityPart(NamedTuple):
     """A part whose functions get the entity as it is stored."""
 
-    async def call[R](function: Callable[..., Awaitable[R]], site: Site, name: str, *table: T) -> R:
-        found = await site.read(GetEntity(await _entity(kind, site, name)))
-        return await function(site, Entity(kind, found.entity.account, found.entity.name), found, *table)
+    read: Callable[[Site, Entity, EntityFound], Awaitable[Fields]]
+    write: Callable[[Site, Entity, EntityFound, Any], Awaitable[None]] | None = None
 
-    return Part(partial(call, read), None if write is None else partial(call, write))
+    def for_kind(self, kind: EntityKind) -> Part[Any]:
+        async def call[R](function: Callable[..., Awaitable[R]], site: Site, name: str, *table: Table) -> R:
+            found = await site.read(GetEntity(await _entity(kind, site, name)))
+            return await function(site, Entity(kind, found.entity.account, found.entity.name), found, *table)
+
+        return Part(partial(call, self.read), None if self.write is None else partial(call, self.write))
 
 
 # ---- what several kinds have
@@ -170,13 +170,6 @@ async def _read_boundary(site: Site, entity: Entity, found: EntityFound) -> Fiel
 async def _write_boundary(site: Site, entity: Entity, _found: EntityFound, table: UserTable | RoleTable) -> None:
     policy = await _named_policy(site, entity, table.boundary) if table.boundary else None
     await site.commit(commands.SetBoundary(entity, policy))
-
-
-def _rights_parts(kind: EntityKind) -> list[Part[Any]]:
-    """The parts that limit rights come before the parts that grant them."""
-    limits = [_part(kind, _read_boundary, _write_boundary), _part(kind, _read_tags, _write_tags)]
-    grants = [_part(kind, _read_inline, _write_inline), _part(kind, _read_attached, _write_attached)]
-    return grants if kind == "group" else limits + grants
 
 
 # ---- users and groups
@@ -282,36 +275,21 @@ def _defaults(_site: Site, name: str) -> Fields:
 
 
 def _kind[T: Table](
-    kind: EntityKind, table: type[T], create: Callable[[Site, str, T], Awaitable[None]], *parts: Part[T]
+    kind: EntityKind, table: type[T], create: Callable[[Site, str, T], Awaitable[None]], *parts: Part[T] | _EntityPart
 ) -> Kind[T]:
-    return Kind(
-        kind, table, "NoSuchEntity", partial(_names, kind), create, [_part(kind, _read_path), *parts], _defaults
-    )
+    bound = [one.for_kind(kind) if isinstance(one, _EntityPart) else one for one in (_EntityPart(_read_path), *parts)]
+    return Kind(kind, table, "NoSuchEntity", partial(_names, kind), create, bound, _defaults)
 
 
-USERS = _kind(
-    "user",
-    UserTable,
-    _create_user,
-    _part("user", _read_user),
-    *quota_parts("user"),
-    *_rights_parts("user"),
-    _part("user", _read_groups, _write_groups),
-)
-GROUPS = _kind("group", GroupTable, _create_group, *_rights_parts("group"))
-ROLES = _kind(
-    "role",
-    RoleTable,
-    _create_role,
-    _part("role", _read_role, _write_role),
-    *_rights_parts("role"),
-    _part("role", _read_trust, _write_trust),
-)
-POLICIES = _kind(
-    "policy",
-    PolicyTable,
-    _create_policy,
-    _part("policy", _read_description),
-    _part("policy", _read_tags, _write_tags),
-    _part("policy", _read_document, _write_document),
-)
+_TAGS = _EntityPart(_read_tags, _write_tags)
+_MEMBERSHIPS = _EntityPart(_read_groups, _write_groups)
+_TRUST = _EntityPart(_read_trust, _write_trust)
+_DOCUMENT = _EntityPart(_read_document, _write_document)
+_GRANTS = _EntityPart(_read_inline, _write_inline), _EntityPart(_read_attached, _write_attached)
+_RIGHTS = _EntityPart(_read_boundary, _write_boundary), _TAGS, *_GRANTS
+"""The parts that limit rights come before the parts that grant them."""
+
+USERS = _kind("user", UserTable, _create_user, _EntityPart(_read_user), *quota_parts("user"), *_RIGHTS, _MEMBERSHIPS)
+GROUPS = _kind("group", GroupTable, _create_group, *_GRANTS)
+ROLES = _kind("role", RoleTable, _create_role, _EntityPart(_read_role, _write_role), *_RIGHTS, _TRUST)
+POLICIES = _kind("policy", PolicyTable, _create_policy, _EntityPart(_read_description), _TAGS, _DOCUMENT)

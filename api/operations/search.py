@@ -27,6 +27,8 @@ AUTHORIZED_MAX = 128
 """Objects on a page that are authorized one by one. They fit in one response even with the largest tags and headers,
 so the cursor does not depend on the size of these."""
 
+type Entry = ListedObject | ListedVersion
+
 _TAGS, _HEADERS = "s3:GetObjectTagging", "s3:GetObject"
 _OF_VERSION = {_TAGS: "s3:GetObjectVersionTagging", _HEADERS: "s3:GetObjectVersion"}
 
@@ -70,11 +72,7 @@ async def search(meta: Metadata, authorizer: Authorizer, query: FindObjects, cal
 
 
 async def readable(
-    authorizer: Authorizer,
-    bucket: str,
-    entries: Sequence[ListedObject] | Sequence[ListedVersion],
-    call: Call,
-    context: Context,
+    authorizer: Authorizer, bucket: str, entries: Sequence[Entry], call: Call, context: Context
 ) -> list[Readable]:
     """What the caller may read of each entry of a listing `with_attributes`, which this call has just read."""
     verdicts = [await _allowed(authorizer, action, bucket, entries, call, context) for action in (_TAGS, _HEADERS)]
@@ -82,14 +80,9 @@ async def readable(
 
 
 async def _allowed(
-    authorizer: Authorizer,
-    action: str,
-    bucket: str,
-    entries: Sequence[ListedObject] | Sequence[ListedVersion],
-    call: Call,
-    context: Context,
+    authorizer: Authorizer, action: str, bucket: str, entries: Sequence[Entry], call: Call, context: Context
 ) -> list[bool]:
-    def check(one: ListedObject | ListedVersion) -> Check:
+    def check(one: Entry) -> Check:
         if isinstance(one, ListedObject):
             return Check(action, bucket, one.key, context)
         return Check(_OF_VERSION[action], bucket, one.key, context, Which(None if one.null else one.revision))
@@ -97,7 +90,7 @@ async def _allowed(
     return await authorizer.allows_each(bucket, [(check(one), _attributes(one)) for one in entries], call)
 
 
-def _attributes(entry: ListedObject | ListedVersion) -> Version:
+def _attributes(entry: Entry) -> Version:
     assert entry.attributes is not None, "the listing has asked for them"
     return entry.attributes
 

@@ -1,4 +1,4 @@
-"""Installs the clients of PyPI, npm, Go and Maven, each in its own environment, and finds those of Debian.
+"""Installs clients from PyPI, npm, Go and Maven, each in its own environment, and finds installed programs.
 
 An environment is created for each list of requirements, and again when the list has changed. `.ci/packages` installs
 the other programs; `make test-full` runs it first.

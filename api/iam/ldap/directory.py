@@ -62,7 +62,7 @@ class Directory:
         return self._at_any_server(partial(self._authenticate, login, password))
 
     def check(self, url: str) -> None:
-        """Make sure that one server accepts the account `bind_dn` and both searches."""
+        """Check that `bind_dn` can sign in at the server `url`, and can search there for users and for groups."""
         with self._searching(url) as connection:
             for base in (*self._ldap.user_bases, *self._ldap.group_bases):  # a search below a wrong base finds nothing
                 if not connection.search(base, _BASE, attrlist=[_NO_ATTRIBUTES]):

@@ -20,7 +20,8 @@ from cluster.errors import Refused, Unavailable
 from metaraft.protocol.model import Which
 
 VERSIONS_MAX = 20_000
-"""Versions that one request deletes (chosen: its line in the audit log names each, and must fit the queue)."""
+"""The most versions that one forced delete removes (chosen). The request's line in the audit log names each version,
+and that line must fit into the queue of the audit log."""
 
 
 @dataclass(frozen=True, slots=True)
