@@ -20,11 +20,10 @@ from api.host_sync.restarts import wait_until_outdated
 from api.host_sync.sharing import RENEWAL_CHECK_S, renew_certificate
 from api.host_sync.turns import STEADY_S, wait_for_turn
 from api.server.certificates import Certificate
-from api.server.connection_limits import Listener
 from api.server.lifetime import await_signal, begin_shutdown
 from api.server.public_port import has_closed_port, open_public_port
 from api.server.server import serve
-from api.server.sockets import BatchListener, address_of, bind
+from api.server.sockets import BatchListener, Listener, TlsListener, address_of, bind
 from api.trace.recorder import Recorder
 from api.workers.worker import Worker, run_workers
 from cluster.config import ApiConfig, Config
@@ -103,7 +102,7 @@ async def run_api(
 
     def listeners(bound: socket.socket) -> Sequence[Listener]:
         plain = BatchListener(bound)
-        return [plain] if tls is None else [trio.SSLListener(plain, tls, https_compatible=True)]
+        return [plain] if tls is None else [TlsListener(plain, tls)]
 
     async def restart() -> None:
         nonlocal code

@@ -8,10 +8,9 @@ connection.
 """
 
 import math
-import os
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing
 
 import trio
 from hypercorn.typing import ConnectionState, HTTPScope
@@ -43,9 +42,9 @@ from api.server.http1 import (
     response_head,
 )
 from api.server.sending import Sender, TakeBack
-from api.server.sockets import has_arrivals
 from cluster.errors import Refused
 from cluster.log import get_logger
+from cluster.rpc.streams import TlsConnection
 
 _JOIN_BYTES_MAX = 72 * 1024
 """Head and body up to this size are sent together: a system call costs more than the copy."""
@@ -81,57 +80,56 @@ class Connection:
         self._ids = ids
         self.stopping = stopping
         self._buffer = bytearray()
-        self._transport = (stream.transport_stream if isinstance(stream, trio.SSLStream) else stream).socket
-        self._socket = self._transport if isinstance(stream, trio.SocketStream) else None
         self._scope = trio.CancelScope()
         self._idle = False
         self._had_request = False
         self._reads_left = 0
         self.overdue_at = math.inf
         self.client = self.server = ("", 0)
-        self.scheme = "https" if isinstance(stream, trio.SSLStream) else "http"
+        self.scheme = "https" if isinstance(stream, TlsConnection) else "http"
         self.tls_version = ""
         self.caller = ""  # of its last request
 
     async def run(self) -> None:
         """Serve the connection until it closes. Never raises errors caused by the client."""
+        with closing(self._stream):
+            await self._serve()
+
+    async def _serve(self) -> None:
         stream = self._stream
         try:
-            self.client, self.server = self._transport.getpeername()[:2], self._transport.getsockname()[:2]
+            self.client, self.server = stream.socket.getpeername()[:2], stream.socket.getsockname()[:2]
         except OSError:  # closed before it was served
-            await trio.aclose_forcefully(stream)
             return
         address = self.sender.address = self.client[0]
         full = self.connections.refusal(address)
         if full is not None:
             await reject_connection(stream, self.connections.refuse(full, next(self._ids), address))
-            await trio.aclose_forcefully(stream)
             return
         self.connections.add(self, address)
         try:
             with self._scope:
-                if isinstance(stream, trio.SSLStream):
+                if self.scheme == "https":
                     with trio.fail_after(HANDSHAKE_S):
-                        await stream.do_handshake()
-                    self.tls_version = stream.version().removeprefix("TLSv")
+                        await stream.handshake()
+                    self.tls_version = stream.tls_version
                 while await self._one_request():
                     pass
                 # close_notify proves a complete response; after errors the client must notice the truncation
                 if self.tls_version:
                     with trio.move_on_after(LINGER_S):
-                        await stream.aclose()
-        except (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
+                        await stream.send_end()
+        except (OSError, trio.BrokenResourceError, trio.TooSlowError):
             return  # caused by the client; no state is left behind
         except Exception:  # noqa: BLE001 - must not end the process
             _log.exception("connection_failed")
         finally:
             self.connections.discard(self, address)
             self.connections.unclaim(self.caller)
-            await trio.aclose_forcefully(stream)
 
     def close_if_idle(self) -> None:
         """Close the connection if it is waiting for a request and none is arriving."""
-        if self._idle and not has_arrivals(self._transport):
+        if self._idle and self._stream.idle():
             self._scope.deadline = trio.current_time() + (0 if self._had_request else FIRST_S)
 
     def close_overdue(self) -> None:
@@ -189,7 +187,7 @@ class Connection:
             else:
                 searched, self.overdue_at = 0, idle_until
             self._idle = not buffer
-            data = await self.read_more(_HEAD_READ_BYTES)
+            data = await self._stream.receive_some(_HEAD_READ_BYTES)
             self._idle = False
             if not data:
                 return None
@@ -201,29 +199,17 @@ class Connection:
             data = bytes(self._buffer)
             self._buffer.clear()
             return data
-        if self._reads_left:
-            self._reads_left -= 1
-            with suppress(BlockingIOError):
-                return os.read(self._transport.fileno(), READ_BYTES)
         return await self.read_more()
 
-    async def read_more(self, most: int = READ_BYTES) -> bytes:
-        """The next bytes from the socket; b"" at the end."""
-        if self._socket is None:
-            return bytes(await self._stream.receive_some(most))
-        # Wait first. trio's recv tries to read first, which mostly fails here and costs as much as the wait.
-        while True:
-            await trio.lowlevel.wait_readable(self._socket)
-            try:
-                data = os.read(self._socket.fileno(), most)
-            except BlockingIOError:
-                continue
-            self._reads_left = _READS_IN_A_ROW - 1 if len(data) == most else 0
-            return data
+    async def read_more(self) -> bytes:
+        """The next bytes from the socket; b"" at the end. A fast client is read several times before others run."""
+        data = await self._stream.receive_some(READ_BYTES, at_once=self._reads_left > 0)
+        self._reads_left = (self._reads_left or _READS_IN_A_ROW) - 1 if len(data) == READ_BYTES else 0
+        return data
 
     def has_bytes(self) -> bool:
-        """Whether `read_on` will not wait. A fast client's body is read several times before other tasks run."""
-        return bool(self._buffer) or (self._reads_left > 0 and has_arrivals(self._transport))
+        """Whether `read_on` will not wait. With TLS, the bytes in the socket may be only a part of a record."""
+        return bool(self._buffer) or (self._reads_left > 0 and not self.tls_version and not self._stream.idle())
 
     @property
     def buffer(self) -> bytearray:

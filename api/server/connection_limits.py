@@ -10,6 +10,7 @@ import ssl
 import time
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Protocol
 
 import trio
@@ -23,6 +24,7 @@ from cluster.fairness import is_within_share
 from cluster.idle import tick
 from cluster.limits import KIB, Limits
 from cluster.log import get_logger
+from cluster.rpc import streams
 
 _log = get_logger("http")
 
@@ -48,14 +50,7 @@ memory).
 _WATCH_S = 0.5
 """Interval of the check for overdue and stalled connections."""
 
-TLS_PIECE_BYTES = 64 * KIB
-"""Size of the pieces that are encrypted for TLS.
-
-Progress is measured in whole pieces, and one piece stays in memory while the client does not read.
-"""
-
-type Stream = trio.SocketStream | trio.SSLStream[trio.SocketStream]
-type Listener = trio.abc.Listener[trio.SocketStream] | trio.SSLListener[trio.SocketStream]
+type Stream = streams.Connection
 type ErrorResponse = Callable[[TrilithError, str, HTTPScope], Response]
 """Returns the response to an error, in the dialect of the request.
 
@@ -240,33 +235,22 @@ class Connections:
 
 async def send_all(stream: Stream, data: bytes | memoryview, idle_s: float) -> None:
     """Send all data. Raises ClientGone if there is no progress for `idle_s`."""
+    view = memoryview(data)
     try:
-        if isinstance(stream, trio.SSLStream):
-            view = memoryview(data)
-            for start in range(0, len(view), TLS_PIECE_BYTES):
-                with trio.fail_after(idle_s):
-                    await stream.send_all(view[start : start + TLS_PIECE_BYTES])
-            return
-        socket = stream.socket
-        with trio.fail_after(idle_s):
-            sent = await socket.send(data)
-        while sent < len(data):
-            with memoryview(data) as view, trio.fail_after(idle_s):
-                sent += await socket.send(view[sent:])
-    except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError, OSError) as error:
+        while view:
+            with trio.fail_after(idle_s):
+                view = view[await stream.send_some(view) :]
+    except (trio.BrokenResourceError, trio.TooSlowError) as error:
         raise ClientGone(f"the client is gone or does not read: {str(error) or type(error).__name__}") from error
 
 
 async def lingering_close(stream: Stream) -> None:
     """Close the sending side, and discard for LINGER_S what the client still sends (RFC 9112 9.6)."""
-    with trio.move_on_after(LINGER_S):
-        try:
-            if isinstance(stream, trio.SocketStream):
-                await stream.send_eof()
-            while await stream.receive_some(READ_BYTES):
-                pass
-        except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
-            return  # the client closed first
+    with trio.move_on_after(LINGER_S), suppress(trio.BrokenResourceError):  # the client may close first
+        if not stream.tls_version:
+            await stream.send_end()
+        while await stream.receive_some(READ_BYTES):
+            pass
 
 
 async def reject_connection(stream: Stream, answer: bytes) -> None:
@@ -274,7 +258,7 @@ async def reject_connection(stream: Stream, answer: bytes) -> None:
 
     A TLS connection gets no response, because the handshake would cost more than the refusal saves.
     """
-    if isinstance(stream, trio.SocketStream):
+    if not isinstance(stream, streams.TlsConnection):
         try:
             await send_all(stream, answer, LINGER_S)
         except ClientGone:
@@ -290,6 +274,8 @@ def tls_context(certificate: str, key: str) -> ssl.SSLContext:
     """TLS for clients: 1.2 and newer, HTTP/1.1 only. Raises Refused (BadKeys)."""
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
+    # A client may close its sending side and still wait for the response. OpenSSL 1.1 allows that without the option.
+    context.options |= ssl.OP_NO_RENEGOTIATION | getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)
     context.set_alpn_protocols(["http/1.1"])
     try:
         context.load_cert_chain(certificate, key or None, password="")  # no prompt for an encrypted key

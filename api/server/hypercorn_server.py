@@ -8,6 +8,7 @@ number of requests; idle connections close at once on shutdown.
 
 import math
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing
 
 import trio
 from hypercorn.config import Config as ServerConfig
@@ -49,7 +50,8 @@ class StrictServer(TCPServer):
         connections: Connections,
         ids: Iterator[str],
     ) -> None:
-        super().__init__(app, config, context, {}, stream)  # type: ignore[arg-type]  # it accepts plain streams as well
+        super().__init__(app, config, context, {}, stream)  # type: ignore[arg-type]  # only this class uses it
+        self._stream = stream
         self._connections = connections
         self._ids = ids
         self._send_idle_s = min(_SEND_IDLE_S, connections.limits.send_idle_s)
@@ -61,32 +63,27 @@ class StrictServer(TCPServer):
 
     async def run(self) -> None:
         """Serve the connection to its end."""
-        stream: Stream = self.stream
-        transport = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream
+        stream = self._stream
         try:
-            client = parse_socket_addr(transport.socket.family, transport.socket.getpeername())
+            client = parse_socket_addr(stream.socket.family, stream.socket.getpeername())
         except OSError:  # closed before it was served
-            await trio.aclose_forcefully(stream)
             return
         address = client[0] if client else ""
         full = self._connections.refusal(address)
         if full is not None:
             await reject_connection(stream, self._connections.refuse(full, next(self._ids), address))
-            await trio.aclose_forcefully(stream)
             return
         self._connections.add(self, address)
         try:
-            if isinstance(stream, trio.SSLStream):
-                with trio.fail_after(HANDSHAKE_S):
-                    await stream.do_handshake()
-            await self._serve(client, parse_socket_addr(transport.socket.family, transport.socket.getsockname()))
-        except (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
+            with trio.fail_after(HANDSHAKE_S):
+                await stream.handshake()
+            await self._serve(client, parse_socket_addr(stream.socket.family, stream.socket.getsockname()))
+        except (OSError, trio.BrokenResourceError, trio.TooSlowError):
             return  # caused by the client; no state is left behind
         except Exception:  # noqa: BLE001 - must not end the process
             _log.exception("connection_failed")
         finally:
             self._connections.discard(self, address)
-            await trio.aclose_forcefully(stream)
 
     async def _serve(self, client: tuple[str, int] | None, server: tuple[str, int] | None) -> None:
         async with StrictTaskGroup() as task_group:
@@ -97,7 +94,7 @@ class StrictServer(TCPServer):
                 self.context,
                 task_group,
                 ConnectionState({}),
-                isinstance(self.stream, trio.SSLStream),
+                bool(self._stream.tls_version),
                 client,
                 server,
                 self.protocol_send,
@@ -106,7 +103,7 @@ class StrictServer(TCPServer):
             )
             try:
                 await self._read_data()
-            except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
+            except (OSError, trio.BrokenResourceError):
                 await self._protocol.handle(Closed())  # ends the application of the request
 
     async def _read_data(self) -> None:
@@ -118,16 +115,16 @@ class StrictServer(TCPServer):
             else:
                 deadline = self._head_deadline or math.inf
             with trio.CancelScope(deadline=deadline) as self._read_scope:
-                data = await self.stream.receive_some(READ_BYTES)
+                data = await self._stream.receive_some(READ_BYTES)
             if self._read_scope.cancelled_caught:
                 break
-            await self._protocol.handle(RawData(bytes(data)))
+            await self._protocol.handle(RawData(data))
             if not data:
                 break
             if self._idle and self._head_deadline is None and self._protocol.head_has_begun:
                 self._head_deadline = trio.current_time() + HEAD_S
         if self._ending:
-            await lingering_close(self.stream)
+            await lingering_close(self._stream)
         else:
             await self._protocol.handle(Closed())
 
@@ -162,7 +159,7 @@ class StrictServer(TCPServer):
 
     async def _send(self, data: bytes) -> None:
         try:
-            await send_all(self.stream, data, self._send_idle_s)
+            await send_all(self._stream, data, self._send_idle_s)
         except ClientGone:
             self._ending = True
             self._read_scope.cancel()
@@ -181,6 +178,7 @@ def hypercorn_handler(
     wrapped = wrap_app(app, config.wsgi_max_body_size, "asgi")
 
     async def handle(stream: Stream) -> None:
-        await StrictServer(wrapped, config, context, stream, connections, ids).run()
+        with closing(stream):
+            await StrictServer(wrapped, config, context, stream, connections, ids).run()
 
     return handle

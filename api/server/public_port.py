@@ -10,8 +10,7 @@ import trio
 
 from api.http.ports import PortName
 from api.server.certificates import Certificate
-from api.server.connection_limits import Listener
-from api.server.sockets import BatchListener, bind
+from api.server.sockets import BatchListener, Listener, TlsListener, bind
 from api.workers.states import WorkerStates
 from cluster.config import Config
 from cluster.errors import Refused
@@ -58,7 +57,7 @@ async def open_public_port(
         else:
             state.note_success()
             _log.info("listening", **{name: f"https://{join_listen(host, port)}"})
-            return trio.SSLListener(BatchListener(bound), context, https_compatible=True)
+            return TlsListener(BatchListener(bound), context)
 
 
 def has_closed_port(workers: WorkerStates) -> bool:

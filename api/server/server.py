@@ -8,6 +8,7 @@ the second server on which the object application is tested. Neither server send
 starts and stops all services.
 """
 
+import ssl
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, Literal, Protocol
@@ -16,10 +17,11 @@ import trio
 from hypercorn.trio.worker_context import WorkerContext
 
 from api.server.connection import Connection
-from api.server.connection_limits import Connections, Listener, Stream
+from api.server.connection_limits import Connections, Stream
 from api.server.exchanges import Exchange
 from api.server.hypercorn_server import hypercorn_handler
-from api.server.sockets import BatchListener, has_arrivals
+from api.server.sockets import Listener, TlsListener, has_arrivals
+from cluster.rpc.streams import take_over
 
 DRAIN_S = 1.0
 """Time to empty the queues of connections on shutdown (chosen)."""
@@ -53,7 +55,7 @@ async def serve(
 
     `open_later` returns a further listener, whenever that is due.
     """
-    later: list[Listener] = []
+    sockets: list[trio.socket.SocketType] = []
     context = WorkerContext(None)
 
     async def by_own(stream: Stream) -> None:
@@ -61,31 +63,35 @@ async def serve(
 
     handle = by_own if server == "own" else hypercorn_handler(app, connections, ids, context)
 
+    async def accepted(tls: ssl.SSLContext | None, plain: trio.SocketStream) -> None:
+        try:
+            stream = take_over(plain, tls)
+        except OSError:  # closed before it was served
+            return
+        await handle(stream)
+
+    async def accept(listener: Listener) -> None:
+        plain, tls = listener if isinstance(listener, TlsListener) else (listener, None)
+        sockets.append(plain.socket)
+        # serve_listeners pauses when the process is out of file descriptors, instead of failing
+        await trio.serve_listeners(partial(accepted, tls), [plain], handler_nursery=requests)
+
     async def accept_later(opened: Callable[[], Awaitable[Listener]]) -> None:
-        listener = await opened()
-        later.append(listener)
-        await trio.serve_listeners(handle, [listener], handler_nursery=requests)
+        await accept(await opened())
 
     async with trio.open_nursery() as requests:
         async with trio.open_nursery() as accepting:
             for listener in listeners:
-                # serve_listeners pauses when the process is out of file descriptors, instead of failing
-                accepting.start_soon(partial(trio.serve_listeners, handle, [listener], handler_nursery=requests))
+                accepting.start_soon(accept, listener)
             if open_later is not None:
                 accepting.start_soon(accept_later, open_later)
             accepting.start_soon(connections.watch)
             task_status.started()
             await stopping.wait()
             with trio.move_on_after(DRAIN_S):  # connections may arrive faster than they are accepted
-                while any(has_arrivals(_socket_of(listener)) for listener in (*listeners, *later)):
+                while any(map(has_arrivals, sockets)):
                     await trio.lowlevel.checkpoint()
             accepting.cancel_scope.cancel()
         await context.terminated.set()
         connections.close_idle(graceful_s)
         requests.cancel_scope.deadline = trio.current_time() + graceful_s
-
-
-def _socket_of(listener: Listener) -> trio.socket.SocketType:
-    plain = listener.transport_listener if isinstance(listener, trio.SSLListener) else listener
-    assert isinstance(plain, BatchListener | trio.SocketListener), "TLS runs over sockets"
-    return plain.socket

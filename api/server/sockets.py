@@ -2,24 +2,19 @@
 
 import select
 import socket
+import ssl
 from contextlib import suppress
+from typing import NamedTuple
 
 import trio
 
 from cluster.errors import Refused
-from cluster.limits import KIB
 from cluster.ports import join_listen, listen_address, parse_listen
 
 BACKLOG = 1024
 
 _ACCEPTS_MAX = 64
 """Connections accepted before other tasks run again (chosen: some milliseconds)."""
-
-_UNSENT_BYTES_MAX = 256 * KIB
-"""Bytes that the kernel buffers for a client that does not read. The default of up to 4 MiB is no faster (measured),
-and too much with thousands of such clients."""
-
-_TCP_NOTSENT_LOWAT = 25  # from linux/tcp.h; a Python built for old systems, such as conda's, lacks the constant
 
 
 def bind(listen: str, *, shared: bool) -> socket.socket:
@@ -37,7 +32,6 @@ def bind(listen: str, *, shared: bool) -> socket.socket:
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if shared:
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        bound.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _UNSENT_BYTES_MAX)  # inherited by accepted sockets
         bound.bind(address)
         bound.listen(BACKLOG)
         bound.setblocking(False)
@@ -74,8 +68,18 @@ class BatchListener(trio.abc.Listener[trio.SocketStream]):
         await self._listener.aclose()
 
 
-def has_arrivals(bound: socket.SocketType | trio.socket.SocketType) -> bool:
-    """Whether a listening socket has connections to accept, or a connected one has bytes or its end to read."""
+class TlsListener(NamedTuple):
+    """A listener whose connections begin with a TLS handshake."""
+
+    plain: BatchListener | trio.SocketListener
+    context: ssl.SSLContext
+
+
+type Listener = BatchListener | trio.SocketListener | TlsListener
+
+
+def has_arrivals(bound: trio.socket.SocketType) -> bool:
+    """Whether a listening socket has connections to accept."""
     poll = select.poll()
     poll.register(bound.fileno(), select.POLLIN)
     return bool(poll.poll(0))

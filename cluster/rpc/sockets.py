@@ -11,7 +11,6 @@ address. Loopback addresses have none, so a cluster on one machine that is creat
 import errno
 import os
 import socket
-import ssl
 import stat
 import struct
 from collections.abc import AsyncGenerator, Generator
@@ -26,7 +25,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.identity import NodeIdentity, peer_name
 from cluster.limits import UNIX_PATH_BYTES_MAX
 from cluster.ports import host_of
-from cluster.rpc.streams import Connection, TlsConnection
+from cluster.rpc.streams import Connection, TlsConnection, take_over
 
 _SOCKET_BUFFER_BYTES = 1024 * 1024
 """Requested for Unix sockets (the kernel caps it at net.core.wmem_max): fewer wake-ups per chunk body."""
@@ -57,11 +56,10 @@ async def dial(address: Address, peer: str, me: NodeIdentity) -> Connection:
     if context is None:
         raise Refused("TlsRequired", f"{address} is not dialled without TLS: node {me.name} has no certificate")
     try:
-        stream = await trio.open_tcp_stream(address.host, address.port)
-        sock = _tcp_socket(socket.socket(fileno=stream.socket.detach()))
+        connection = take_over(await trio.open_tcp_stream(address.host, address.port), context, peer)
     except OSError as error:
         raise Unavailable("NotConnected", f"no connection to {peer} at {address}: {error}") from error
-    return await _encrypt(sock, context, peer)
+    return await _authenticated(connection, peer)
 
 
 async def _dial_unix(address: UnixAddress) -> Connection:
@@ -88,21 +86,21 @@ def _unix_connection(sock: socket.socket) -> Connection:
     return Connection(sock)
 
 
-def _tcp_socket(sock: socket.socket) -> socket.socket:
-    sock.setblocking(False)
+def _set_tcp_options(sock: socket.socket) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)  # detects a lost host in about 5 s
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 2)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 5000)  # transfers: see Connection.allow_closed_window
-    return sock
 
 
-async def _encrypt(sock: socket.socket, context: ssl.SSLContext, peer: str | None) -> Connection:
-    connection = TlsConnection(sock, context, peer)
+async def _authenticated(connection: Connection, peer: str | None) -> Connection:
     try:
-        return await connection.handshake(peer_name)
+        _set_tcp_options(connection.socket)
+        await connection.handshake()
+        connection.peer_name = peer_name(connection.certificate)
+        return connection
     except trio.BrokenResourceError as error:
         connection.close()
         is_foreign = getattr(error.__cause__, "verify_code", 0) in _UNKNOWN_AUTHORITY
@@ -148,7 +146,7 @@ class Listener:
                 return _unix_connection(sock)
             context = self._me.renewed().server_context
             assert context is not None
-            return await _encrypt(_tcp_socket(sock), context, None)
+            return await _authenticated(TlsConnection(sock, context, None), None)
         except OSError as error:
             raise Unavailable("NotConnected", f"the client has disconnected: {error}") from error
         except BaseException:

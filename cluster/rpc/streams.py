@@ -1,26 +1,38 @@
-"""Byte streams that carry the frames: a Unix socket, or TCP with TLS.
+"""Byte streams of nodes, of the HTTP ports and of edges: a Unix socket, or TCP with or without TLS.
 
-Sockets are used directly, without trio's stream classes, and TLS through memory buffers: a system call is tried first
-and the task waits only if it must, one read takes many records, and bytes are received into the caller's buffer.
-(Measured: trio.SSLStream takes two to three times the CPU per small call, and half as much again per byte.)
+Sockets are used directly, without trio's stream classes: a system call is tried first, the task waits only if it must,
+and bytes are received into the caller's buffer. OpenSSL reads and writes the socket itself. Memory buffers in between,
+as `trio.SSLStream` has them, make receiving at least half as expensive again (measured).
 
-Sources: unix(7), tcp(7), trio.lowlevel, ssl.SSLObject.
+Sources: unix(7), tcp(7), SSL_read(3), SSL_write(3), trio.lowlevel.
 """
 
 import mmap
+import os
+import select
 import socket
 import ssl
 import struct
+import threading
 from collections.abc import Awaitable, Buffer, Callable
 from contextlib import suppress
 from functools import cached_property
 from math import inf
-from typing import Self, cast
+from typing import cast, override
 
 import trio
 
 READ_BYTES = 256 * 1024
 """Most that one read of frames takes."""
+
+_UNSENT_BYTES_MAX = 256 * 1024
+"""Bytes that the kernel buffers for a peer that does not read. The default of up to 4 MiB is too much with thousands of
+such clients, and trio's 16 KiB wake the sender too often."""
+
+_TCP_NOTSENT_LOWAT = 25  # from linux/tcp.h; a Python built for old systems, such as conda's, lacks the constant
+
+_RESET = struct.pack("ii", 1, 0)
+"""SO_LINGER: closing discards what is in the socket's buffer."""
 
 _RECORD_BYTES = 16 * 1024
 _GATHER_BYTES = 1024 * 1024
@@ -43,10 +55,20 @@ class Connection:
     trace_contexts = False
     """Whether the server accepts the messages of `cluster.rpc.trace_context`."""
 
+    tls_version = ""
+    """Such as `1.3`, after the handshake."""
+
+    unsent = b""
+    """Bytes that a send has taken, and that are not in the kernel yet: see `drain`. Only with TLS."""
+
+    _holds_bytes = False  # a read has a result although the socket may not be readable
+
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
         self.socket = sock
         self._drained = False  # the last read took all that had arrived
+        self._arrivals = select.poll()
+        self._arrivals.register(sock, select.POLLIN)
 
     @cached_property
     def _buffer(self) -> memoryview:
@@ -57,10 +79,8 @@ class Connection:
         """Whether `close` was called."""
         return self.socket.fileno() < 0
 
-    @property
-    def unsent(self) -> bool:
-        """Whether bytes that a send has taken are not in the kernel yet: see `drain`. Only with TLS."""
-        return False
+    async def handshake(self) -> None:
+        """Agree on the encryption, if there is any."""
 
     def allow_closed_window(self) -> None:
         """Keep the connection while the peer is alive but does not read: the sender has its own timeout.
@@ -102,8 +122,23 @@ class Connection:
 
     async def receive_next(self, view: memoryview) -> int:
         """As `receive_into`, if nothing is likely to have arrived: saves a system call that would fail."""
+        if self._holds_bytes:
+            return await self.receive_into(view)
         await self._wait_for_more()
         return await self.receive_into(view, waited=True)
+
+    async def receive_some(self, most: int, *, at_once: bool = False) -> bytes:
+        """As `receive_next`, into new bytes, so a connection that waits holds no buffer. `at_once`: bytes that have
+        arrived are returned before any other task runs."""
+        while True:
+            if not at_once:
+                await (trio.lowlevel.checkpoint if self._holds_bytes else self._wait_for_more)()
+            try:
+                return self._read_bytes(most)
+            except BlockingIOError:
+                at_once = False
+            except OSError as error:
+                raise trio.BrokenResourceError(str(error)) from error
 
     def receive_announced(self, view: memoryview) -> Awaitable[int]:
         """As `receive_next`, if the peer is known to send enough to fill `view`."""
@@ -113,8 +148,12 @@ class Connection:
         """As `socket.recv_into`."""
         return self.socket.recv_into(view)
 
-    async def _wait_for_more(self) -> None:
-        await self._wait(trio.lowlevel.wait_readable)
+    def _read_bytes(self, most: int) -> bytes:
+        """As `socket.recv`."""
+        return self.socket.recv(most)
+
+    def _wait_for_more(self) -> Awaitable[None]:
+        return self._wait(trio.lowlevel.wait_readable)
 
     def send_nowait(self, *parts: Buffer) -> int:
         """Send what fits without waiting; returns how many bytes of all the parts were taken."""
@@ -130,17 +169,13 @@ class Connection:
         return self._wait(trio.lowlevel.wait_writable)
 
     async def send_some(self, data: memoryview) -> int:
-        """Send at least one byte of `data`, which must not be empty."""
-        await trio.lowlevel.checkpoint_if_cancelled()
-        waited = False
-        while True:
-            size = self.send_nowait(data)
-            if size:
-                if not waited:
-                    await trio.lowlevel.cancel_shielded_checkpoint()
-                return size
-            await self._wait(trio.lowlevel.wait_writable)
-            waited = True
+        """Put at least one byte of `data`, which must not be empty, into the kernel. Returns how many."""
+        await trio.lowlevel.checkpoint()
+        while not (size := self.send_nowait(data)):
+            await self.wait_writable()
+        if self.unsent:
+            await self.drain()
+        return size
 
     async def send_all(self, data: Buffer) -> None:
         """Send everything."""
@@ -191,16 +226,24 @@ class Connection:
     async def drain(self) -> None:
         """Wait until nothing is `unsent`."""
         await trio.lowlevel.checkpoint()
+        while self.unsent:
+            await self.wait_writable()
+            self.send_nowait(b"")
+
+    async def send_end(self) -> None:
+        """Tell the peer that all was sent."""
+        with suppress(OSError):  # the peer has closed first
+            self.socket.shutdown(socket.SHUT_WR)
 
     def idle(self) -> bool:
         """Whether the peer has neither closed nor sent anything: then a pooled connection can be reused."""
-        try:
-            self.socket.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
-        except BlockingIOError:
-            return True
-        except OSError:
-            return False
-        return False
+        return not (self._holds_bytes or self.closed or self._arrivals.poll(0))
+
+    def reset(self) -> None:
+        """Close at once, and discard what the kernel has not sent."""
+        if not self.closed:
+            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+            self.close()
 
     def limit_record_time(self, within_s: float) -> None:
         """From now on, break the connection if the rest of a TLS record does not arrive within this time.
@@ -216,100 +259,57 @@ class Connection:
             trio.lowlevel.notify_closing(self.socket)
             self.socket.close()
 
-    async def _wait(self, wait: Callable[[socket.socket], Awaitable[None]]) -> None:
-        if self.closed:
+    async def _wait(self, wait: Callable[[int], Awaitable[None]]) -> None:
+        if (fd := self.socket.fileno()) < 0:
             raise trio.BrokenResourceError("the connection was closed")
         try:
-            await wait(self.socket)
+            await wait(fd)
         except trio.ClosedResourceError as error:
             raise trio.BrokenResourceError("the connection was closed") from error
-
-
-class TlsRecords:
-    """Tracks where TLS records end in the received bytes (RFC 8446, 5.1)."""
-
-    _HEADER = struct.Struct(">3xH")  # the length of what follows
-
-    def __init__(self) -> None:
-        self.incomplete_since = inf
-        """When the last record began, if it is incomplete (trio's clock); else inf."""
-        self._missing = 0
-        self._header = b""
-
-    def feed(self, data: bytes | memoryview) -> None:
-        """Take the next received bytes."""
-        if self._header:
-            data = self._header + data
-        place, size, unpack = self._missing, len(data), self._HEADER.unpack_from
-        if place <= size:
-            self.incomplete_since = inf
-        while place + self._HEADER.size <= size:
-            place += self._HEADER.size + unpack(data, place)[0]
-        self._header = bytes(data[place:])
-        self._missing = max(place - size, 0)
-        if self.incomplete_since == inf and (self._missing or self._header):
-            self.incomplete_since = trio.current_time()
 
 
 class TlsConnection(Connection):
     """A TCP connection with TLS; `handshake` comes first.
 
-    An end of the stream without TLS's close_notify is accepted: frames carry their length.
+    An end of the stream without TLS's close_notify is accepted, because frames and HTTP bodies carry their length.
     """
 
-    _STEP_BYTES = 128 * 1024  # encrypted at once: the copies of the ciphertext stay in the processor's cache
     _TURN_BYTES = 2 * 1024 * 1024  # encrypted by one send, while other tasks wait for about 2 ms
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext, peer: str | None) -> None:
-        """`peer` is the server name that a client expects; None on the server."""
-        super().__init__(sock)
-        self._incoming = ssl.MemoryBIO()
-        self._outgoing = ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=peer is None, server_hostname=peer)
-        self._cipher = _read_buffer()
-        self._tail = memoryview(b"")
-        self._records = TlsRecords()
+        """`peer` is the server name that a client expects; None on the server. Raises OSError if the peer has left."""
+        with sock:
+            self._tls = context.wrap_socket(sock, peer is None, do_handshake_on_connect=False, server_hostname=peer)
+        super().__init__(self._tls)
         self._record_s_max = inf
-        self._end: ssl.SSLError | None = None  # a fault of TLS, or the peer's close_notify
+        self._record_due_at = inf  # of a record that has partly arrived
+        self._failure: OSError | None = None
 
-    async def handshake(self, name_of: Callable[[bytes | None], str]) -> Self:
-        """Exchange and verify certificates. Raises BrokenResourceError, or what `name_of` raises."""
+    @override
+    async def handshake(self) -> None:
         while True:
+            if self.closed:
+                raise trio.BrokenResourceError("the connection was closed")
             try:
                 self._tls.do_handshake()
+                self.certificate = self._tls.getpeercert(binary_form=True)
                 break
             except ssl.SSLWantReadError:
-                await self.drain()
-                await self._fetch_for_handshake()
-            except ssl.SSLError as error:
-                self._flush_ciphertext()  # sends the alert with the reason
+                wait = self._wait_for_more
+            except ssl.SSLWantWriteError:
+                wait = self.wait_writable
+            except OSError as error:
+                with suppress(OSError):  # a close with unread bytes is a reset, and the peer would miss the reason
+                    os.read(self._tls.fileno(), READ_BYTES)
                 raise trio.BrokenResourceError(str(error)) from error
-        await self.drain()
-        self.certificate = self._tls.getpeercert(binary_form=True)
-        self.peer_name = name_of(self.certificate)
-        return self
+            await wait()
+        self.tls_version = str(self._tls.version()).removeprefix("TLSv")
 
-    async def _fetch_for_handshake(self) -> None:
-        await self._wait_for_more()
-        try:
-            if not self._fetch():
-                raise trio.BrokenResourceError("the peer closed the connection during the handshake")
-        except BlockingIOError:
-            return
-        except OSError as error:
-            raise trio.BrokenResourceError(str(error)) from error
-
-    async def receive_next(self, view: memoryview) -> int:
-        """See Connection. Bytes may have arrived and wait to be decrypted."""
-        if self._end is None and not self._holds_bytes():
-            await self._wait_for_more()
-            return await self.receive_into(view, waited=True)
-        return await self.receive_into(view)
-
+    @override
     async def receive_announced(self, view: memoryview) -> int:
-        """See Connection. Lets many packets gather, so that they cost one wake-up."""
+        """Lets many packets gather, so that they cost one wake-up."""
         gathered = min(len(view) - 2 * _RECORD_BYTES, _GATHER_BYTES)
-        if gathered < _RECORD_BYTES or self._end is not None or self._holds_bytes():
+        if gathered < _RECORD_BYTES or self._holds_bytes:
             return await self.receive_next(view)
         self._wake_at(gathered)
         try:
@@ -323,124 +323,121 @@ class TlsConnection(Connection):
         if not self.closed:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size)
 
-    @property
-    def unsent(self) -> bool:
-        """See Connection."""
-        return bool(self._tail) or self._outgoing.pending > 0
-
-    def send_nowait(self, *parts: Buffer) -> int:
-        """See Connection; bytes that were taken may be `unsent`."""
-        if not self._flush_ciphertext():
-            return 0
-        taken = 0
-        for part in parts:
-            view = memoryview(part)
-            for start in range(0, len(view), self._STEP_BYTES):
-                is_full = self._outgoing.pending >= self._STEP_BYTES and not self._flush_ciphertext()
-                if is_full or taken >= self._TURN_BYTES:
-                    return taken
-                taken += self._encrypt(view[start : start + self._STEP_BYTES])
-        self._flush_ciphertext()
-        return taken
-
-    async def send_some(self, data: memoryview) -> int:
-        """See Connection; returns when all bytes taken are in the kernel."""
-        await self.drain()
-        size = self.send_nowait(data)
-        if self.unsent:
-            await self.drain()
-        return size
-
-    async def drain(self) -> None:
-        """See Connection."""
-        await trio.lowlevel.checkpoint_if_cancelled()
-        self._flush_ciphertext()
-        if not self.unsent:
-            await trio.lowlevel.cancel_shielded_checkpoint()
-        while self.unsent:
-            await self._wait(trio.lowlevel.wait_writable)
-            self._flush_ciphertext()
-
-    def idle(self) -> bool:
-        """See Connection."""
-        return super().idle() and self._end is None and not self._holds_bytes()
-
+    @override
     def limit_record_time(self, within_s: float) -> None:
-        """See Connection."""
         self._record_s_max = within_s
 
-    def _holds_bytes(self) -> bool:
-        return bool(self._incoming.pending or self._tls.pending())
-
+    @override
     def _read(self, view: memoryview) -> int:
-        """See Connection. Takes all that has arrived and fits: a return to trio costs more than several records."""
-        size, fetched = self._decrypt(view), READ_BYTES
-        while size < len(view) and self._end is None and (fetched == READ_BYTES or not size):
-            try:
-                fetched = self._fetch()
-            except OSError:
-                if size:
+        """Takes all that has arrived and fits, because a return to trio costs more than several records.
+
+        OpenSSL takes one record at a time from the socket. If records have a time limit, it is only called when bytes
+        have arrived, so a call without a result shows that a record is incomplete.
+        """
+        if self._failure is not None:
+            raise self._failure
+        read, has_arrivals, is_timed = self._tls.read, self._arrivals.poll, self._record_s_max != inf
+        if is_timed and not self._holds_bytes and not has_arrivals(0):
+            raise BlockingIOError
+        size, wanted, self._holds_bytes = 0, len(view), False
+        try:
+            while got := cast(int, read(wanted - size, view[size:])):  # typeshed knows only bytes
+                size += got
+                if size == wanted:
+                    self._holds_bytes = self._tls.pending() > 0
                     break
-                raise
-            if not fetched:
-                break
-            size += self._decrypt(view[size:])
-        if not size and self._end is not None and not isinstance(self._end, ssl.SSLZeroReturnError):
-            raise self._end
+                if (is_timed or got < _RECORD_BYTES) and not has_arrivals(0):
+                    break
+            else:
+                self._holds_bytes = True  # the end of the stream
+            self._record_due_at = inf
+        except ssl.SSLWantReadError:
+            if is_timed and (size or self._record_due_at == inf):
+                self._record_due_at = trio.current_time() + self._record_s_max
+            if not size:
+                raise BlockingIOError from None
+        except (OSError, ValueError) as error:  # ValueError: this end has closed
+            self._failure, self._holds_bytes = OSError(str(error)), True
+            if not size:
+                raise self._failure from error
         return size
 
-    def _fetch(self) -> int:
-        """Receive ciphertext, as `socket.recv_into`."""
-        data = self._cipher[: self.socket.recv_into(self._cipher)]
-        self._records.feed(data)
-        return self._incoming.write(data)
+    @override
+    def _read_bytes(self, most: int) -> bytes:
+        view = _scratch.view
+        return bytes(view[: self._read(view[:most])])
 
-    async def _wait_for_more(self) -> None:
-        """See Connection."""
-        complete_by = self._records.incomplete_since + self._record_s_max
-        if complete_by == inf:
-            await super()._wait_for_more()
-            return
-        with trio.move_on_at(complete_by) as scope:
-            await super()._wait_for_more()
+    @override
+    def _wait_for_more(self) -> Awaitable[None]:
+        return self._wait(trio.lowlevel.wait_readable) if self._record_due_at == inf else self._wait_for_record()
+
+    async def _wait_for_record(self) -> None:
+        with trio.move_on_at(self._record_due_at) as scope:
+            await self._wait(trio.lowlevel.wait_readable)
         if scope.cancelled_caught:
             raise trio.BrokenResourceError(f"the rest of a TLS record did not come within {self._record_s_max} s")
 
-    def _decrypt(self, view: memoryview) -> int:
-        """Fill `view` from the ciphertext received so far."""
-        start, stop, read, incoming = 0, len(view), self._tls.read, self._incoming
+    @override
+    def send_nowait(self, *parts: Buffer) -> int:
+        """Bytes that were taken may be `unsent`."""
         try:
-            while start < stop and self._end is None and (incoming.pending or self._tls.pending()):
-                size = cast(int, read(stop - start, view[start:]))  # typeshed knows only bytes
-                if size == 0:
-                    self._end = ssl.SSLZeroReturnError()
-                start += size
-        except ssl.SSLWantReadError:
-            pass
-        except ssl.SSLError as error:
-            self._end = error
-        if self._outgoing.pending:  # a response of TLS itself
-            with suppress(trio.BrokenResourceError):  # the next read or send reports it
-                self._flush_ciphertext()
-        return start
-
-    def _encrypt(self, view: memoryview) -> int:
-        try:
-            return self._tls.write(view)
-        except ssl.SSLError as error:
+            if self.unsent:
+                self._write(memoryview(self.unsent))
+                if self.unsent:
+                    return 0
+            views = [memoryview(part) for part in parts]
+            if sum(map(len, views)) <= _RECORD_BYTES:
+                return self._write(views[0] if len(views) == 1 else memoryview(b"".join(views)))
+            taken = 0
+            self._tls.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)  # several records share a large packet
+            for view in views:
+                taken += self._write(view[: self._TURN_BYTES - taken])
+                if self.unsent:
+                    break
+            self._tls.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
+        except (OSError, ValueError) as error:  # ValueError: this end has closed
             raise trio.BrokenResourceError(str(error)) from error
+        return taken
 
-    def _flush_ciphertext(self) -> bool:
-        """Send as much ciphertext as the kernel takes without waiting. Returns whether that was all."""
-        while self._tail or self._outgoing.pending:
-            tail = self._tail or memoryview(self._outgoing.read())
-            self._tail = tail[super().send_nowait(tail) :]
-            if self._tail:
-                return False
-        return True
+    def _write(self, view: memoryview) -> int:
+        """Send records until the socket is full. OpenSSL must then be called again with the bytes of the last record.
+        They are copied and count as taken, because the caller may give its buffer away."""
+        size, wanted, write = 0, len(view), self._tls.write
+        self.unsent = b""
+        try:
+            while size < wanted:
+                size += write(view[size : size + _RECORD_BYTES])
+        except ssl.SSLWantWriteError:
+            self.unsent = bytes(view[size : size + _RECORD_BYTES])
+        return size + len(self.unsent)
+
+    @override
+    async def send_end(self) -> None:
+        """Sends close_notify. Nothing can be received afterwards."""
+        await self.drain()
+        await self.wait_writable()
+        with suppress(OSError, ValueError):  # also if the peer's own close_notify has not arrived
+            self._tls.unwrap()
+
+
+def take_over(stream: trio.SocketStream, tls: ssl.SSLContext | None, peer: str | None = None) -> Connection:
+    """The connection on a TCP socket that trio has opened or accepted. Raises as `TlsConnection`."""
+    stream.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _UNSENT_BYTES_MAX)
+    sock = socket.socket(fileno=stream.socket.detach())
+    return Connection(sock) if tls is None else TlsConnection(sock, tls, peer)
 
 
 def _read_buffer() -> memoryview:
     """A buffer whose pages take memory only once they are written. Most connections receive small frames, and the
     tracebacks of broken ones keep hundreds of buffers until the next collection of cycles."""
     return memoryview(mmap.mmap(-1, READ_BYTES, flags=mmap.MAP_PRIVATE))
+
+
+class _Scratch(threading.local):
+    """The buffer into which all connections of a thread decrypt what they return as new bytes."""
+
+    def __init__(self) -> None:
+        self.view = _read_buffer()
+
+
+_scratch = _Scratch()

@@ -8,7 +8,7 @@ import trio
 
 from api.client.endpoint import Access
 from api.server.server import serve
-from api.server.sockets import bind
+from api.server.sockets import TlsListener, bind
 from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster
 
 
@@ -23,7 +23,7 @@ async def served(cluster: WholeCluster, *, operator: bool = False, tls=None) -> 
     async with trio.open_nursery() as nursery:
         listener = trio.SocketListener(trio.socket.from_stdlib_socket(bound))
         if tls is not None:
-            listener = trio.SSLListener(listener, tls, https_compatible=True)
+            listener = TlsListener(listener, tls)
         if operator:
             await nursery.start(start, "hypercorn", apps.operator, [listener], apps.operator_connections, apps.ids)
         else:

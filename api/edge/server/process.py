@@ -30,12 +30,12 @@ from api.native import errors as native
 from api.operator.health import CHECKS, PATHS
 from api.origin.token import Token
 from api.s3.protocol import errors as s3
-from api.server.connection_limits import Connections, Listener
+from api.server.connection_limits import Connections
 from api.server.forwarded import TrustedProxies
 from api.server.port import ObjectPort
 from api.server.request_log import request_ids
 from api.server.server import serve
-from api.server.sockets import BatchListener, address_of
+from api.server.sockets import BatchListener, Listener, TlsListener, address_of
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Limits
 from cluster.local.systemd import notify
@@ -130,7 +130,7 @@ async def _serve(
     places = Places(limits, idle=lambda: len(connections.stalls))
     port = new_port(route, errors, places=places, origin=origin, counters=counters)
     plain = BatchListener(settings.port)
-    listener: Listener = plain if settings.tls is None else trio.SSLListener(plain, settings.tls, https_compatible=True)
+    listener: Listener = plain if settings.tls is None else TlsListener(plain, settings.tls)
     start = partial(serve, "own", ids=ids, stopping=stopping, graceful_s=GRACEFUL_S)
     async with trio.open_nursery() as serving:
         await serving.start(start, port, [listener], connections)

@@ -5,14 +5,13 @@ exactly as they were signed, waits for `100 Continue`, and receives a response w
 """
 
 import math
-import ssl
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import contextmanager, suppress
 
 import trio
 
 from api.http.messages import Headers, Request
-from api.server.connection_limits import READ_BYTES
+from api.server.connection_limits import READ_BYTES, Stream
 from api.server.http1 import LAST_CHUNK, Chunked, chunk_line
 from cluster.errors import Refused, TrilithError
 from cluster.limits import KIB, Limits
@@ -105,17 +104,8 @@ class Connection:
     the last bytes from the peer, and of the last progress in either direction.
     """
 
-    def __init__(
-        self,
-        plain: trio.SocketStream,
-        tls: ssl.SSLContext | None,
-        host: str,
-        on_end: Callable[["Connection", bool], None],
-    ) -> None:
-        self._socket = plain.socket
-        self._stream: trio.abc.Stream = plain
-        if tls is not None:
-            self._stream = trio.SSLStream(plain, tls, server_hostname=host, https_compatible=True)
+    def __init__(self, stream: Stream, on_end: Callable[["Connection", bool], None]) -> None:
+        self._stream = stream
         self._on_end = on_end
         self._waits = 0
         self._is_interrupted = False
@@ -131,13 +121,12 @@ class Connection:
 
     def is_usable(self) -> bool:
         """Whether nothing has arrived on an idle connection, such as its end."""
-        return self._socket.fileno() >= 0 and not self._socket.is_readable()
+        return self._stream.idle()
 
     async def handshake(self) -> None:
         """Raises Broken."""
-        if isinstance(self._stream, trio.SSLStream):
-            with self._waiting():
-                await self._stream.do_handshake()
+        with self._waiting():
+            await self._stream.handshake()
 
     async def exchange(self, method: str, message: bytes, upload: Request | None = None) -> Reply:
         """Send a message, and then the body of `upload`. Raises Broken, and what reading that body raises."""
@@ -240,7 +229,7 @@ class Connection:
         if not data:
             raise Broken("the connection was closed")
         self.received_at = self.active_at
-        return bytes(data)
+        return data
 
     async def _send(self, data: bytes) -> None:
         with self._waiting():
@@ -252,12 +241,10 @@ class Connection:
         self.active_at = trio.current_time()
         try:
             yield
-        except trio.ClosedResourceError as error:
-            raise Broken("it does not respond") from error
-        except (trio.BrokenResourceError, OSError) as error:
-            raise Broken(str(error.__cause__ or error)) from error
+        except trio.BrokenResourceError as error:
+            raise Broken("it does not respond" if self._stream.closed else str(error)) from error
         except trio.Cancelled:
-            self._is_interrupted = True  # a TLS stream is unusable after that
+            self._is_interrupted = True  # a part may have been sent
             raise
         finally:
             self._waits -= 1
@@ -269,7 +256,7 @@ class Connection:
 
     def close(self) -> None:
         """Close the socket. Tasks that wait for it get Broken."""
-        self._socket.close()
+        self._stream.close()
 
 
 def _is_open_head(buffer: bytearray) -> bool:

@@ -34,6 +34,7 @@ from api.origin.protocol import (
 from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable, WireError, from_wire
 from cluster.log import get_logger
 from cluster.ports import join_listen
+from cluster.rpc.streams import take_over
 
 CHECK_S = 2.0
 """Interval of the health checks."""
@@ -93,11 +94,11 @@ class Host:
         """A new connection. Raises Broken."""
         with trio.move_on_after(SILENT_S):
             try:
-                plain = await trio.open_tcp_stream(self.name, self._port)
+                stream = take_over(await trio.open_tcp_stream(self.name, self._port), self._tls, self.name)
             except OSError as error:
                 cause = error.__cause__.exceptions[0] if isinstance(error.__cause__, ExceptionGroup) else error
                 raise Broken(str(cause)) from error
-            connection = Connection(plain, self._tls, self.name, self._ended)
+            connection = Connection(stream, self._ended)
             try:
                 await connection.handshake()
             except BaseException:

@@ -12,7 +12,7 @@ from api.edge.server.process import Settings, run_edge
 from api.origin.token import Token, digest_of, new_secret
 from api.server.exchanges import asgi_send
 from api.server.server import serve
-from api.server.sockets import BatchListener, bind
+from api.server.sockets import BatchListener, TlsListener, bind
 from cluster.limits import MIB
 from cluster.ports import free_ports
 from metaraft.protocol.commands.edges import AddEdge
@@ -61,7 +61,7 @@ class OriginHost:
         self._ended, apps = trio.Event(), self._apps
         with trio.CancelScope() as self._scope, bind(self.address, shared=False) as bound:
             listener = BatchListener(bound)
-            listener = trio.SSLListener(listener, self._tls, https_compatible=True) if self._tls else listener
+            listener = TlsListener(listener, self._tls) if self._tls else listener
             start = partial(serve, "own", self._app, [listener], apps.connections, apps.ids)
             await start(stopping=trio.Event(), graceful_s=0, task_status=task_status)
         self._ended.set()

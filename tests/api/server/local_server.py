@@ -13,11 +13,11 @@ from hypercorn.typing import HTTPScope
 from api.admission.places import Places
 from api.http.messages import Request, Response
 from api.native.errors import error_response
-from api.server.connection_limits import Connections, ErrorResponse, Listener
+from api.server.connection_limits import Connections, ErrorResponse
 from api.server.port import ObjectPort
 from api.server.request_log import request_ids
 from api.server.server import Server, serve
-from api.server.sockets import bind
+from api.server.sockets import Listener, TlsListener, bind
 from cluster.errors import TrilithError
 from cluster.limits import Limits
 from tests.http_response import HttpResponse
@@ -132,7 +132,7 @@ async def edge(
 
     async with trio.open_nursery() as nursery:
         plain = trio.SocketListener(trio.socket.from_stdlib_socket(bound))
-        listener: Listener = plain if tls is None else trio.SSLListener(plain, tls, https_compatible=True)
+        listener: Listener = plain if tls is None else TlsListener(plain, tls)
         start = partial(serve, stopping=stopping, graceful_s=graceful_s)
         await nursery.start(start, server, app, [listener], connections, ids)
         yield Edge(bound.getsockname()[1], seen, connections, stopping, app)

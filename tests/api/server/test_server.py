@@ -19,6 +19,7 @@ from api.server.request_log import request_ids
 from api.server.server import Server
 from cluster.errors import Corrupt, Refused
 from cluster.limits import Limits
+from cluster.rpc import streams
 from tests.api.server.local_server import BOTH, GET, chunked, echo, edge, in_json, read_answer, read_to_end
 from tests.polling import until
 
@@ -334,7 +335,7 @@ async def test_slow_heads_and_idle_connections_are_ended(autojump_clock: trio.te
     for sent, least, most in ((b"", 75, 77), (b"GET /", 5.5, 7)):
         with socket.create_server(("127.0.0.1", 0)) as listener:
             client = socket.create_connection(listener.getsockname())
-            stream = trio.SocketStream(trio.socket.from_stdlib_socket(listener.accept()[0]))
+            stream = streams.Connection(listener.accept()[0])
         client.sendall(sent)
         began = trio.current_time()
         async with trio.open_nursery() as nursery:

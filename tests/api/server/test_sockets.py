@@ -15,7 +15,7 @@ from api.server.connection_limits import Connections, tls_context
 from api.server.port import ObjectPort
 from api.server.request_log import request_ids
 from api.server.server import serve
-from api.server.sockets import BatchListener, address_of, bind
+from api.server.sockets import BatchListener, TlsListener, address_of, bind
 from cluster.config import ApiConfig
 from cluster.errors import Refused
 from cluster.identity import make_ca, make_node_certificate
@@ -72,9 +72,7 @@ async def test_tls_serves_and_offers_no_http2(tmp_path: Path) -> None:
 
     async with trio.open_nursery() as nursery:
         bound = bind("127.0.0.1:0", shared=False)
-        listener = trio.SSLListener(
-            trio.SocketListener(trio.socket.from_stdlib_socket(bound)), server, https_compatible=True
-        )
+        listener = TlsListener(trio.SocketListener(trio.socket.from_stdlib_socket(bound)), server)
         connections = Connections(limits, in_json)
         start = partial(serve, "own", app, [listener], connections, ids, stopping=stopping, graceful_s=1)
         await nursery.start(start)
