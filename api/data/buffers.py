@@ -8,6 +8,7 @@ Rules:
 * Piece buffers are for downloads while memory is plentiful, and take at most a quarter.
 * The rest is for whole-chunk buffers. A task that holds one needs no more memory to finish, so there is no deadlock.
   Those for stripes are larger, because they also hold the parity. All sizes wait in one queue.
+* A download gets memory to fetch ahead only while half of the pool stays free.
 
 Buffers are memory mappings. They are reused, because page faults make a fresh one up to ten times as expensive
 (measured). A mapping that was not needed between two calls of `trim` is unmapped, which returns its memory to the
@@ -177,6 +178,11 @@ class BufferPool:
         """A buffer, if there is one at once and no task waits."""
         kind, caller = self._kind(size), current_caller.get()
         return self._lend(kind, caller) if not kind.waiting.length and self._has_room(kind, caller) else None
+
+    def maybe_acquire_spare(self, size: int) -> Buffer | None:
+        """As `maybe_acquire_nowait`, if half of the pool stays free."""
+        is_plentiful = self.lent_bytes + size <= self.bytes_max // 2
+        return self.maybe_acquire_nowait(size) if is_plentiful else None
 
     async def trim(self) -> None:
         """Return the mappings to the system that were not needed since the last call."""

@@ -229,6 +229,8 @@ class _StreamSink:
             self.ended.set()
 
     async def ready(self, linger_s: float = inf) -> bool:
+        if self.pipe.is_requested:
+            return True
         with trio.move_on_after(linger_s) as scope:
             await self.pipe.wait_requested()
         return not scope.cancelled_caught

@@ -66,14 +66,20 @@ class Locations:
             found = page.holders.get(chunk_id)
         return found or await self.anywhere(segment)
 
+    def stripes_from(self, page: Page, number: int) -> Iterator[tuple[Segment, ListedStripe]]:
+        """A page's segments as they are stored, from this one on, as far as they have stripes that are known."""
+        for segment in map(Segment.as_stored, page.segments[number : number + _STRIPES_MAX]):
+            if not isinstance(segment.scheme, Coded):
+                return
+            if (stripe := self._stripes.get((segment.scheme, segment.chunk_id))) is None:
+                return
+            yield segment, stripe
+
     def fragments_from(self, page: Page, number: int, responds: Callable[[bytes], bool]) -> Iterator[Replica]:
         """The fragments that a page's segments need from this one on, as far as their stripes are known: their data
         fragments, or the first k on disks that respond if one of those must be decoded."""
-        for segment in map(Segment.as_stored, page.segments[number : number + _STRIPES_MAX]):
-            if not isinstance(scheme := segment.scheme, Coded):
-                return
-            if (stripe := self._stripes.get((scheme, segment.chunk_id))) is None:
-                return
+        for segment, stripe in self.stripes_from(page, number):
+            scheme = stripe.scheme
             step = Shape(scheme, stripe.size).slice_bytes
             needed = stripe.fragments[segment.offset // step : (segment.offset + segment.length - 1) // step + 1]
             if not all(any(map(responds, one.holders)) for one in needed):

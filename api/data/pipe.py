@@ -16,6 +16,11 @@ class Pipe:
         self._requested = trio.Event()
         self._ready = trio.Event()
 
+    @property
+    def is_requested(self) -> bool:
+        """Whether the reader waits for a piece."""
+        return self._requested.is_set()
+
     async def wait_requested(self) -> None:
         """Writer: wait until the reader waits for a piece, and so has finished with the one before."""
         await self._requested.wait()

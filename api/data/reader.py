@@ -8,7 +8,7 @@ slow clients, and `api.data.read_notes` for the replicas that a read does not us
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager
 from functools import partial
 from itertools import cycle
 from typing import Any
@@ -28,6 +28,7 @@ from api.data.replica_reader import Fault, ReadContext, ReplicaReader, Sink, rea
 from api.data.segments import Pages, Segment
 from api.data.stripe_reader import StripeReader
 from api.data.stripe_sources import Sources
+from api.data.stripes_ahead import PauseWatch, StripesAhead
 from api.encryption.cipher import ObjectKey
 from api.encryption.decryption import inline_content
 from chunkd.protocol.client import ChunkClient
@@ -121,7 +122,7 @@ class Reader:
         context = ReadContext(self._nodes, self._timings, space, trace_id, partial(self._on_fault, space, trace_id))
         location = await locations.anywhere(chunk)
         if isinstance(location, ListedStripe):
-            hashes = await Sources(location, context, partial(locations.again, location)).hashes()
+            hashes = await Sources(location, context, locations.again).hashes()
             return _as_object(space, chunk._replace(scheme=location.scheme), stripes=(location,)), hashes
         hashes = await read_hashes(chunk.chunk_id, location, context)
         return _as_object(space, chunk, holders={chunk.chunk_id: location}), hashes
@@ -141,6 +142,11 @@ class Reader:
         """Pass all bytes of the pages to the sink, through one buffer or two in turn. Raises when a chunk cannot be
         read."""
         turns, is_noted = cycle(buffers), self.notes.is_due(pages.version)
+        sources_of = partial(Sources, context=context, look_up=locations.again, distrust_row=pages.is_encrypted)
+        if self._nursery is None:
+            raise Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0)
+        ahead = StripesAhead(self._nursery, self._buffers, sources_of)
+        sink = PauseWatch(sink, ahead.pause)
 
         async def next_buffer() -> memoryview:
             if len(buffers) == 1:
@@ -156,15 +162,15 @@ class Reader:
                 return ReplicaReader(segment, location, await next_buffer(), context, look_up)
             for fragment in location.fragments if is_noted else ():
                 self.notes.add(context.space, fragment.fragment_id, fragment.holders)
+            prefetch = ahead.of(segment)
             return StripeReader(
                 segment,
-                location,
+                sources_of(location) if prefetch is None else prefetch.sources,
                 next_buffer,
                 context,
                 pool=self._buffers,
-                look_up=partial(locations.again, location),
+                ahead=ahead,
                 is_streaming=buffers[0].size >= PIECE_BYTES,
-                distrust_row=pages.is_encrypted,
             )
 
         async def read(location: Location, segment: Segment, sink: Sink) -> None:
@@ -189,15 +195,19 @@ class Reader:
             await read(location, segment.as_stored(), frame_sink)
             await frame_sink.finish()
 
-        with closing(context.ahead):
+        try:
             while (page := await pages.next()) is not None:
                 at = page.start
                 for number, segment in enumerate(page.segments):
                     location = await locations.of(page, number)
                     if buffers[0].size >= PIECE_BYTES:  # so the pool of buffers also limits the open files
+                        ahead.expect(locations.stripes_from(page, number))
                         context.ahead.expect(locations.fragments_from(page, number, self._nodes.responds))
                     await read_content(location, segment, at)
                     at += segment.length
+        finally:
+            ahead.drop()
+            context.ahead.close()
 
     async def _query[T](self, trace_id: str, query: Query[T]) -> T:
         deadline = trio.current_time() + self._timings.metadata_deadline_s

@@ -2,6 +2,7 @@
 
 Rules:
 * The bytes come from their data fragments, each read like a chunk with replicas. Nothing is decoded then.
+  `api.data.stripes_ahead` may have fetched them already.
 * If a fragment is missing, corrupt or slow, the read continues at the exact offset from a *window*: the blocks at the
   same offsets in k other fragments. The window spans only blocks that the range needs. It also serves the following
   data fragments, so a read of a whole stripe transfers each fragment once.
@@ -19,41 +20,39 @@ from api.data.coding.reed_solomon import solve
 from api.data.replica_reader import LINGER_S, ReadContext, ReplicaReader, Sink
 from api.data.segments import Segment
 from api.data.stripe_sources import Sources, Window
+from api.data.stripes_ahead import StripesAhead
 from chunkd.protocol.chunk_format import cover, first_wrong
 from cluster.limits import BLOCK_BYTES
-from metaraft.protocol.queries.stripes import ListedStripe
 
 
 class StripeReader:
     """Reads one segment of a stripe. `read` is called once.
 
-    `next_buffer` returns memory for the next pieces, once that is free. `look_up` reads the stripe's row again. With
-    `distrust_row` the ids of data fragments are checked against the chunk's id, which costs a call: the seal of an
-    encrypted part covers only the ids of its chunks.
+    `next_buffer` returns memory for the next pieces, once that is free.
     """
 
     def __init__(
         self,
         segment: Segment,
-        stripe: ListedStripe,
+        sources: Sources,
         next_buffer: Callable[[], Awaitable[memoryview]],
         context: ReadContext,
         *,
         pool: BufferPool,
-        look_up: Callable[[], Awaitable[ListedStripe]],
+        ahead: StripesAhead,
         is_streaming: bool,
-        distrust_row: bool,
     ) -> None:
         """`is_streaming`: the client takes large pieces, so a window may span whole fragments."""
         self.offset = segment.offset
         self._end = segment.offset + segment.length
-        self._sources = Sources(stripe, context, look_up)
+        self._segment = segment
+        self._ahead = ahead
+        self._sources = sources
         self._shape = self._sources.shape
         self._next_buffer = next_buffer
         self._context = context
         self._pool = pool
         self._window_bytes = self._shape.slice_bytes if is_streaming else 4 * BLOCK_BYTES
-        self._distrust_row = distrust_row
         self._window: Window | None = None
         self._is_awaited = False  # whether the sink is known to wait for a piece
 
@@ -67,12 +66,32 @@ class StripeReader:
                     await self._pass_from_window(self._window, index, at, stop, sink)
                     continue
                 self._close_window()
-                if await self._is_direct(index, at):
+                if fetched := await self._prefetched(index, at):
+                    await self._pass_prefetched(fetched[: stop - at], sink)
+                elif await self._is_direct(index, at):
                     await self._pass_directly(index, at, stop, sink)
                 else:
                     await self._open_window(at, stop)
         finally:
             self._close_window()
+
+    async def _prefetched(self, index: int, at: int) -> memoryview | None:
+        if self._pool.waiting:
+            self._ahead.drop()
+        if (prefetch := self._ahead.of(self._segment)) is None or index not in prefetch.ranges:
+            return None
+        fetched = await prefetch.bytes_from(index, at)
+        return fetched if fetched and await self._sources.check_id(index) else None
+
+    async def _pass_prefetched(self, fetched: memoryview, sink: Sink) -> None:
+        """Pass one piece. It is copied, because the sink may change it and keep it for long."""
+        piece = (await self._next_buffer())[: len(fetched)]
+        if self._ahead.of(self._segment) is None:  # the client has paused meanwhile
+            await sink.ready()  # the other buffer has the next turn
+            return
+        piece[:] = fetched[: len(piece)]
+        self.offset += len(piece)
+        await sink.take(piece)
 
     async def _is_direct(self, index: int, at: int) -> bool:
         """Whether to read from the data fragment. Not if a later one needs a window that has these bytes anyway."""
@@ -82,7 +101,7 @@ class StripeReader:
             last = max(index, (self._end - (1 if is_to_end else step)) // step)  # the last that is needed in full
         if not all(map(self._sources.is_promising, range(index, last + 1))):
             return False
-        return not self._distrust_row or await self._sources.check_id(index)
+        return await self._sources.check_id(index)
 
     async def _pass_directly(self, index: int, at: int, stop: int, sink: Sink) -> None:
         stripe = self._sources.stripe
@@ -95,6 +114,7 @@ class StripeReader:
             self._sources.suspects[index] = "slow" in replicas.faults
 
     async def _open_window(self, at: int, stop: int) -> None:
+        self._ahead.drop()  # a task that holds a whole-chunk buffer must not wait for another
         start, stop = cover(at, stop - at, self._shape.slice_bytes)
         stop = min(stop, start + self._window_bytes)
         is_small = self._shape.scheme.k * (stop - start) <= PIECE_BYTES
@@ -110,7 +130,7 @@ class StripeReader:
 
     async def _pass_from_window(self, window: Window, index: int, at: int, stop: int, sink: Sink) -> None:
         """Pass one piece. It is copied out of the window, because the sink may change it and keep it for long."""
-        is_verified = index in window.sources and not self._distrust_row
+        is_verified = index in window.sources and not self._sources.distrust_row
         hashes = None if is_verified else await self._sources.hashes()
         if not self._is_awaited and not await sink.ready(LINGER_S):
             self._close_window()

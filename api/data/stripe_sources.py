@@ -1,4 +1,4 @@
-"""Fetches what decoding needs from whichever fragments of a stripe work: windows, and the hash list of the chunk.
+"""Fetches from whichever fragments of a stripe work: ranges, windows for decoding, and the hash list of the chunk.
 
 `api.data.stripe_reader` has the rules.
 """
@@ -8,7 +8,7 @@ from math import inf
 
 import trio
 
-from api.data.buffers import PIECE_BYTES, Buffer
+from api.data.buffers import Buffer
 from api.data.coding.fragments import Shape, is_data_fragment
 from api.data.replica_reader import GET_S, Fault, ReadContext, fault_of, unreadable
 from chunkd.protocol.chunk_format import invalid
@@ -29,14 +29,25 @@ class Window:
 
 
 class Sources:
-    """The fragments of a stripe as one read finds them. `suspects` have failed; the value says whether by silence."""
+    """The fragments of a stripe as one read finds them. `suspects` have failed; the value says whether by silence.
+
+    `look_up` reads a stripe's row again. With `distrust_row` the ids of data fragments are checked against the chunk's
+    id, which costs a call: the seal of an encrypted part covers only the ids of its chunks.
+    """
 
     def __init__(
-        self, stripe: ListedStripe, context: ReadContext, look_up: Callable[[], Awaitable[ListedStripe]]
+        self,
+        stripe: ListedStripe,
+        context: ReadContext,
+        look_up: Callable[[ListedStripe], Awaitable[ListedStripe]],
+        *,
+        distrust_row: bool = False,
     ) -> None:
         self.stripe = stripe
         self.shape = Shape(stripe.scheme, stripe.size)
         self.suspects: dict[int, bool] = {}
+        self.distrust_row = distrust_row
+        self._checked: set[int] = set()
         self._context = context
         self._look_up = look_up
         self._hashes: bytes | None = None
@@ -45,6 +56,10 @@ class Sources:
     def is_promising(self, index: int) -> bool:
         """Whether a fragment has not failed, and has a holder that responds."""
         return index not in self.suspects and any(map(self._context.nodes.responds, self.stripe.holders[index]))
+
+    def is_local(self, index: int) -> bool:
+        """Whether a fragment has a holder on this host."""
+        return any(node.on_this_host for node in self._context.nodes.for_get(self.stripe.holders[index]))
 
     async def fill(self, window: Window) -> None:
         """Read k fragments into a window, or into as many of its first blocks as k fragments have in good order."""
@@ -57,7 +72,7 @@ class Sources:
             while untried:
                 index = untried.pop(0)
                 length = max(0, min(stop, self.shape.payload_bytes(index)) - window.start)
-                got = await self._read(index, window.start, length, slot, patient=patient)
+                got = await self.read(index, window.start, length, slot, patient=patient)
                 reached[index] = stop if got == length else window.start + got
                 if got == length:
                     window.sources[index] = slot[:length]
@@ -92,7 +107,9 @@ class Sources:
         return self._hashes
 
     async def check_id(self, index: int) -> bool:
-        """Whether a data fragment's id could be checked against the chunk's id. Raises Corrupt (NoGoodCopy)."""
+        """Whether a data fragment's id is trusted, or could be checked. Raises Corrupt (NoGoodCopy)."""
+        if not self.distrust_row or index in self._checked:
+            return True
         rest: bytes | None = b""
         if self._hashes is None or self.shape.payload_bytes(index) % BLOCK_BYTES:
             rest = await self._read_tail(index, patient=False)
@@ -100,6 +117,7 @@ class Sources:
             return False
         if not is_data_fragment(self.shape, self._hashes, index, rest, self.stripe.fragments[index].fragment_id):
             raise self.mismatch(f"fragment {index} has other bytes")
+        self._checked.add(index)
         return True
 
     def mismatch(self, text: str) -> Corrupt:
@@ -121,7 +139,7 @@ class Sources:
             return
         self._faults.clear()
         try:
-            before, self.stripe = self.stripe, await self._look_up()
+            before, self.stripe = self.stripe, await self._look_up(self.stripe)
             self.suspects = {
                 i: slow for i, slow in self.suspects.items() if before.holders[i] == self.stripe.holders[i]
             }
@@ -137,7 +155,7 @@ class Sources:
         """Learn the hash list from a fragment. Returns what its payload has after the last whole block."""
         blocks, rest = divmod(self.shape.payload_bytes(index), BLOCK_BYTES)
         length, tail = rest + self.shape.hashes_bytes, memoryview(bytearray(2 * BLOCK_BYTES))
-        if await self._read(index, blocks * BLOCK_BYTES, length, tail, patient=patient) < length:
+        if await self.read(index, blocks * BLOCK_BYTES, length, tail, patient=patient) < length:
             return None
         hashes = bytes(tail[rest:length])
         if reason := invalid(self.stripe.chunk_id, self.shape.length, hashes):
@@ -145,7 +163,7 @@ class Sources:
         self._hashes = hashes
         return bytes(tail[:rest])
 
-    async def _read(self, index: int, start: int, length: int, into: memoryview, *, patient: bool) -> int:
+    async def read(self, index: int, start: int, length: int, into: memoryview, *, patient: bool) -> int:
         """Read bytes of a fragment from the start of a block, from whichever holders work. Returns how many."""
         context, fragment = self._context, self.stripe.fragments[index]
         nodes = context.nodes.for_get(fragment.holders)
@@ -169,9 +187,9 @@ class Sources:
     ) -> tuple[int, tuple[Fault, str] | None]:
         """Read into one buffer. Returns the number of verified bytes, and the fault if they are fewer."""
         context, got, began = self._context, 0, trio.current_time()
-        silence_s = inf if patient else context.timings.slow_replica_s * -(-length // PIECE_BYTES)
+        silence_s = inf if patient else context.timings.slow_replica_s
         try:
-            with context.nodes.reading(node), trio.move_on_after(silence_s):
+            with context.nodes.reading(node), trio.move_on_after(silence_s) as patience:
                 async with node.get(
                     fragment_id,
                     start,
@@ -184,6 +202,7 @@ class Sources:
                 ) as pieces:
                     async for piece in pieces:
                         got += len(piece)
+                        patience.deadline = trio.current_time() + silence_s
         except TrilithError as error:
             return got, (fault_of(error), error.message)
         return got, None if got == length else ("slow", f"no byte for {silence_s:g} s")

@@ -93,7 +93,8 @@ class PassedFile:
 
 
 class Pieces:
-    """The verified bytes of a range, in order, a buffer at a time; a piece is valid until the next is read.
+    """The verified bytes of a range, in order, in pieces of up to `PIECE_BYTES`. The pieces follow each other in the
+    buffer, and start at its beginning again when it is full.
 
     Raises Unavailable, Refused (NoSuchChunk), or Corrupt (ChunkCorrupt, and the daemon's errors) after all bytes before
     the corrupt block were returned. Nothing follows an error.
@@ -115,7 +116,7 @@ class Pieces:
         self._hashes = hashes
         self._buffer = buffer
         self._from, self._until = wanted
-        self._next = self._from // BLOCK_BYTES * BLOCK_BYTES
+        self._first = self._next = self._from // BLOCK_BYTES * BLOCK_BYTES
         self._end = end
         self._wrong: Corrupt | None = None
 
@@ -133,7 +134,7 @@ class Pieces:
         if self._next >= self._end:
             raise StopAsyncIteration
         start = self._next
-        view = self._buffer[: min(len(self._buffer), self._end - start)]
+        view = self._buffer[(start - self._first) % len(self._buffer) :][: min(PIECE_BYTES, self._end - start)]
         await self._source.read_into(view, start)
         self._next = stop = start + len(view)
         wrong = first_wrong(view, self._hashes, start // BLOCK_BYTES)  # 0.4 ms per MiB; a thread costs more (measured)
