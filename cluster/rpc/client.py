@@ -175,6 +175,10 @@ class Channel:
         except TrilithError as error:
             take(Error(error))
 
+    def start_call(self, method: int, body: bytes, take: Take, *, deadline: float, trace_id: str, space: int) -> None:
+        """As `call_nowait`, but a request that cannot be queued raises its error, so `take` is never called at once."""
+        _Call(self._connected_session(), deadline, take).send(method, body, trace_bytes(trace_id), space)
+
     def _connected_session(self) -> "_Session":
         if self._session is None or self._session.has_ended:
             raise connection_lost(self.peer, sent=False, reason=self.failure or "not tried yet")

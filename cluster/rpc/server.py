@@ -130,7 +130,8 @@ class Service:
     """What a listener serves, by method number.
 
     `handlers` run as one task per request, cancelled at its deadline, by the caller or when the connection is lost.
-    `inline` handlers are called from the read loop and respond through a Reply: for hot paths; they never wait.
+    `inline` handlers are called from the read loop and respond through a Reply: for hot paths; they never wait. One
+    that raises WouldBlock leaves the request to the entry of its method in `handlers`.
     `one_way` messages have no response. `transfers` have a connection to themselves while they run.
     `on_peer` is called with True when a multiplexed connection opens and with False when it closes. `on_received` is
     called after the frames that arrived together were handled, so that their work can be done as one batch.
@@ -332,9 +333,9 @@ class _Session:
             refused = self._refusal(frame)
             if refused is not None:
                 self.respond(Kind.ERROR, request_id, encode_error(refused))
-            elif (inline := self._service.inline.get(method)) is not None:
-                self._call_inline(inline, request, request_id)
-            else:
+            elif (inline := self._service.inline.get(method)) is None or not self._call_inline(
+                inline, request, request_id
+            ):
                 scope = trio.CancelScope(deadline=request.deadline)
                 self._tasks[request_id] = scope
                 nursery.start_soon(self._run_handler, request, request_id, scope)
@@ -366,15 +367,20 @@ class _Session:
             return _no_such_method(self._service, frame.method)
         return None
 
-    def _call_inline(self, handler: Callable[[Request, Reply], None], request: Request, request_id: int) -> None:
+    def _call_inline(self, handler: Callable[[Request, Reply], None], request: Request, request_id: int) -> bool:
+        """Returns whether the handler has taken the request."""
         reply = Reply(self, request_id)
         self.replies[request_id] = reply
         try:
             handler(request, reply)
+        except trio.WouldBlock:
+            del self.replies[request_id]
+            return False
         except Exception as error:  # noqa: BLE001 - a failing request ends here
             failure = _failure(self._service, request, error)
             if reply.wanted:
                 reply.error(failure)
+        return True
 
     async def _run_handler(self, request: Request, request_id: int, scope: trio.CancelScope) -> None:
         kind, body = Kind.ERROR, b""
