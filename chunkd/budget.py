@@ -56,17 +56,25 @@ class Budget:
     @contextmanager
     def client(self) -> Iterator[None]:
         """Mark the time in which a client waits for the disk."""
-        if not self._clients:
-            self._clients_since = trio.current_time()
-        self._clients += 1
+        self.add_client()
         try:
             yield
         finally:
-            self._clients -= 1
-            if not self._clients:
-                self._clients_s += trio.current_time() - self._clients_since
-                if self._no_clients:
-                    self._no_clients.unpark_all()
+            self.remove_client()
+
+    def add_client(self) -> None:
+        """Note that a client begins to wait for the disk."""
+        if not self._clients:
+            self._clients_since = trio.current_time()
+        self._clients += 1
+
+    def remove_client(self) -> None:
+        """Note that the wait of a client has ended."""
+        self._clients -= 1
+        if not self._clients:
+            self._clients_s += trio.current_time() - self._clients_since
+            if self._no_clients:
+                self._no_clients.unpark_all()
 
     @asynccontextmanager
     async def transfer(self, direction: Direction, deadline: float) -> AsyncIterator[float]:

@@ -4,7 +4,7 @@ Other chunk daemons may only read chunks from this daemon, in order to copy them
 not suffice to delete the data of all daemons.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 
 import msgspec
 import trio
@@ -97,6 +97,10 @@ class ChunkServer:
                     **{method: self._not_for_daemons(call) for method, call in calls.items()},
                     Method.GET_SMALL: self._transfers.get_small,
                 },
+                inline={
+                    Method.PUT_SMALL: self._not_for_daemons(self._transfers.put_small_nowait),
+                    Method.GET_SMALL: self._transfers.get_small_nowait,
+                },
                 transfers={
                     Method.PUT: self._not_for_daemons(self._transfers.put),
                     Method.GET: self._transfers.get,
@@ -114,17 +118,17 @@ class ChunkServer:
                 await serve_node(service, listen, self._me, self._config, task_status=task_status)
         finally:
             self._background.close()
+            with trio.CancelScope(shield=True):  # the store must outlast the threads of small puts
+                await self._transfers.wait_ended()
 
-    def _not_for_daemons[*A, T](
-        self, call: Callable[[Request, *A], Awaitable[T]]
-    ) -> Callable[[Request, *A], Awaitable[T]]:
+    def _not_for_daemons[*A, T](self, call: Callable[[Request, *A], T]) -> Callable[[Request, *A], T]:
         """A handler that refuses other chunk daemons: Refused (NotAClient)."""
         daemons = ChunkDaemons(self._config)
 
-        async def handle(request: Request, *rest: *A) -> T:
+        def handle(request: Request, *rest: *A) -> T:
             if request.peer in daemons:
                 raise Refused("NotAClient", f"{request.peer.name} is a chunk daemon and may only read chunks here")
-            return await call(request, *rest)
+            return call(request, *rest)
 
         return handle
 

@@ -3,14 +3,22 @@
 On a fast disk few puts arrive during one sync, so the pack's writer finds nothing to group. Each API process therefore
 says how many small uploads it has for this disk. A put waits for at most a third of these uploads, and the others keep
 the cluster busy meanwhile. So the put of a single client never waits. PostgreSQL's `commit_siblings` is the same idea.
+
+A group has no task and no timer on the event loop, because those cost more than its write. Its thread does the waiting.
 """
 
+import threading
+from collections.abc import Callable
+from functools import partial
+
 import trio
+from outcome import Outcome
 
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
-from chunkd.threads import ClientThreads
+from chunkd.threads import Threads
 from cluster.errors import TrilithError, Unavailable
+from cluster.log import get_logger
 
 PUTS_MAX = 4
 WAIT_S = 0.01
@@ -19,42 +27,52 @@ WAIT_S = 0.01
 REMEMBERED_S = 0.05
 """The uploads of an API process count for this time after its last put (chosen)."""
 
+_log = get_logger("chunkd")
+
+type OnEnd = Callable[[TrilithError | None], None]
+
 
 class _Group:
     def __init__(self) -> None:
         self.chunks: list[tuple[Name, memoryview, bytes]] = []
+        self.on_ends: list[OnEnd] = []
         self.seen = 0  # the highest, which only delays the deletion of the other chunks
-        self.errors: list[TrilithError | None] = []
-        self.filled = trio.Event()
-        self.ended = trio.Event()
+        self.is_filled = False
+        self.filling = threading.Lock()  # held until it is filled, and cheaper than a `threading.Event`
+        self.filling.acquire()
 
 
 class SmallPuts:
-    """The puts of chunks whose bytes are in memory."""
+    """The puts of chunks that go to a pack."""
 
-    def __init__(self, store: Store, threads: ClientThreads) -> None:
+    def __init__(self, store: Store, threads: Threads) -> None:
         self._store = store
         self._threads = threads
+        self._guard = threading.Lock()  # for `_group` and its contents; never held during disk access
         self._group: _Group | None = None
         self._uploads: dict[str, tuple[int, float]] = {}  # by API process: the number, and until when it counts
 
-    async def put(self, chunk: tuple[Name, memoryview, bytes], seen: int, peer: str, uploads: int) -> None:
-        """As `Store.put`. A cancel waits for the group, whose thread reads the chunk's memory."""
+    def put_nowait(
+        self, chunk: tuple[Name, memoryview, bytes], seen: int, peer: str, uploads: int, on_end: OnEnd
+    ) -> None:
+        """Begin a `Store.put`. `on_end` is called later with its error or None.
+
+        Raises WouldBlock if the chunk needs a file of its own, or if no thread is free.
+        """
         wanted = self._wanted(peer, uploads)
-        if not self._store.packs.takes(len(chunk[1])) or (wanted <= 1 and self._group is None):
-            await self._threads.write(self._store.put, *chunk, seen)
-            return
-        group = self._group = self._group or _Group()
-        index, group.seen = len(group.chunks), max(group.seen, seen)
-        group.chunks.append(chunk)
-        if len(group.chunks) >= wanted:
-            group.filled.set()
-        with trio.CancelScope(shield=True):
-            await (group.ended.wait() if index else self._lead(group))
-        if not group.errors:
-            raise Unavailable("DiskError", "a put of the same group has failed")
-        if error := group.errors[index]:
-            raise error
+        if not self._store.packs.takes(len(chunk[1])):
+            raise trio.WouldBlock
+        with self._guard:
+            if (group := self._group) is None:
+                group = _Group()
+                self._threads.start_write(partial(self._write, group), partial(_end, group))
+                self._group = group
+            group.chunks.append(chunk)
+            group.on_ends.append(on_end)
+            group.seen = max(group.seen, seen)
+        if len(group.chunks) >= wanted and not group.is_filled:
+            group.is_filled = True
+            group.filling.release()
 
     def _wanted(self, peer: str, uploads: int) -> int:
         now = trio.current_time()
@@ -65,11 +83,18 @@ class SmallPuts:
             self._uploads.pop(peer, None)
         return min(PUTS_MAX, sum(count for count, _ in self._uploads.values()) // 3)
 
-    async def _lead(self, group: _Group) -> None:
-        with trio.move_on_after(WAIT_S):
-            await group.filled.wait()
-        self._group = None
-        try:
-            group.errors = await self._threads.write(self._store.put_many, group.chunks, group.seen)
-        finally:
-            group.ended.set()
+    def _write(self, group: _Group) -> list[TrilithError | None]:
+        group.filling.acquire(timeout=WAIT_S)
+        with self._guard:
+            self._group = None
+        return self._store.put_many(group.chunks, group.seen)
+
+
+def _end(group: _Group, result: Outcome[list[TrilithError | None]]) -> None:
+    try:
+        errors = result.unwrap()
+    except Exception as failure:  # noqa: BLE001 - the failing requests end here
+        _log.error("handler_failed", service="chunkd", exc_info=failure)
+        errors = [Unavailable("DiskError", f"a group of puts has failed: {failure}")] * len(group.chunks)
+    for on_end, error in zip(group.on_ends, errors, strict=True):
+        on_end(error)

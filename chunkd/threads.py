@@ -3,8 +3,10 @@ wait for an fsync never block readers."""
 
 import math
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import trio
+from outcome import Outcome
 
 from chunkd.budget import Budget
 from cluster.errors import Unavailable
@@ -37,6 +39,21 @@ class Threads:
 
     def write[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
         return _in_thread(self._writes, call, *arguments)
+
+    def start_write[T](self, call: Callable[[], T], take: Callable[[Outcome[T]], None]) -> None:
+        """Begin a write for clients, without a task that waits. `take` gets the outcome on the event loop, and must not
+        raise. Raises WouldBlock if all threads for writes are busy."""
+
+        def end(result: Outcome[T]) -> None:
+            self._writes.release()
+            self.budget.remove_client()
+            take(result)
+
+        if not self.can_write:
+            raise trio.WouldBlock
+        trio.lowlevel.start_thread_soon(call, partial(trio.lowlevel.current_trio_token().run_sync_soon, end))
+        self._writes.acquire_nowait()
+        self.budget.add_client()
 
     async def in_turn[*A, T](self, call: Callable[[*A], T], *arguments: *A, until: float = math.inf) -> T:
         """Run background work in a turn of the budget. Raises as `Budget.turn`."""

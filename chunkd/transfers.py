@@ -7,6 +7,7 @@ the bytes of a put, from a buffer or from the client's shared memory. A cancelle
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 
 import msgspec
 import trio
@@ -23,9 +24,9 @@ from chunkd.store.store import Store
 from chunkd.store.writer import ChunkWriter
 from chunkd.threads import ClientThreads, Threads
 from cluster.config import ChunkdConfig, Config
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import BLOCK_BYTES
-from cluster.rpc.server import Request, TransferStream
+from cluster.rpc.server import Reply, Request, TransferStream
 from cluster.rpc.shared_memory import map_passed_file
 
 DRAIN_SHARE = 0.3
@@ -47,7 +48,7 @@ class Transfers:
         self._config = config
         self._limits = config.limits
         self._threads = ClientThreads(threads)
-        self._small = SmallPuts(store, self._threads)
+        self._small = SmallPuts(store, threads)
         self._background = background
         self._transfer_ended = trio.Event()
         self._draining = False
@@ -55,10 +56,14 @@ class Transfers:
 
     async def drain(self) -> None:
         """Refuse new transfers and wait a limited time for running ones."""
-        self._draining = True
         with trio.move_on_after(self._config.timings.shutdown_s * DRAIN_SHARE):
-            while self.count:
-                await self._transfer_ended.wait()
+            await self.wait_ended()
+
+    async def wait_ended(self) -> None:
+        """Refuse new transfers and wait for all running ones."""
+        self._draining = True
+        while self.count:
+            await self._transfer_ended.wait()
 
     async def put(self, request: Request, stream: TransferStream) -> None:
         """PUT."""
@@ -70,7 +75,7 @@ class Transfers:
         name = chunk_name(request, body.chunk_id)
         with self._counted():
             if body.length <= messages.EAGER_BYTES_MAX:
-                await self._put_eager(stream, name, body, request.peer.name)
+                await self._put_eager(stream, name, body)
                 return
             writer = await self._threads.write(self._store.begin, name, body.length, body.hashes, body.seen)
             if writer is None:
@@ -89,21 +94,39 @@ class Transfers:
                 await self._discard(writer)
             await stream.send_response(b"")
 
+    def put_small_nowait(self, request: Request, reply: Reply) -> None:
+        """PUT_SMALL as part of a group. Raises WouldBlock as `SmallPuts.put_nowait` does."""
+        name, body = self._small_put(request)
+        self._check_room()
+        on_end = partial(self._end_small_put, reply)
+        self._small.put_nowait((name, body.data, body.hashes), body.seen, request.peer.name, body.uploads, on_end)
+        self.count += 1
+
+    def _end_small_put(self, reply: Reply, error: TrilithError | None) -> None:
+        self._note_ended()
+        if error is None:
+            reply.ok(b"")
+        else:
+            reply.error(error)
+
     async def put_small(self, request: Request) -> bytes:
-        """PUT_SMALL."""
+        """PUT_SMALL outside a group."""
+        name, body = self._small_put(request)
+        with self._counted():
+            await self._threads.write(self._store.put, name, body.data, body.hashes, body.seen)
+        return b""
+
+    def _small_put(self, request: Request) -> tuple[Name, messages.SmallPutRequest]:
         body = decode(request, messages.SmallPutRequest)
         check_disk(self._node, self._store, body.disk_id)
         _check_small(len(body.data))
-        name = chunk_name(request, body.chunk_id)
-        with self._counted():
-            await self._small.put((name, body.data, body.hashes), body.seen, request.peer.name, body.uploads)
-        return b""
+        return chunk_name(request, body.chunk_id), body
 
-    async def _put_eager(self, stream: TransferStream, name: Name, body: messages.PutRequest, peer: str) -> None:
+    async def _put_eager(self, stream: TransferStream, name: Name, body: messages.PutRequest) -> None:
         with self._buffer() as buffer:
             piece = buffer[: body.length]
             await stream.receive_raw_into(piece)
-            await self._small.put((name, piece, body.hashes), body.seen, peer, body.uploads)
+            await self._threads.write(self._store.put, name, piece, body.hashes, body.seen)
         await stream.send_response(b"")
 
     async def _receive(self, stream: TransferStream, writer: ChunkWriter, seen: int) -> None:
@@ -170,8 +193,19 @@ class Transfers:
                 for one in filter(None, [chunk, *more]):
                     await stream.send_file(one.descriptor)
 
+    def get_small_nowait(self, request: Request, reply: Reply) -> None:
+        """GET_SMALL of a packed chunk in the page cache. Raises WouldBlock for any other chunk."""
+        body = decode(request, messages.GetRequest)
+        self._check_room()
+        chunk = self._store.packs.open_nowait(chunk_name(request, body.chunk_id))
+        if chunk is None:
+            raise trio.WouldBlock
+        start, stop = covered_range(body, chunk.length)
+        hashes = chunk.hashes if body.with_hashes else b""
+        reply.ok(_encode(messages.SmallGetResponse(chunk.length, hashes, chunk.data[start:stop])))
+
     async def get_small(self, request: Request) -> bytes:
-        """GET_SMALL."""
+        """GET_SMALL of any chunk."""
         body = decode(request, messages.GetRequest)
         with self._counted(), closing(await self._open(request, body)) as chunk, self._buffer() as buffer:
             start, stop = covered_range(body, chunk.length)
@@ -205,6 +239,14 @@ class Transfers:
     @contextmanager
     def _counted(self) -> Iterator[None]:
         """Count a running transfer. Raises Unavailable (Overloaded, ShuttingDown)."""
+        self._check_room()
+        self.count += 1
+        try:
+            yield
+        finally:
+            self._note_ended()
+
+    def _check_room(self) -> None:
         if self._draining:
             raise Unavailable("ShuttingDown", "the daemon is shutting down")
         if self.count >= self._limits.transfers_max:
@@ -214,14 +256,12 @@ class Transfers:
                 retry_after_s=1.0,
                 limit={"transfers_max": self._limits.transfers_max},
             )
-        self.count += 1
-        try:
-            yield
-        finally:
-            self.count -= 1
-            if self._draining:
-                self._transfer_ended.set()
-                self._transfer_ended = trio.Event()
+
+    def _note_ended(self) -> None:
+        self.count -= 1
+        if self._draining:
+            self._transfer_ended.set()
+            self._transfer_ended = trio.Event()
 
     @contextmanager
     def _buffer(self) -> Iterator[memoryview]:

@@ -5,11 +5,12 @@ next range transfers only its blocks. Chunks are content-addressed, so every cal
 raised as Unavailable.
 """
 
-from collections.abc import AsyncGenerator, Buffer, Generator, Sequence
+from collections.abc import AsyncGenerator, Buffer, Callable, Generator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
 
 import msgspec
 import trio
+from outcome import Error, Outcome
 
 from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import PIECE_BYTES, cover, first_wrong, invalid, whole_blocks
@@ -27,12 +28,23 @@ from chunkd.protocol.pieces import (
     corrupt_block,
     idempotent,
     piece_buffer,
+    repeatable,
 )
 from cluster.config import ChunkdConfig, Config, UnixAddress, address
 from cluster.disk import READS_CACHE
-from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable, WireError, from_wire
+from cluster.errors import (
+    UNDECODABLE,
+    Corrupt,
+    OutcomeUnknown,
+    Refused,
+    TrilithError,
+    Unavailable,
+    WireError,
+    from_wire,
+)
+from cluster.fairness import current_caller
 from cluster.identity import NodeIdentity
-from cluster.limits import CHUNK_BYTES, KIB
+from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, KIB
 from cluster.rpc.server import Channel, TransferPool, TransferStream
 
 __all__ = ["ChunkClient", "ChunkStat", "NodeStatus", "Pieces", "Verdict"]
@@ -83,12 +95,17 @@ class ChunkClient:
         this process started."""
         self.on_this_host = isinstance(dial, UnixAddress)
         self.connections = 0
-        self._too_old = 0  # the connection on which the daemon did not know the calls for small chunks
+        self._call_bytes_max = 0  # of a chunk, on the present connection
+        self._taken_bytes_max = 0  # the largest PUT_SMALL that the daemon has taken on that connection
         self._channel = Channel(dial, node.name, "chunkd", me, config.limits, config.timings, self._changed)
         self._pool = TransferPool(dial, node.name, "chunkd", me, config.limits, config.timings)
 
     def _changed(self, connected: bool) -> None:
         self.connections += connected
+        self._call_bytes_max = (
+            min(messages.CALL_BYTES_MAX, self._config.limits.frame_bytes_max // 2) if connected else 0
+        )
+        self._taken_bytes_max = 0
         self.on_this_host |= self._channel.is_local
 
     def on_disk(self, disk_id: bytes) -> "ChunkClient":
@@ -147,15 +164,16 @@ class ChunkClient:
             view, tail, file = memoryview(b"".join((view, tail))), b"", None
         if background:
             await self._pass_ceiling("out", length, deadline)
-        elif self._fits_call(length):
+        elif 0 < length <= self._call_bytes_max:
             small = messages.SmallPutRequest(chunk_id, hashes, seen, self.disk_id, view, uploads)
-            if await self._call_small(Method.PUT_SMALL, small, deadline, trace_id, space) is not None:
+            if await self._call_small(Method.PUT_SMALL, small, length, deadline, trace_id, space) is not None:
+                self._taken_bytes_max = max(self._taken_bytes_max, min(length, self._call_bytes_max))
                 self._hash_lists.add(chunk_id, length, hashes)
                 return
         as_file = file is not None
         file_tail = tail if as_file else b""
         body = messages.PutRequest(
-            chunk_id, length, hashes, seen, self.disk_id, as_file, cached, file_offset, file_tail, background, uploads
+            chunk_id, length, hashes, seen, self.disk_id, as_file, cached, file_offset, file_tail, background
         )
         with trio.move_on_at(deadline), idempotent():
             async with self._pool.open() as stream:
@@ -169,23 +187,58 @@ class ChunkClient:
             return
         raise Unavailable("DeadlineExceeded", f"{self.name} did not store the chunk before the deadline")
 
-    def _fits_call(self, size: int) -> bool:
-        fits = size <= messages.CALL_BYTES_MAX <= self._config.limits.frame_bytes_max // 2
-        return fits and self._channel.connected and self._too_old != self.connections
+    def maybe_put_nowait(
+        self,
+        request: messages.SmallPutRequest,
+        on_end: Callable[[TrilithError | None], None],
+        *,
+        deadline: float,
+        trace_id: str,
+        space: int,
+    ) -> bool:
+        """Begin to `put` a small chunk, without a task that waits. False: nothing was sent, and `put` must be used.
+
+        The data is copied at once. `on_end` is called later, at most after `timings.transfer_idle_s`, with the error or
+        None, and must not raise.
+        """
+        chunk_id, length, hashes, caller = request.chunk_id, len(request.data), request.hashes, current_caller.get()
+        if length > self._taken_bytes_max or not self._pool.slots.take_nowait(caller):
+            return False
+
+        def take(response: Outcome[bytes]) -> None:
+            self._pool.slots.release(caller)
+            if isinstance(response, Error):
+                assert isinstance(response.error, TrilithError), "a call fails with no other error"
+                on_end(response.error)
+            else:
+                self._hash_lists.add(chunk_id, length, hashes)
+                on_end(None)
+
+        deadline = min(deadline, trio.current_time() + self._config.timings.transfer_idle_s)
+        try:
+            self._channel.start_call(
+                Method.PUT_SMALL, _encode(request), take, deadline=deadline, trace_id=trace_id, space=space
+            )
+        except TrilithError:
+            self._pool.slots.release(caller)
+            return False
+        return True
 
     async def _call_small(
-        self, method: Method, body: msgspec.Struct, deadline: float, trace_id: str, space: int
+        self, method: Method, body: msgspec.Struct, size: int, deadline: float, trace_id: str, space: int
     ) -> bytes | None:
-        """A call with the limits of a transfer. None: the daemon's program does not have it yet."""
+        """A call for `size` bytes, with the limits of a transfer. None: the daemon's release needs a transfer."""
         caller = await self._pool.take_slot(deadline)
-        connection = self.connections
         deadline = min(deadline, trio.current_time() + self._config.timings.transfer_idle_s)
         try:
             return await self._send(method, body, deadline, trace_id, space)
         except Refused as error:
-            if error.code != "NoSuchMethod":
+            if error.code == "NoSuchMethod":
+                self._call_bytes_max = 0
+            elif error.code == "BadRequest" and size > messages.EARLIER_CALL_BYTES_MAX:
+                self._call_bytes_max = min(self._call_bytes_max, messages.EARLIER_CALL_BYTES_MAX)
+            else:
                 raise
-            self._too_old = connection
             return None
         finally:
             self._pool.slots.release(caller)
@@ -226,38 +279,43 @@ class ChunkClient:
         """
         if background:
             await self._pass_ceiling("in", length, deadline)
-        elif (pieces := await self._get_small(chunk_id, offset, length, deadline, trace_id, space, buffer)) is not None:
-            yield pieces
+        elif (blocks := await self._get_blocks(chunk_id, offset, length, deadline, trace_id, space)) is not None:
+            data, start, hashes = blocks
+            buffer = memoryview(bytearray(len(data))) if buffer is None else whole_blocks(buffer)
+            wanted = offset, offset + length
+            yield Pieces(GivenBytes(data, start), self.name, chunk_id, hashes, buffer, wanted, start + len(data))
             return
         async with self._open(chunk_id, offset, length, deadline, trace_id, space, buffer, ahead, background) as pieces:
             yield pieces
 
-    async def _get_small(
-        self,
-        chunk_id: bytes,
-        offset: int,
-        length: int,
-        deadline: float,
-        trace_id: str,
-        space: int,
-        own: memoryview | None,
-    ) -> Pieces | None:
-        """A range by a call; None if it needs a transfer."""
+    async def get_small(
+        self, chunk_id: bytes, offset: int, length: int, deadline: float, trace_id: str, space: int
+    ) -> memoryview | None:
+        """A verified range in one piece; None if it needs a transfer. Raises as `get`."""
+        if (blocks := await self._get_blocks(chunk_id, offset, length, deadline, trace_id, space)) is None:
+            return None
+        data, start, hashes = blocks
+        if (wrong := first_wrong(data, hashes, start // BLOCK_BYTES)) is not None:
+            raise corrupt_block(chunk_id, wrong, self.name)
+        return data[offset - start : offset - start + length]
+
+    async def _get_blocks(
+        self, chunk_id: bytes, offset: int, length: int, deadline: float, trace_id: str, space: int
+    ) -> tuple[memoryview, int, bytes] | None:
+        """The unverified blocks of a range, their offset, and the verified hash list; None if they need a transfer."""
         start, stop = cover(offset, length, CHUNK_BYTES)
-        if not self._fits_call(stop - start):
+        if not 0 < stop - start <= self._call_bytes_max:
             return None
         known = self._hash_lists.get(chunk_id)
         request = messages.GetRequest(chunk_id, offset, length, known is None)
-        if (body := await self._call_small(Method.GET_SMALL, request, deadline, trace_id, space)) is None:
+        if (body := await self._call_small(Method.GET_SMALL, request, stop - start, deadline, trace_id, space)) is None:
             return None
         found = self._decode(body, messages.SmallGetResponse)
         whole, hashes = self._checked(chunk_id, known, found, offset, offset + length)
         stop = min(stop, whole)
         if len(found.data) != stop - start:
             raise Unavailable("BadAnswer", f"{self.name} sent {len(found.data)} bytes, not {stop - start}")
-        buffer = memoryview(bytearray(stop - start)) if own is None else whole_blocks(own)
-        wanted = offset, offset + length
-        return Pieces(GivenBytes(found.data, start), self.name, chunk_id, hashes, buffer, wanted, stop)
+        return found.data, start, hashes
 
     async def fetch(self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1) -> WholeChunk:
         """Read a whole chunk of unknown length in the background. Raises as `get`."""
@@ -561,8 +619,10 @@ class ChunkClient:
         return self._decode(await self._send(method, body, deadline, trace_id, space), kind)
 
     async def _send(self, method: Method, body: msgspec.Struct, deadline: float, trace_id: str, space: int) -> bytes:
-        with idempotent():
+        try:
             return await self._channel.call(method, _encode(body), deadline=deadline, trace_id=trace_id, space=space)
+        except OutcomeUnknown as error:
+            raise repeatable(error) from error
 
     async def _request(
         self,

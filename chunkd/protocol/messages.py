@@ -31,13 +31,16 @@ from cluster.limits import KIB, MIB
 from cluster.volumes import Volume
 
 EAGER_BYTES_MAX = 256 * KIB
-"""Chunks up to this size are sent with the request: a round trip costs more than the bytes."""
+"""In a PUT, chunks up to this size are sent with the request. Repair and earlier releases send such PUTs."""
 
 PUT_PIECE_BYTES = 4 * MIB
 """A daemon receives this much of a put before it writes, and can refuse the rest between two such pieces."""
 
-CALL_BYTES_MAX = 128 * KIB
+CALL_BYTES_MAX = 256 * KIB
 """Bytes of a chunk in one call (chosen: other calls wait behind them)."""
+
+EARLIER_CALL_BYTES_MAX = 128 * KIB
+"""A daemon of an earlier release refuses a call with more bytes (BadRequest)."""
 
 AHEAD_MAX = 32
 """Open files that a reader holds before it needs them (chosen: 64 MiB of a 4+2 object)."""
@@ -111,7 +114,6 @@ class PutRequest(msgspec.Struct, frozen=True, array_like=True):
     file_offset: Count = 0
     tail: bytes = b""
     background: bool = False
-    uploads: Count = 0  # as in `SmallPutRequest`
 
 
 class PutResponse(msgspec.Struct, frozen=True, array_like=True):

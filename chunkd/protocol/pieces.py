@@ -166,4 +166,9 @@ def idempotent() -> Generator[None]:
     try:
         yield
     except OutcomeUnknown as error:
-        raise Unavailable(error.code, error.message, retry_after_s=error.retry_after_s, detail=error.detail) from error
+        raise repeatable(error) from error
+
+
+def repeatable(error: OutcomeUnknown) -> Unavailable:
+    """The error of an idempotent call whose outcome is unknown."""
+    return Unavailable(error.code, error.message, retry_after_s=error.retry_after_s, detail=error.detail)

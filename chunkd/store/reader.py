@@ -77,21 +77,19 @@ class PackedChunk:
     def __init__(self, record: Record, data: memoryview) -> None:
         """Raises Corrupt (BadHeader)."""
         self.name, self.length = record.name[1], record.length
-        self.hashes, self._data = split_record(record, data)
+        self.hashes, self.data = split_record(record, data)
         reason = invalid(self.name, self.length, self.hashes)
         if reason is not None:
             raise Corrupt("BadHeader", reason)
 
     def read_into(self, view: memoryview, offset: int) -> None:
         if not self.read_nowait(view, offset):
-            raise Corrupt(
-                "ChunkShort", f"the pack of chunk {self.name.hex()} ends after {len(self._data)} of its bytes"
-            )
+            raise Corrupt("ChunkShort", f"the pack of chunk {self.name.hex()} ends after {len(self.data)} of its bytes")
 
     def read_nowait(self, view: memoryview, offset: int) -> bool:
-        if offset + len(view) > len(self._data):
+        if offset + len(view) > len(self.data):
             return False
-        view[:] = self._data[offset : offset + len(view)]
+        view[:] = self.data[offset : offset + len(view)]
         return True
 
     def read_ahead(self, offset: int, length: int) -> None:

@@ -3,9 +3,11 @@
 import pytest
 import trio
 
-from chunkd import small_puts
+from chunkd import small_puts, threads
 from chunkd.protocol.chunk_format import name_chunk
-from cluster.errors import Refused
+from cluster.errors import Refused, Unavailable
+from cluster.limits import Limits
+from tests.api.chunk_daemons import GatedFiles
 from tests.chunkd.daemon import daemon, make_config, soon
 from tests.disk import FaultyDisk
 from tests.seeded import random_bytes
@@ -43,3 +45,32 @@ async def test_a_put_ends_if_the_announced_uploads_do_not_come(tmp_path):
         store.packs.note_level(4)
         await put(client, 16)
         assert (await client.status(deadline=soon())).packs.chunks == 1
+
+
+async def test_puts_wait_for_a_thread_up_to_the_limit_of_transfers(tmp_path, monkeypatch):
+    monkeypatch.setattr(threads, "WRITE_THREADS", 1)
+    async with daemon(make_config(tmp_path, limits=Limits(transfers_max=2)), disk := GatedFiles()) as (client, store):
+        store.packs.note_level(4)
+        disk.gate.clear()
+        async with trio.open_nursery() as nursery:
+            try:
+                for running in (1, 2):
+                    nursery.start_soon(put, client, 0)
+                    while (await client.status(deadline=soon())).transfers < running or not len(store._locks):
+                        pass
+                with pytest.raises(Unavailable, match="2 transfers are running"):
+                    await put(client, 0)
+            finally:
+                disk.gate.set()
+        status = await client.status(deadline=soon())
+        assert (status.packs.chunks, status.transfers) == (2, 0)
+
+
+async def test_a_defect_fails_its_group_and_no_later_put(tmp_path, monkeypatch):
+    async with daemon(make_config(tmp_path)) as (client, store):
+        store.packs.note_level(4)
+        with monkeypatch.context() as patch:
+            patch.setattr(store, "put_many", lambda *_: 1 / 0)
+            with pytest.raises(Unavailable, match="a group of puts has failed"):
+                await put(client, 0)
+        await put(client, 0)
