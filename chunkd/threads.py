@@ -3,7 +3,6 @@ wait for an fsync never block readers."""
 
 import math
 from collections.abc import Awaitable, Callable
-from functools import partial
 
 import trio
 from outcome import Outcome
@@ -51,7 +50,8 @@ class Threads:
 
         if not self.can_write:
             raise trio.WouldBlock
-        trio.lowlevel.start_thread_soon(call, partial(trio.lowlevel.current_trio_token().run_sync_soon, end))
+        token = trio.lowlevel.current_trio_token()
+        trio.lowlevel.start_thread_soon(call, lambda result: token.run_sync_soon(end, result))
         self._writes.acquire_nowait()
         self.budget.add_client()
 

@@ -4,10 +4,13 @@ A chunk is stored in files, which are its replicas or its fragments. Another dis
 stored once the files that were fsynced in this request make it durable (`metaraft.protocol.zones`). Files that are
 still in flight at that point are stragglers. Stragglers hold the chunk's buffer, so they are dropped when an upload
 waits for memory. A committed chunk whose files are not where they belong is reported to the steward.
+
+A small replica is sent by a call without a task. That call has a copy of the bytes, so it is never cancelled.
 """
 
 import abc
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextvars import copy_context
 from dataclasses import dataclass, field
 from typing import NamedTuple
 from weakref import WeakSet
@@ -94,13 +97,13 @@ class ChunkUpload(abc.ABC):
         self._zones = shared.nodes.targets(info).zones
         best = shared.nodes.for_put(chunk.chunk_id, info, scheme.pool, 2 * scheme.disks + SPARE_DISKS)
         self._usable = {node.disk_id: node for node in best}
-        self._failing = {disk_id for disk_id, node in self._usable.items() if shared.nodes.is_failing(node)}
+        self._failing = shared.nodes.failing(self._usable)
         self._uploads_per_disk = len(shared.small_uploads) * scheme.disks // max(1, len(self._zones.by_disk))
         self._seen = info.revision
         self._space = space
         self._deadline = trio.current_time() + shared.config.timings.request_deadline_s
         self._trace_id = trace_id
-        self._running: dict[Put, trio.CancelScope] = {}
+        self._running: dict[Put, trio.CancelScope | None] = {}  # None for a call without a task
         self._errors: list[str] = []
         self._full: list[bytes] = []
         self._decided = trio.Event()
@@ -129,7 +132,9 @@ class ChunkUpload(abc.ABC):
         """Cancel the transfers in flight, and start no others."""
         self._usable.clear()
         for scope in self._running.values():
-            scope.cancel()
+            if scope is not None:
+                scope.cancel()
+        self._maybe_release()
 
     def for_commit(self) -> StoredChunk:
         """The chunk with all acknowledgements so far."""
@@ -179,6 +184,12 @@ class ChunkUpload(abc.ABC):
     async def _send(self, node: ChunkClient, chunk: NamedChunk, put: Put) -> None:
         """Store one file. Raises as `ChunkClient.put`."""
 
+    def _maybe_send_nowait(
+        self, _node: ChunkClient, _chunk: NamedChunk, _on_end: Callable[[TrilithError | None], None], /
+    ) -> bool:
+        """As `ChunkClient.maybe_put_nowait`."""
+        return False
+
     @abc.abstractmethod
     def _note_put(self, node: ChunkClient, took_s: float, *, acked: bool) -> None:
         """Note that a put has succeeded, or was cancelled."""
@@ -203,14 +214,13 @@ class ChunkUpload(abc.ABC):
     def _proceed(self) -> None:
         """Start missing files, decide the outcome if possible, and release the buffer when no transfer runs."""
         for put in self._further([*self.acks, *self._running]) if self._usable else ():
-            self._running[put] = scope = trio.CancelScope()
-            self._shared.nursery.start_soon(self._put, self._usable[put.disk_id], put, scope)
+            self._start_put(self._usable[put.disk_id], put)
         if not self._decided.is_set():
             if self.is_durable(self._zones, self.acks):
                 self._decided.set()
                 if self._shared.buffers.waiting:
                     self.drop()
-                else:
+                elif self._chunk is not None:
                     self._shared.stragglers[self] = None
             elif not self.is_durable(self._zones, chosen := [*self.acks, *self._running]):
                 text, disks = self._too_few(chosen)
@@ -219,52 +229,70 @@ class ChunkUpload(abc.ABC):
                 self._failure = refusal(f"{text}: {reasons}", with_space=with_space)
                 self._decided.set()
                 self.drop()
-        if not self._running and self._chunk is not None:
+        if not self._running:
             self._usable.clear()
+        self._maybe_release()
+
+    def _maybe_release(self) -> None:
+        if not self._usable and self._chunk is not None and set(self._running.values()) <= {None}:
             self._chunk.buffer.release()
             self._chunk = None
             self._shared.stragglers.pop(self, None)
 
-    async def _put(self, node: ChunkClient, put: Put, scope: trio.CancelScope) -> None:
+    def _start_put(self, node: ChunkClient, put: Put) -> None:
         assert self._chunk is not None
-        chunk = self._chunk
-        acked = failed = False  # both stay false if the put is cancelled
         began = trio.current_time()
+        run = copy_context().run  # so that a put that replaces this one counts for the same caller
+        if self._maybe_send_nowait(node, self._chunk, lambda error: run(self._end_call, node, put, began, error)):
+            self._running[put] = None
+        else:
+            self._running[put] = scope = trio.CancelScope()
+            self._shared.nursery.start_soon(self._put, node, self._chunk, put, began, scope)
+
+    def _end_call(self, node: ChunkClient, put: Put, began: float, error: TrilithError | None) -> None:
+        if error is not None:
+            self._note_error(node, put, error)
+            if self._shared.nursery.cancel_scope.cancel_called:  # the writer has ended, and starts no tasks
+                self._usable.clear()
+        self._end_put(node, put, began, acked=error is None, failed=error is not None)
+
+    async def _put(self, node: ChunkClient, chunk: NamedChunk, put: Put, began: float, scope: trio.CancelScope) -> None:
+        acked = failed = False  # both stay false if the put is cancelled
         try:
             with scope:
-                acked = await self._try_put(node, chunk, put)
-                failed = not acked
+                await self._send(node, chunk, put)
+                acked = True
+        except Exception as error:  # noqa: BLE001 - a bug that one file meets must not end all requests of the process
+            failed = True
+            self._note_error(node, put, error)
         finally:
-            del self._running[put]
-            if failed:
-                self._usable.pop(put.disk_id, None)
-            else:
-                self._note_put(node, trio.current_time() - began, acked=acked)
-            if acked:
-                self.acks[put] = self._seen
-            elif not failed:
-                self._usable.clear()
             if not acked and node.on_this_host:
                 chunk.buffer.keep_contents()  # the daemon may still read the shared memory
-            self._proceed()
-            self._maybe_report_short()
+            self._end_put(node, put, began, acked=acked, failed=failed)
+
+    def _end_put(self, node: ChunkClient, put: Put, began: float, *, acked: bool, failed: bool) -> None:
+        del self._running[put]
+        if failed:
+            self._usable.pop(put.disk_id, None)
+        else:
+            self._note_put(node, trio.current_time() - began, acked=acked)
+        if acked:
+            self.acks[put] = self._seen
+        elif not failed:
+            self._usable.clear()
+        self._proceed()
+        self._maybe_report_short()
         if acked and self._committed:
             self._report_late(put)
 
-    async def _try_put(self, node: ChunkClient, chunk: NamedChunk, put: Put) -> bool:
-        """Whether the node has made the file durable; errors are noted."""
+    def _note_error(self, node: ChunkClient, put: Put, error: Exception) -> None:
         name = self.files[put.number][0]
-        try:
-            await self._send(node, chunk, put)
-        except TrilithError as error:
-            self._shared.nodes.back_off(node)
-            self._errors.append(f"{node.name}: {error.code}: {error.message}")
-            if error.code == "DiskFull":
-                self._full.append(node.disk_id)
-            _log.warning("put_failed", node=node.name, chunk=name.hex(), code=error.code, reason=error.message)
-            return False
-        except Exception as error:  # noqa: BLE001 - a bug that one file meets must not end all requests of the process
+        if not isinstance(error, TrilithError):
             self._errors.append(f"{node.name}: {type(error).__name__}")
             _log.error("put_failed", node=node.name, chunk=name.hex(), exc_info=error)
-            return False
-        return True
+            return
+        self._shared.nodes.back_off(node)
+        self._errors.append(f"{node.name}: {error.code}: {error.message}")
+        if error.code == "DiskFull":
+            self._full.append(node.disk_id)
+        _log.warning("put_failed", node=node.name, chunk=name.hex(), code=error.code, reason=error.message)

@@ -254,23 +254,31 @@ class Nodes:
         If nothing is wrong with the best `count` disks, only those are returned."""
         placement, now = self.targets(space).placement(pool), trio.current_time()
 
-        def doubts(node: ChunkClient) -> tuple[bool, bool]:
-            return self.is_failing(node), self._slow[node.disk_id].is_slow(now)
-
         best = [disk.disk_id for disk in placement.order(chunk_id)[:count]]
-        if all(self._has_up(disk_id) and not any(doubts(self._nodes[disk_id])) for disk_id in best):
+        if (
+            all(map(self._has_up, best))
+            and not self.failing(best)
+            and not any(self._slow[one].is_slow(now) for one in best)
+        ):
             return [self._nodes[disk_id] for disk_id in best]
-        order = placement.order(chunk_id, {node.disk_id for node in self.up()})
-        return sorted((self._nodes[disk.disk_id] for disk in order), key=doubts)
+        order = [disk.disk_id for disk in placement.order(chunk_id, {node.disk_id for node in self.up()})]
+        failing = self.failing(order)
+        order.sort(key=lambda disk_id: (disk_id in failing, self._slow[disk_id].is_slow(now)))
+        return [self._nodes[disk_id] for disk_id in order]
+
+    def failing(self, disk_ids: Iterable[bytes]) -> set[bytes]:
+        """The disks on which a put is likely to fail: they are full, have just failed, or are not reliably up."""
+        now = trio.current_time()
+        return {one for one in disk_ids if self._state(one) != "ok" or self._is_backing_off(one, now)}
 
     def is_failing(self, node: ChunkClient) -> bool:
-        """Whether a put is likely to fail: the disk is full or has just failed, or the node is not reliably up."""
-        return self._state(node.disk_id) != "ok" or self._is_backing_off(node)
+        """Whether the node's disk is `failing`."""
+        return bool(self.failing([node.disk_id]))
 
     def responds(self, disk_id: bytes) -> bool:
         """Whether a get from this disk is likely to be answered."""
         node = self._nodes.get(disk_id)
-        return node is not None and node.connected and not self._is_backing_off(node)
+        return node is not None and node.connected and not self._is_backing_off(disk_id, trio.current_time())
 
     def note_put(self, node: ChunkClient, took_s: float, fastest_s: float, *, complete: bool) -> None:
         """Compare a put with the fastest put of the same chunk. `complete` is false if the put was cancelled."""
@@ -300,7 +308,8 @@ class Nodes:
         def cost(node: ChunkClient) -> tuple[bool, bool, float]:
             is_near = node.on_this_host if cached_at is None else node.disk_id == cached_at
             share = _CACHED_SHARE if is_near else 1.0
-            return not node.connected, self._is_backing_off(node), share * self._latencies[node.disk_id].cost(now)
+            is_backing_off = self._is_backing_off(node.disk_id, now)
+            return not node.connected, is_backing_off, share * self._latencies[node.disk_id].cost(now)
 
         return sorted(nodes, key=cost)
 
@@ -331,10 +340,9 @@ class Nodes:
         status = self._status.get(disk_id)
         return "ok" if status is None else status.state
 
-    def _is_backing_off(self, node: ChunkClient) -> bool:
-        """Whether the node has just failed, or is not reliably up."""
-        now = trio.current_time()
-        return self._backoff_until.get(node.disk_id, 0.0) > now or self._detectors[node.disk_id].state(now) != "up"
+    def _is_backing_off(self, disk_id: bytes, now: float) -> bool:
+        """Whether the disk's node has just failed, or is not reliably up."""
+        return self._backoff_until.get(disk_id, 0.0) > now or self._detectors[disk_id].state(now) != "up"
 
     async def _discover(self, nursery: trio.Nursery) -> None:
         """Follow the disks that are registered and removed."""

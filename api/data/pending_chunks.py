@@ -15,7 +15,7 @@ from api.data.replica_upload import ReplicaUpload
 from api.data.space import METADATA_SHARE
 from api.data.stripe_upload import StripeUpload, encoded
 from chunkd.protocol.client import ChunkClient
-from chunkd.protocol.messages import EAGER_BYTES_MAX
+from chunkd.protocol.messages import CALL_BYTES_MAX
 from cluster.errors import TrilithError, Unavailable
 from cluster.limits import CHUNK_BYTES
 from cluster.log import get_logger
@@ -92,7 +92,7 @@ class PendingChunks:
         if upload is None:
             shared, scheme, info = self._shared, self.scheme, self._info
             assert info is not None, "the space is read before the first chunk"
-            if not self._chunks and chunk.size <= EAGER_BYTES_MAX:
+            if not self._chunks and chunk.size <= CALL_BYTES_MAX:
                 shared.small_uploads.add(self)
             else:
                 shared.small_uploads.discard(self)

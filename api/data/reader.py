@@ -1,5 +1,6 @@
 """Reads: the bytes of an object's range, verified, in order, from whichever replicas or fragments are valid.
 
+A small range of one replicated chunk takes one call to its best holder, and needs a `Download` only after a fault.
 While the last piece of a chunk is sent, the next chunk is already requested, if the buffer pool has memory for its
 first piece. A missing or corrupt replica is reported to its daemon, which reads the replica itself to confirm the
 fault. A long or paused read checks every `timings.renew_s` that its chunks are still referenced, and is aborted only if
@@ -15,7 +16,7 @@ from typing import Any
 
 import trio
 
-from api.data.buffers import PIECE_BYTES, Buffer, BufferPool
+from api.data.buffers import PIECE_BYTES, SMALL_BYTES, Buffer, BufferPool
 from api.data.download import Download, Fetch
 from api.data.frame_sink import FrameSink
 from api.data.frames import FrameReader
@@ -24,20 +25,21 @@ from api.data.nodes import Nodes
 from api.data.pipe import filled
 from api.data.read_notes import ReadNotes
 from api.data.readability import Readability
-from api.data.replica_reader import Fault, ReadContext, ReplicaReader, Sink, read_hashes
-from api.data.segments import Pages, Segment
+from api.data.replica_reader import Fault, ReadContext, ReplicaReader, Sink, fault_of, read_hashes
+from api.data.segments import Pages, Segment, segments
+from api.data.small_download import SmallDownload
 from api.data.stripe_reader import StripeReader
 from api.data.stripe_sources import Sources
 from api.data.stripes_ahead import PauseWatch, StripesAhead
-from api.encryption.cipher import ObjectKey
-from api.encryption.decryption import inline_content
+from api.encryption.cipher import ObjectKey, parts_of
+from api.encryption.decryption import Decryption, inline_content
 from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
 from cluster.log import get_logger
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Query
-from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Inline, Part, Parts, Version
+from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Coded, Inline, Part, Parts, Version
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.queries.stripes import ListedStripe
 
@@ -61,7 +63,7 @@ class Reader:
         self._buffers = buffers
         self._timings = config.timings
         self._nursery: trio.Nursery | None = None
-        self._reports = 0
+        self._reports: set[tuple[bytes, bytes]] = set()  # chunk and disk
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the tasks that fetch and report."""
@@ -89,7 +91,7 @@ class Reader:
         The first piece of a read from chunks is fetched and verified before the context is entered. So an object that
         cannot be read at all fails here, with Corrupt (NoGoodCopy) or Unavailable (NoCopyReached, SlowDown). The
         iterator may raise the same errors later; the bytes so far are then correct, and no more follow. For a read from
-        chunks the iterator is a `Download`, which takes back the bytes that a client does not read.
+        chunks the iterator takes back the bytes that a client does not read.
 
         An encrypted version needs its `key`, and fails with Corrupt (BadSeal) if its metadata was changed. With
         `again` the read outlasts a rewrite of the version. A compressed version may fail with Corrupt (BadFrame).
@@ -101,14 +103,11 @@ class Reader:
         if self._nursery is None:
             raise Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0)
 
-        async def reopen(offset: int) -> tuple[Pages, Fetch]:
-            assert again is not None
-            return self._source(*await again(offset), offset, stop, trace_id)
-
-        pages, fetch = self._source(found, key, start, stop, trace_id)
-        download = Download(self._nursery, self._buffers, pages, fetch, start, stop, None if again is None else reopen)
+        download_from = partial(self._download, self._nursery, found, key, stop, trace_id, again)
+        download = await self._read_small(found, key, start, stop, trace_id, download_from) or download_from(start)
         try:
-            await download.begin()
+            if isinstance(download, Download):
+                await download.begin()
             yield download
         finally:
             download.end()
@@ -119,7 +118,7 @@ class Reader:
         Raises what `open` raises, and Unavailable (ObjectGone) if the chunk is garbage.
         """
         locations = Locations(partial(self._query, trace_id), (), self._timings.renew_s)
-        context = ReadContext(self._nodes, self._timings, space, trace_id, partial(self._on_fault, space, trace_id))
+        context = self._context(space, trace_id)
         location = await locations.anywhere(chunk)
         if isinstance(location, ListedStripe):
             hashes = await Sources(location, context, locations.again).hashes()
@@ -127,13 +126,73 @@ class Reader:
         hashes = await read_hashes(chunk.chunk_id, location, context)
         return _as_object(space, chunk, holders={chunk.chunk_id: location}), hashes
 
+    async def _read_small(
+        self,
+        found: ObjectFound,
+        key: ObjectKey | None,
+        start: int,
+        stop: int,
+        trace_id: str,
+        download_from: Callable[[int], Download],
+    ) -> SmallDownload | None:
+        """Read a range by one call. None: the range needs more than that, or the call has failed."""
+        body, space, nodes = found.version.body, found.bucket.space, self._nodes
+        if stop - start > SMALL_BYTES or not isinstance(body, Parts) or len(body.parts) != 1:
+            return None
+        if len(wanted := segments(body, start, stop)) != 1:
+            return None
+        chunk_id, offset, length, scheme, chunk_bytes, frames = wanted[0]
+        holders = found.holders.get(chunk_id, ())
+        order = nodes.for_get(holders, nodes.cached_at(chunk_id, chunk_bytes, holders))
+        if not order or frames is not None or isinstance(scheme, Coded):
+            return None
+        decryption = Decryption(found.version, key)
+        decryption.open_part(0, *parts_of(body)[0], body.parts[0].chunks, body.parts[0].seal)
+        loan = await self._buffers.acquire(SMALL_BYTES)
+        node, began = order[0], trio.current_time()
+        try:
+            with nodes.reading(node) as latency:
+                deadline = began + self._timings.slow_replica_s
+                piece = await node.get_small(chunk_id, offset, length, deadline, trace_id, space)
+            if piece is not None:
+                latency.add(trio.current_time() - began)
+                if self.notes.is_due(found.version):
+                    self.notes.add(space, chunk_id, holders)
+                return SmallDownload(decryption.plain(start, piece), stop, loan.keep(), download_from)
+        except TrilithError as error:
+            fault = "slow" if error.code == "DeadlineExceeded" else fault_of(error)
+            self._context(space, trace_id).skip(chunk_id, node, fault, error.message)
+        finally:
+            loan.release()
+        return None
+
+    def _download(
+        self,
+        nursery: trio.Nursery,
+        found: ObjectFound,
+        key: ObjectKey | None,
+        stop: int,
+        trace_id: str,
+        again: FindAgain | None,
+        start: int,
+    ) -> Download:
+        async def reopen(offset: int) -> tuple[Pages, Fetch]:
+            assert again is not None
+            return self._source(*await again(offset), offset, stop, trace_id)
+
+        pages, fetch = self._source(found, key, start, stop, trace_id)
+        return Download(nursery, self._buffers, pages, fetch, start, stop, None if again is None else reopen)
+
+    def _context(self, space: int, trace_id: str) -> ReadContext:
+        return ReadContext(self._nodes, self._timings, space, trace_id, partial(self._on_fault, space, trace_id))
+
     def _source(
         self, found: ObjectFound, key: ObjectKey | None, start: int, stop: int, trace_id: str
     ) -> tuple[Pages, Fetch]:
         ask, space = partial(self._query, trace_id), found.bucket.space
         pages = Pages(found, start, stop, ask, trio.current_time, key)
         locations = Locations(ask, found.stripes, self._timings.renew_s)
-        context = ReadContext(self._nodes, self._timings, space, trace_id, partial(self._on_fault, space, trace_id))
+        context = self._context(space, trace_id)
         return pages, partial(self._fetch, pages, locations, context)
 
     async def _fetch(
@@ -218,6 +277,7 @@ class Reader:
     ) -> None:
         """Log a replica that was skipped; report it, unless it is only slow or unreachable."""
         is_bad = fault in ("bad", "missing")
+        is_new = (chunk_id, node.disk_id) not in self._reports
         _log.warning(
             "bad_copy" if is_bad else "replica_skipped",
             chunk=chunk_id.hex(),
@@ -227,8 +287,8 @@ class Reader:
             reason=reason,
             trace_id=trace_id,
         )
-        if is_bad and self._nursery is not None and self._reports < _REPORTS_MAX:
-            self._reports += 1
+        if is_bad and is_new and self._nursery is not None and len(self._reports) < _REPORTS_MAX:
+            self._reports.add((chunk_id, node.disk_id))
             self._nursery.start_soon(self._report, space, trace_id, chunk_id, node)
 
     async def _report(self, space: int, trace_id: str, chunk_id: bytes, node: ChunkClient) -> None:
@@ -242,7 +302,7 @@ class Reader:
                 "report_checked", chunk=chunk_id.hex(), disk=node.disk_id.hex(), node=node.name, verdict=verdict
             )
         finally:
-            self._reports -= 1
+            self._reports.remove((chunk_id, node.disk_id))
 
 
 def _as_object(space: int, chunk: Segment, **location: Any) -> ObjectFound:

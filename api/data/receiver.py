@@ -116,6 +116,9 @@ class BodyReceiver:
         """Take the whole body of `size` bytes (None: until it ends). Raises what `Writer.store` raises."""
         if size is not None and size <= self._inline_max:
             return await self._receive(body, size)
+        if size is not None and size <= INLINE_BYTES:  # it waits for no task, so no failure has to cancel it
+            await self._expect_chunks()
+            return await self._receive(body, size)
         with trio.CancelScope() as self._scope:
             if size is not None or self._inline_max < 0:
                 await self._expect_chunks()
@@ -159,6 +162,8 @@ class BodyReceiver:
         if inline is None:
             if not self._refs:
                 self._pending.fit(self._size)
+            if self._buffer is not None and self._buffer.size == SMALL_BYTES:
+                await self._cut(self._buffer)()  # a task would cost more than storing so few bytes
             self._cut_nowait()
             while self._storing:
                 await self._progress.park()
@@ -246,14 +251,16 @@ class BodyReceiver:
 
     def _cut_nowait(self) -> None:
         """End the chunk here, and store it."""
-        buffer = self._buffer
-        if buffer is None:
-            return
+        if self._buffer is not None:
+            self._spawn(self._cut(self._buffer))
+
+    def _cut(self, buffer: Buffer) -> Callable[[], Awaitable[None]]:
+        """End the chunk in the present buffer, and return the work that stores it."""
         self._submit()
         length, self._buffer, self._filled, self._submitted = self._filled, None, 0, 0
         self._refs.append(None)
         self._storing += 1
-        self._spawn(partial(self._store, buffer, length, len(self._refs) - 1, self._digest_until))
+        return partial(self._store, buffer, length, len(self._refs) - 1, self._digest_until)
 
     def _submit(self) -> None:
         """Digest the bytes that came since the last call, here or in a thread."""
@@ -374,8 +381,8 @@ class BodyReceiver:
     def _fail(self, error: Exception) -> None:
         if self._failure is None:
             self._failure = error
-            assert self._scope is not None, "only a body in chunks has tasks"
-            self._scope.cancel()
+            if self._scope is not None:
+                self._scope.cancel()
 
 
 def check_size(limits: Limits, size: int) -> None:

@@ -1,12 +1,14 @@
 """Replicates one chunk: sends it to N disks, W of which must store it. `api.data.write_targets` chooses the disks."""
 
 import math
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import override
 
 from api.data.chunk_upload import ChunkUpload, NamedChunk, Put
 from api.data.write_targets import next_target
 from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.messages import CALL_BYTES_MAX, SmallPutRequest
+from cluster.errors import TrilithError
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.zones import Zones
 
@@ -65,6 +67,18 @@ class ReplicaUpload(ChunkUpload):
             file=chunk.buffer.file if node.on_this_host else None,
             cached=self._cached_at in (None, node.disk_id),
             uploads=self._uploads_per_disk,
+        )
+
+    @override
+    def _maybe_send_nowait(
+        self, node: ChunkClient, chunk: NamedChunk, on_end: Callable[[TrilithError | None], None], /
+    ) -> bool:
+        if chunk.size > CALL_BYTES_MAX:
+            return False
+        data = chunk.buffer.view[: chunk.size]
+        request = SmallPutRequest(chunk.chunk_id, chunk.hashes, self._seen, node.disk_id, data, self._uploads_per_disk)
+        return node.maybe_put_nowait(
+            request, on_end, deadline=self._deadline, trace_id=self._trace_id, space=self._space
         )
 
     @override

@@ -49,6 +49,8 @@ def next_target(
         if reliable and zones.is_durable(scheme, {*chosen, *reliable} - failing):
             candidates = reliable
     used = [zones.by_disk[disk_id] for disk_id in chosen]
+    if zones.by_disk[candidates[0]] not in used:
+        return candidates[0]
     return min(candidates, key=lambda disk_id: used.count(zones.by_disk[disk_id]))
 
 

@@ -109,7 +109,7 @@ async def test_a_node_whose_puts_are_slow_comes_last(tmp_path: Path, monkeypatch
         info = await w.nodes.space.read()
         with trio.fail_after(PATIENCE_S):
             while {w.nodes.for_put(bytes([number]) * 32, info)[-1].name for number in range(20)} != {"n1"}:
-                await w.store(random_bytes(20_000))
+                await w.store(random_bytes(300_000))
                 await all_returned(w)
 
 
