@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
+from statistics import median
 
 import click
 import msgspec
@@ -22,6 +23,7 @@ from chaos.bench import (
     bucket_settings,
     coding,
     comparison,
+    distance,
     edge,
     edge_eviction,
     fairness,
@@ -411,6 +413,31 @@ def measure_coding(
     coding.run(folder, on_hosts=on_hosts, size=object_mib * MIB, rounds=rounds, seconds=seconds, done=done)
 
 
+@click.command("distance")
+@click.option("--object-mib", type=_COUNT, default=256, show_default=True, help="Size of the object.")
+@click.option("--round-trip-ms", type=_COUNT, default=20, show_default=True, help="Delay between the hosts.")
+@click.option("--rounds", type=_COUNT, default=5, show_default=True, help="Downloads.")
+@click.option(
+    "--checkout",
+    type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
+    help="Run the servers from this checkout of another release.",
+)
+@_benchmark
+def measure_distance(
+    object_mib: int, round_trip_ms: int, rounds: int, checkout: Path | None, folder: Path, json_file: Path | None
+) -> None:
+    """Measure one coded download on three hosts that are far apart.
+
+    Needs root, iproute2 and /dev/net/tun.
+    """
+    if checkout is not None and not (checkout / "trilith.py").is_file():
+        raise click.UsageError(f"{checkout} is not a checkout of Trilith.")
+    size, round_trip_s = object_mib * MIB, round_trip_ms / 1000
+    rates = distance.run(folder, source=checkout, size=size, round_trip_s=round_trip_s, rounds=rounds)
+    click.echo(f"MB/s: {', '.join(f'{rate:.0f}' for rate in rates)}; median {median(rates):.0f}")
+    _save(rates, json_file)
+
+
 @click.command("edge")
 @click.option("--object-mib", type=_COUNT, default=64, show_default=True, help="Size of the objects.")
 @click.option("--link-mbit", type=_COUNT, default=100, show_default=True, help="Speed of the link to the origin.")
@@ -597,6 +624,7 @@ COMMANDS: tuple[click.Command, ...] = (
     measure_upkeep,
     measure_overwrites,
     measure_coding,
+    measure_distance,
     measure_edge,
     _measure_setting(bucket_settings.ENCRYPTION, "Measure encrypted PUT and GET against plain ones."),
     _measure_setting(bucket_settings.COMPRESSION, "Measure what a compressing bucket costs for random bytes."),

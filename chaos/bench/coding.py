@@ -74,7 +74,7 @@ async def _measure(
 
     async def compare(method: str) -> list[Figure]:
         """Report both schemes, and return the figures of the replicas."""
-        for scheme in SCHEMES:  # not counted: buffers are new, and a first read makes the daemons verify their files
+        for scheme in SCHEMES:  # not counted: buffers are new
             await turn(method, scheme)
         figures: dict[str, list[Figure]] = {scheme: [] for scheme in SCHEMES}
         for number in range(rounds):

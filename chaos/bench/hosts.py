@@ -33,12 +33,14 @@ def run(folder: Path, *, seconds: float, say: Callable[[str], object]) -> list[t
 
 
 @contextmanager
-def three_hosts(folder: Path, disks: int = 1, options: Sequence[str] = ()) -> Iterator[dict[int, LocalCluster]]:
+def three_hosts(
+    folder: Path, disks: int = 1, source: Path | None = None, options: Sequence[str] = ()
+) -> Iterator[dict[int, LocalCluster]]:
     """A cluster that is made as the manual says, with `disks` on each host and further `options` of `trilith init`.
 
     Raises RuntimeError.
     """
-    hosts = {host: LocalCluster(folder / f"host-{host}") for host in HOSTS}
+    hosts = {host: LocalCluster(folder / f"host-{host}", source=source) for host in HOSTS}
 
     def command(host: int, *arguments: str, check: bool = True) -> None:
         with entered(host):
@@ -61,7 +63,8 @@ def three_hosts(folder: Path, disks: int = 1, options: Sequence[str] = ()) -> It
         with entered(first):
             line = "host", "add", "--count", str(len(others)), "--dir", str(hosts[first].folder)
             program = sys.executable, "-P", "-m", "api.cli.main"
-            inviting = subprocess.Popen([*program, *line], stdout=PIPE, stderr=STDOUT, text=True)  # noqa: S603 - ourselves
+            env = os.environ | ({} if source is None else {"PYTHONPATH": str(source)})
+            inviting = subprocess.Popen([*program, *line], stdout=PIPE, stderr=STDOUT, text=True, env=env)  # noqa: S603 - ourselves
         stop.enter_context(inviting)
         stop.callback(inviting.terminate)
         assert inviting.stdout is not None

@@ -1,0 +1,62 @@
+"""Delays the IP packets between the hosts of `chaos.harness.namespaces`, also on a kernel without netem.
+
+Each host routes to the others through a TUN device, and a thread passes the packets on. So TCP itself sees the delay,
+which a proxy would hide from it. With segmentation offload a packet has up to 64 KiB, so the thread needs little CPU.
+Source: the kernel's `Documentation/networking/tuntap.rst` and `linux/if_tun.h`.
+"""
+
+import fcntl
+import os
+import select
+import socket
+import struct
+import threading
+import time
+from collections import deque
+from collections.abc import Collection, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+
+from chaos.harness.namespaces import address_of, entered, ip
+
+_DEVICE = "delayed"
+_TUNSETIFF = 0x400454CA
+_TUNSETOFFLOAD = 0x400454D0
+_FLAGS = 0x5001  # IFF_TUN, IFF_NO_PI, IFF_VNET_HDR
+_OFFLOADS = 0x3  # TUN_F_CSUM, TUN_F_TSO4
+_DESTINATION = slice(26, 30)  # in an IPv4 header that follows the 10 bytes of the offload header
+_PACKET_BYTES_MAX = 66_000
+_IDLE_S = 0.1
+
+
+@contextmanager
+def delayed(hosts: Collection[int], round_trip_s: float) -> Iterator[None]:
+    """Add this time to each round trip between two of the hosts. Their open connections continue."""
+    with ExitStack() as stack:
+        devices: dict[bytes, int] = {}
+        for host in hosts:
+            with entered(host):
+                device = devices[socket.inet_aton(address_of(host))] = os.open("/dev/net/tun", os.O_RDWR)
+                stack.callback(os.close, device)
+                fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", _DEVICE.encode(), _FLAGS))
+                fcntl.ioctl(device, _TUNSETOFFLOAD, _OFFLOADS)
+                ip("link", "set", _DEVICE, "txqueuelen", "10000", "up")
+                for other in set(hosts) - {host}:
+                    ip("address", "add", address_of(host), "peer", address_of(other), "dev", _DEVICE)
+        stop = threading.Event()
+        forwarding = stack.enter_context(ThreadPoolExecutor()).submit(_forward, devices, round_trip_s / 2, stop)
+        stack.callback(forwarding.result)
+        stack.callback(stop.set)
+        yield
+
+
+def _forward(devices: dict[bytes, int], delay_s: float, stop: threading.Event) -> None:
+    packets: deque[tuple[float, bytes]] = deque()
+    while not stop.is_set():
+        wait_s = max(0.0, packets[0][0] - time.monotonic()) if packets else _IDLE_S
+        for device in select.select(devices.values(), (), (), wait_s)[0]:
+            packets.append((time.monotonic() + delay_s, os.read(device, _PACKET_BYTES_MAX)))
+        while packets and packets[0][0] <= time.monotonic():
+            packet = packets.popleft()[1]
+            if packet[_DESTINATION] in devices:
+                os.write(devices[packet[_DESTINATION]], packet)
