@@ -1,7 +1,10 @@
-"""Makes the periodic tasks of an idle process wake rarely, and together. Waking costs more than most of their steps.
+"""Makes periodic tasks wake together, and rarely in an idle process. Waking costs more than most of their steps.
 
 A process is **idle** once nothing has called `note_activity` for `QUIET_S`. Activity is a change of the metadata, of
 the cluster's files or of the clock, or a node that is not in order. No promise depends on whether a process is idle.
+
+Short pauses drift towards the whole and half seconds of the wall clock. So the polls of all hosts coincide, and share
+their wake-ups, their packets and the rounds of Raft that confirm their reads.
 """
 
 import math
@@ -25,10 +28,14 @@ QUIET_S = 3.5
 DOZE_S = 30
 """How often an idle process looks for work that has become due by time alone (chosen)."""
 
+DRIFT_SHARE_MAX = 0.2
+"""A pause becomes longer or shorter by this share at most (chosen: a poll meets the others within three rounds)."""
+
 
 @dataclass(slots=True)
 class _Process:
     active_at: float = math.inf
+    may_idle: bool = False
     is_idle: bool = False
     ticking: ParkingLot = field(default_factory=ParkingLot)
     dozing: ParkingLot = field(default_factory=ParkingLot)
@@ -60,27 +67,37 @@ async def tick(seconds: float) -> None:
     if _process.is_idle and seconds <= TICK_S:
         await _process.ticking.park()
     else:
-        await trio.sleep(seconds)
+        await trio.sleep(_aligned(seconds))
 
 
 async def doze(seconds: float) -> None:
     """The pause of a task that gets its work from activity. In an idle process it lasts until there is some, but no
     longer than `DOZE_S`, unless `seconds` is longer."""
-    due = trio.current_time() + seconds
+    due = trio.current_time() + _aligned(seconds)
     if _process.is_idle and seconds < DOZE_S:
         await _process.dozing.park()
     await trio.sleep_until(due)
 
 
+def _aligned(seconds: float) -> float:
+    """The length of a pause, moved towards the time at which other pauses of that length end."""
+    if not (_process.may_idle and 0.25 < seconds < DOZE_S):
+        return seconds
+    grid_s = 0.5 if round(2 * seconds) % 2 else 1.0
+    late_s, drift_s_max = math.remainder(time.time() + seconds, grid_s), DRIFT_SHARE_MAX * seconds
+    return seconds - max(-drift_s_max, min(late_s, drift_s_max))
+
+
 async def allow_idling(config: Config) -> None:
-    """Let this process become idle, until cancelled. All processes of a machine tick together."""
+    """Let this process become idle and align its pauses, until cancelled."""
     identity, seen = config.identity, None
     watched = [config.base, Path(config.base, FILE_NAME)]
     watched += map(config.path, (identity.tls, identity.cluster_key, identity.credentials))
     paths, doze_at = [str(one) for one in watched], 0.0
+    _process.may_idle = True
     try:
         while True:
-            await trio.sleep(TICK_S - time.monotonic() % TICK_S)
+            await trio.sleep(TICK_S - time.time() % TICK_S)
             boot_minute = (time.time() - time.monotonic()) // 60  # changes with the wall clock, and after a suspend
             if (stamps := [boot_minute, *map(_modified_ns, paths)]) != seen:
                 seen = stamps
@@ -93,6 +110,7 @@ async def allow_idling(config: Config) -> None:
                 doze_at = now + DOZE_S - 0.5
                 _process.dozing.unpark_all()
     finally:
+        _process.may_idle = False
         note_activity()
 
 

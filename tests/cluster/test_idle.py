@@ -8,7 +8,7 @@ import trio
 
 from cluster import idle
 from cluster.config import FILE_NAME, Identity
-from cluster.idle import DOZE_S, TICK_S, allow_idling, doze, is_idle, note_activity, tick
+from cluster.idle import DOZE_S, DRIFT_SHARE_MAX, TICK_S, allow_idling, doze, is_idle, note_activity, tick
 
 
 @pytest.fixture
@@ -67,3 +67,18 @@ async def test_a_jump_of_the_clock_is_activity(autojump_clock, idling):
     async with idling():
         idle.time.time = lambda: trio.current_time() + 3600
         assert await duration(doze, 0.5) < TICK_S
+
+
+@pytest.mark.parametrize("pause", [tick, doze])
+@pytest.mark.parametrize("phase_s", [0.1, 0.45, 0.7])
+@pytest.mark.parametrize(("interval_s", "grid_s"), [(0.5, 0.5), (1, 1), (5, 1)])
+async def test_the_polls_of_an_active_process_drift_together(
+    autojump_clock, idling, pause, phase_s, interval_s, grid_s
+):
+    async with idling():
+        autojump_clock.jump(phase_s)
+        for _ in range(5):
+            autojump_clock.jump(0.02)
+            note_activity()
+            assert round(abs(await duration(pause, interval_s) / interval_s - 1), 6) <= DRIFT_SHARE_MAX
+        assert round(trio.current_time(), 6) % grid_s == 0
