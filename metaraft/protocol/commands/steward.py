@@ -52,6 +52,7 @@ class ReportRepair(Command[Done], frozen=True, tag="report_repair"):
     epoch: int = 0
 
     level_min, heavy, grows = 2, False, False
+    changed_keys = ()
 
 
 class ReportSlices(Command[Done], frozen=True, tag="report_slices"):
@@ -61,6 +62,7 @@ class ReportSlices(Command[Done], frozen=True, tag="report_slices"):
     epoch: int = 0
 
     level_min, heavy, grows = 4, False, False
+    changed_keys = ()
 
 
 class CountUnderReplicated(Command[Done], frozen=True, tag="count_under_replicated"):
@@ -74,6 +76,7 @@ class CountUnderReplicated(Command[Done], frozen=True, tag="count_under_replicat
     epoch: int = 0
 
     level_min, heavy, grows = 2, False, False
+    changed_keys = ()
 
 
 class RaiseLevel(Command[Done], frozen=True, tag="raise_level"):

@@ -35,6 +35,7 @@ class CreateUpload(Command[UploadDone], frozen=True, tag="create_upload"):
 
     added: ClassVar = {"acl": 2, "initiator": 3, "lock": 3, "encryption": 3, "origin": 3, "storage_class": 3}
     level_min, heavy, grows = 1, False, True
+    changed_keys = ()
 
 
 class PutPart(Command[PartDone], frozen=True, tag="put_part"):
@@ -105,6 +106,10 @@ class CompleteUpload(Command[ObjectDone], frozen=True, tag="complete_upload"):
 
     added: ClassVar = {"list_tag": 3, "sealed_checksums": 3}
     level_min, heavy, grows = 1, True, True
+
+    @property
+    def changed_keys(self) -> tuple[str]:
+        return (self.key,)
 
 
 class AbortUpload(Command[Done], frozen=True, tag="abort_upload"):

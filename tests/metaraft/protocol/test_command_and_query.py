@@ -24,10 +24,10 @@ SetAcl                2  light  sometimes  all
 Transact              3  heavy  sometimes  operations
 CheckObject           3  light  never      none
 RenameObject          3  heavy  always     two
-CreateUpload          1  light  always     all
+CreateUpload          1  light  always     none
 PutPart               1  light  always     none
 CopyPart              1  heavy  always     all
-CompleteUpload        1  heavy  always     all
+CompleteUpload        1  heavy  always     one
 AbortUpload           1  light  never      all
 AddEdge               3  light  always     all
 RemoveEdge            3  light  never      all
@@ -84,9 +84,9 @@ MarkGarbage           1  heavy  never      all
 AcquireLease          1  light  never      all
 RenewShare            4  light  never      none
 ReserveTime           4  light  never      none
-ReportRepair          2  light  never      all
-ReportSlices          4  light  never      all
-CountUnderReplicated  2  light  never      all
+ReportRepair          2  light  never      none
+ReportSlices          4  light  never      none
+CountUnderReplicated  2  light  never      none
 RaiseLevel            1  light  never      all
 SetRates              4  light  never      all
 SetQuota              3  heavy  never      all
