@@ -3,7 +3,7 @@
 * Entries are applied in order, in slices of bounded size. Only one runs at a time: on the event loop if it is short, in
   a thread if it is long or may be heavy, or if the disk is slow.
 * A slice is one transaction. But while clients only write objects and there is space, the leader's transaction stays
-  open for the slices that follow, for `LINGER_S` at most. A query ends it at once.
+  open for the slices that follow, for `OPEN_S` at most. A query ends it at once.
 * A result is reported once its slice is executed, before the database's own sync: the entry is durable in the journals
   of a majority and has the same result wherever and whenever it is executed. Reads wait for the end of the transaction.
 * The Ready loop never waits for a slow disk. It passes on only the commit index: entries are read from the journal, and
@@ -12,8 +12,11 @@
 * A full disk is no failure: smaller slices are tried, then the loop waits for free space.
 """
 
+import threading
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
 from typing import Protocol
@@ -51,8 +54,14 @@ INLINE_ENTRIES_MAX = 1024
 CONTENT_BYTES_MAX = 480 * 1024
 """The content of small objects in them is only copied, and counts apart."""
 
-LINGER_S = 0.03
-"""How long a follower gathers committed entries before it applies them (chosen; 20 to 50 ms)."""
+LINGER_S = 0.1
+"""How long a follower gathers committed entries before it applies them (chosen: one heartbeat)."""
+
+LINGER_ENTRIES_MAX = 32
+"""This many entries end that delay, because direct reads of their keys go to the leader meanwhile (chosen)."""
+
+OPEN_S = 0.05
+"""How long the leader's transaction takes further slices (chosen: watches of feeds wait for its end)."""
 
 ROOM_PAUSE_S = 1.0
 """Retry interval on a full disk (the member preallocates as often)."""
@@ -61,6 +70,8 @@ _SHARES_MAX = 4
 """A transaction of several slices may take so many times as long as that of one, and its disk still counts as quick."""
 
 _OBJECT_WRITES = (PutObject, PutPart, DeleteObject, AddHolders)
+
+type _Report = Callable[[Sequence[Entry], list[list[bytes]]], None]
 
 _log = get_logger("applier")
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
@@ -107,6 +118,15 @@ class _Work(Enum):
     LIGHT = auto()
     OBJECT_WRITES = auto()
     """Light, and only queries see the effect: unlike a new level or member, it need not be committed at once."""
+
+
+@dataclass(slots=True)
+class _Transaction:
+    """What an open transaction has executed: the last index, the size of the entries, and the number of slices."""
+
+    last: int
+    size: int
+    slices: int = 1
 
 
 def _work_of(entries: Sequence[Entry], size: int) -> _Work:
@@ -157,8 +177,10 @@ class Applier:
         self._on_executed = on_executed
         self._on_applied = on_applied
         self._linger_s = linger_s
+        self._open_s = min(linger_s, OPEN_S)
         self.latency = LatencyEstimate()
         self._committed = trio.Event()
+        self._wake_thread = threading.Event()
         self._hurried = trio.Event()
         self._hurry_to = 0
         self._read_to = 0
@@ -173,7 +195,9 @@ class Applier:
     def commit_to(self, index: int) -> None:
         if index > self.commit:
             self.commit = index
-            self._committed.set()
+            self._wake()
+            if index >= self.applied + LINGER_ENTRIES_MAX:
+                self._hurried.set()
 
     def hurry(self, index: int) -> None:
         """A client waits for `index`: apply it without delay."""
@@ -186,7 +210,12 @@ class Applier:
         self._is_read = True
         if index > self.applied:
             self._read_to = max(self._read_to, index)
-            self._committed.set()
+            self._wake()
+
+    def _wake(self) -> None:
+        self._committed.set()
+        if not self._wake_thread.is_set():
+            self._wake_thread.set()
 
     async def run(self) -> None:
         """Apply what is committed, until cancelled. Raises DiskFailed."""
@@ -223,18 +252,22 @@ class Applier:
 
     async def _apply_slice(self) -> None:
         entries, size = self._entries_after(self.applied)
-        last, slices = entries[-1].index, 1
-        work = _work_of(entries, size)
+        work, transaction = _work_of(entries, size), _Transaction(entries[-1].index, size)
+        stays_open = work is _Work.OBJECT_WRITES and self._may_stay_open()
         if work is _Work.HEAVY or not (self.latency.quick and self._may_block()):
-            on_loop = trio.lowlevel.current_trio_token().run_sync_soon
-            await in_thread(self._apply_in_thread, entries, on_loop)
+            on_loop: Callable[..., None] = trio.lowlevel.current_trio_token().run_sync_soon
+            report = partial(on_loop, self._executed)
+            await in_thread(partial(self._apply_in_thread, entries, transaction, report, stays_open=stays_open))
         else:
             self._executed(entries, self._database.execute(entries))
-            if work is _Work.OBJECT_WRITES and self._may_stay_open():
-                last, slices = await self._execute_following(last, size)
+            if stays_open:
+                with trio.move_on_after(self._open_s, shield=True):
+                    while self._execute_following(transaction, self._executed):
+                        self._committed = trio.Event()
+                        await self._committed.wait()
             await trio.lowlevel.cancel_shielded_checkpoint()  # lets the responses be sent
-            self.latency.timed(self._commit, min(slices, _SHARES_MAX))
-        self.applied = last
+            self.latency.timed(self._commit, min(transaction.slices, _SHARES_MAX))
+        self.applied = transaction.last
         self._is_read = False
         self._entries_max = min(2 * self._entries_max, SLICE_ENTRIES_MAX)
         if self._disk_full:
@@ -255,25 +288,30 @@ class Applier:
             return False
         return self._entries_max == SLICE_ENTRIES_MAX and self._has_space()
 
-    async def _execute_following(self, last: int, size: int) -> tuple[int, int]:
-        """Add further writes to the open transaction. Returns its last index and its number of slices."""
-        slices = 1
-        with trio.CancelScope(deadline=trio.current_time() + self._linger_s, shield=True):
-            while self._read_to <= self.applied and size < SLICE_BYTES_MAX:
-                if self.commit == last:
-                    self._committed = trio.Event()
-                    await self._committed.wait()
-                    continue
-                entries, added = self._entries_after(last)
-                if _work_of(entries, added) is not _Work.OBJECT_WRITES:
-                    break
-                self._executed(entries, self._database.execute(entries))
-                last, size, slices = entries[-1].index, size + added, slices + 1
-        return last, slices
+    def _execute_following(self, transaction: _Transaction, report: _Report) -> bool:
+        """Add the writes that are committed by now to the open transaction. Returns whether it may stay open."""
+        commit = self.commit
+        while self._read_to <= self.applied and transaction.size < SLICE_BYTES_MAX:
+            if transaction.last >= commit:
+                return True
+            entries, size = self._entries_after(transaction.last)
+            if _work_of(entries, size) is not _Work.OBJECT_WRITES:
+                break
+            report(entries, self._database.execute(entries))
+            transaction.last = entries[-1].index
+            transaction.size += size
+            transaction.slices += 1
+        return False
 
-    def _apply_in_thread(self, entries: Sequence[Entry], on_loop: Callable[..., None]) -> None:
-        results = self._database.execute(entries)
-        on_loop(self._executed, entries, results)
+    def _apply_in_thread(
+        self, entries: Sequence[Entry], transaction: _Transaction, report: _Report, *, stays_open: bool
+    ) -> None:
+        report(entries, self._database.execute(entries))
+        until = time.monotonic() + self._open_s
+        while stays_open and time.monotonic() < until:
+            self._wake_thread.clear()
+            if stays_open := self._execute_following(transaction, report):
+                self._wake_thread.wait(until - time.monotonic())
         self.latency.timed(self._commit)
 
     def _executed(self, entries: Sequence[Entry], results: list[list[bytes]]) -> None:

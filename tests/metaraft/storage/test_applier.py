@@ -1,5 +1,6 @@
 """Which entries are applied on the event loop, and which in a thread."""
 
+import errno
 import threading
 from collections.abc import Sequence
 from types import SimpleNamespace
@@ -14,9 +15,10 @@ from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.commands.steward import RaiseLevel, Touch
 from metaraft.protocol.commands.uploads import CompleteUpload
 from metaraft.raft.log import Entry
-from metaraft.storage.applier import INLINE_BYTES_MAX, LINGER_S, SLICE_ENTRIES_MAX, Applier
+from metaraft.storage.applier import INLINE_BYTES_MAX, LINGER_ENTRIES_MAX, LINGER_S, SLICE_ENTRIES_MAX, Applier
 from metaraft.storage.latency import LatencyEstimate
 from tests.metaraft.metadata import START_MS, batch, envelope, key_of, put, put_chunks
+from tests.polling import PATIENCE_S, until
 
 LIGHT = Touch()
 CASES: dict[str, tuple[Command, bool]] = {
@@ -172,3 +174,63 @@ async def test_a_transaction_stays_open_while_objects_are_only_written(
     mock_clock.jump(LINGER_S)
     await trio.testing.wait_all_tasks_blocked()
     assert (database.committed, applier.applied) == (expected, 3)
+
+
+async def test_many_entries_end_the_delay_of_a_follower(nursery, monkeypatch, mock_clock):
+    monkeypatch.setattr(LatencyEstimate, "quick", True)
+    database = Transactions([WRITE] * LINGER_ENTRIES_MAX)
+    applier = Applier(database, database, on_executed=lambda _: None, on_applied=lambda: None)
+    nursery.start_soon(applier.run)
+    for committed, applied in ((LINGER_ENTRIES_MAX - 1, 0), (LINGER_ENTRIES_MAX, LINGER_ENTRIES_MAX)):
+        applier.commit_to(committed)
+        await trio.testing.wait_all_tasks_blocked()
+        assert applier.applied == applied
+
+
+@pytest.fixture
+def on_slow_disk(nursery, monkeypatch):
+    async def execute(database, count, open_s=2 * PATIENCE_S):
+        """Let a leader execute entries, each after the result of the previous one."""
+        monkeypatch.setattr(LatencyEstimate, "quick", False)
+        monkeypatch.setattr("metaraft.storage.applier.OPEN_S", open_s)
+        executed = []
+        applier = Applier(database, database, on_executed=executed.extend, on_applied=lambda: None, linger_s=open_s)
+        nursery.start_soon(applier.run)
+        for index in range(1, count + 1):
+            applier.hurry(index)
+            applier.commit_to(index)
+            await until(lambda: len(executed) == applier.commit)
+        return applier
+
+    return execute
+
+
+@pytest.mark.parametrize(("second", "expected"), [(WRITE, [[1, 2, 3]]), (RaiseLevel(2), [[1], [2], [3]])])
+async def test_a_transaction_in_a_thread_takes_writes_until_a_read(on_slow_disk, second, expected):
+    database = Transactions([WRITE, second, WRITE])
+    applier = await on_slow_disk(database, 3)
+    applier.note_read(3)
+    await until(lambda: applier.applied == 3)
+    assert database.committed == expected
+
+
+async def test_a_transaction_in_a_thread_also_ends_by_time(on_slow_disk):
+    applier = await on_slow_disk(Transactions([WRITE]), 1, open_s=0.001)
+    await until(lambda: applier.applied == 1)
+
+
+async def test_all_slices_of_a_transaction_that_did_not_fit_are_executed_again(on_slow_disk):
+    class FullOnce(Transactions):
+        undone = ()
+
+        def commit(self):
+            if not self.undone:
+                self.undone, self.open = self.open, []
+                raise OSError(errno.ENOSPC, "full")
+            super().commit()
+
+    database = FullOnce([WRITE] * 3)
+    applier = await on_slow_disk(database, 3)
+    applier.note_read(3)
+    await until(lambda: applier.applied == 3)
+    assert [database.undone] == database.committed == [[1, 2, 3]]
