@@ -93,6 +93,9 @@ class SimulatedClient(ChunkClient):
         store = self._daemon.copy if self._process.name.startswith("steward") else self._daemon.put
         await self._deliver(partial(store, chunk_id, seen, self.disk_id), deadline)
 
+    def maybe_put_nowait(self, *_arguments: object, **_options: object) -> bool:
+        return False  # the few bytes of a simulated chunk stand for a large one
+
     @asynccontextmanager
     async def get(  # type: ignore[override] # callers only iterate over the pieces
         self, chunk_id: bytes, offset: int, length: int, *, deadline: float, background: bool = False
