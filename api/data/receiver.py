@@ -24,6 +24,7 @@ from api.http.records import record
 from chunkd.protocol.chunk_format import name_chunk
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
+from cluster.tasks import in_thread
 from metaraft.protocol.compression import Frames
 from metaraft.protocol.model import ChecksumAlgorithm, ChunkRef
 
@@ -282,7 +283,7 @@ class BodyReceiver:
             while self._to_digest:
                 async with self._shared.digesting:  # one turn takes all waiting bytes, so uploads finish one by one
                     views = [buffer.view[start:stop] for buffer, start, stop in self._to_digest]
-                    await trio.to_thread.run_sync(self._digest_all, views)
+                    await in_thread(self._digest_all, views)
                 for view in views:
                     self._digested += len(view)
                     self._to_digest.popleft()[0].release()
@@ -311,7 +312,8 @@ class BodyReceiver:
             if len(view) <= _NAMED_INLINE_BYTES:
                 chunk_id, hashes = name_chunk(view)
             else:
-                chunk_id, hashes = await trio.to_thread.run_sync(name_chunk, view, limiter=self._shared.threads)
+                async with self._shared.threads:
+                    chunk_id, hashes = await in_thread(name_chunk, view)
             self._refs[number] = ChunkRef(chunk_id, 0, length, frames or length)
             upload = await self._pending.store(NamedChunk(chunk_id, hashes, buffer, len(view)))
             await upload.wait_stored()

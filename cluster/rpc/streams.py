@@ -82,13 +82,15 @@ class Connection:
     async def handshake(self) -> None:
         """Agree on the encryption, if there is any."""
 
-    def allow_closed_window(self) -> None:
-        """Keep the connection while the peer is alive but does not read: the sender has its own timeout.
+    def prepare_for_transfers(self) -> None:
+        """Let the kernel buffer many bytes, and keep the connection while the peer is alive but does not read. The
+        sender has its own timeout.
 
         TCP_USER_TIMEOUT also expires on a closed window, although the peer answers each window probe (tcp(7)).
         """
         if self.socket.family != socket.AF_UNIX:
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
+            self.socket.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, 0)  # the system's default
 
     async def receive(self) -> Buffer:
         """Receive 1 to READ_BYTES bytes; empty at the end of the stream. The buffer is valid until the next call."""
@@ -281,6 +283,7 @@ class TlsConnection(Connection):
         with sock:
             self._tls = context.wrap_socket(sock, peer is None, do_handshake_on_connect=False, server_hostname=peer)
         super().__init__(self._tls)
+        self._read_record = cast("Callable[[int, memoryview], int]", self._tls.read)  # typeshed knows only bytes
         self._record_s_max = inf
         self._record_due_at = inf  # of a record that has partly arrived
         self._failure: OSError | None = None
@@ -336,12 +339,12 @@ class TlsConnection(Connection):
         """
         if self._failure is not None:
             raise self._failure
-        read, has_arrivals, is_timed = self._tls.read, self._arrivals.poll, self._record_s_max != inf
+        read, has_arrivals, is_timed = self._read_record, self._arrivals.poll, self._record_s_max != inf
         if is_timed and not self._holds_bytes and not has_arrivals(0):
             raise BlockingIOError
         size, wanted, self._holds_bytes = 0, len(view), False
         try:
-            while got := cast(int, read(wanted - size, view[size:])):  # typeshed knows only bytes
+            while got := read(wanted - size, view[size:]):
                 size += got
                 if size == wanted:
                     self._holds_bytes = self._tls.pending() > 0

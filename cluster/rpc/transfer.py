@@ -61,7 +61,7 @@ class TransferStream:
         self.context = b""
         """Server: the trace id that came before the request of this exchange."""
         self._connection = connection
-        connection.allow_closed_window()  # a disk may stall for seconds; `transfer_idle_s` is the bound
+        connection.prepare_for_transfers()  # a disk may stall for seconds; `transfer_idle_s` is the bound
         self._limits = limits
         self._idle_s = timings.transfer_idle_s
         self.used_at = 0.0
