@@ -57,9 +57,10 @@ class Sources:
         """Whether a fragment has not failed, and has a holder that responds."""
         return index not in self.suspects and any(map(self._context.nodes.responds, self.stripe.holders[index]))
 
-    def is_local(self, index: int) -> bool:
-        """Whether a fragment has a holder on this host."""
-        return any(node.on_this_host for node in self._context.nodes.for_get(self.stripe.holders[index]))
+    def seems_cached(self, index: int) -> bool:
+        """Whether a fragment has a holder on this host, whose page cache had all that the read needed so far."""
+        holders = self._context.nodes.for_get(self.stripe.holders[index])
+        return self._context.ahead.is_cached and any(node.on_this_host for node in holders)
 
     async def fill(self, window: Window) -> None:
         """Read k fragments into a window, or into as many of its first blocks as k fragments have in good order."""

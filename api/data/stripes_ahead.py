@@ -1,8 +1,8 @@
-"""Fetches data fragments from other hosts before a read reaches them, for its present stripe and the next ones.
+"""Fetches data fragments before a read reaches them, for its present stripe and the next ones.
 
 Rules:
 * The fragments are fetched together, so a read does not wait for the network and for a disk once per fragment.
-* Fragments on this host are left to `chunkd.protocol.files_ahead`, which saves a copy.
+* Fragments in the page cache of this host are left to `chunkd.protocol.files_ahead`, which saves a copy.
 * A stripe is fetched only while memory is plentiful, and only if it needs no decoding.
 * The memory is given back when the client pauses, and when another task waits for memory.
 * No read depends on this. `api.data.stripe_reader` reads whatever is missing here.
@@ -108,7 +108,7 @@ class StripesAhead:
                 return
             if number == 0:
                 del ranges[min(ranges)]  # the read streams this fragment, so its first byte waits for no other
-            ranges = {index: one for index, one in ranges.items() if not sources.is_local(index)}
+            ranges = {index: one for index, one in ranges.items() if not sources.seems_cached(index)}
             if size := sum(stop - start for start, stop in ranges.values()):
                 buffer = self._pool.maybe_acquire_spare(PIECE_BYTES if size <= PIECE_BYTES else CHUNK_BYTES)
                 if buffer is None:

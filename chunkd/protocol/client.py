@@ -381,6 +381,7 @@ class ChunkClient:
         ahead: FilesAhead | None,
         background: bool,
     ) -> AsyncGenerator[Pieces]:
+        ahead = ahead or FilesAhead()
         async with AsyncExitStack() as transfer:
 
             async def request(body: messages.GetRequest) -> tuple[TransferStream, messages.GetResponse]:
@@ -390,11 +391,11 @@ class ChunkClient:
                     return stream, await self._response(stream, messages.GetResponse, patient=background)
 
             async def request_rest(start: int) -> Source:
+                ahead.is_cached = False
                 return SentBytes((await request(messages.GetRequest(chunk_id, start, end - start, False)))[0])
 
             known = self._hash_lists.get(chunk_id)
             as_file = READS_CACHE and length > AS_FILE_BYTES_MIN
-            ahead = ahead or FilesAhead()
             more: tuple[bytes, ...] = ()
             stream = None
             source: Source

@@ -15,15 +15,19 @@ type Replica = tuple[bytes, bytes]
 
 
 class FilesAhead:
-    """The files of one read, at most `AHEAD_MAX`. The owner calls `close`."""
+    """The files of one read, at most `AHEAD_MAX`. The owner calls `close`.
+
+    `is_cached` becomes False when the page cache lacks bytes of a passed file. No further files are expected then.
+    """
 
     def __init__(self) -> None:
+        self.is_cached = True
         self._expected: dict[Replica, None] = {}
         self._files: dict[Replica, tuple[GetResponse, int]] = {}
 
     def expect(self, replicas: Iterable[Replica]) -> None:
         """Name the replicas that are read next, in order. The files of all others are closed."""
-        self._expected = dict.fromkeys(islice(replicas, AHEAD_MAX))
+        self._expected = dict.fromkeys(islice(replicas, AHEAD_MAX if self.is_cached else 0))
         for replica in self._files.keys() - self._expected.keys():
             os.close(self._files.pop(replica)[1])
 

@@ -1,4 +1,4 @@
-"""Fragments on other hosts are fetched together and ahead, with memory that nobody else needs."""
+"""Fragments are fetched together and ahead, with memory that nobody else needs."""
 
 from contextlib import asynccontextmanager
 
@@ -8,6 +8,8 @@ from msgspec.structs import replace
 
 from api.data import stripes_ahead
 from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.pieces import PassedFile
+from chunkd.transfers import Transfers
 from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 from tests.api.chunk_daemons import all_returned
@@ -60,6 +62,23 @@ async def test_two_stripes_are_requested_before_any_fragment_arrives(tmp_path, g
             await until(lambda: len(ids) == 8)
             nursery.cancel_scope.cancel() if is_cancelled else gate.set()
         assert sorted(ids) == sorted(one.fragment_id for stripe in stripes for one in stripe.fragments[:4])
+
+
+async def test_local_fragments_are_requested_together_once_the_page_cache_has_lacked_one(tmp_path, monkeypatch):
+    monkeypatch.setattr(PassedFile, "_copy_cached", lambda *_: False)
+    async with coded_operations(tmp_path, slow_replica_s=600) as o:
+        data, asked, original = random_bytes(CHUNK_BYTES + TAIL), set(), Transfers._open
+        found, [_, second] = await put_whole(o, "k", data)
+        wanted = {one.fragment_id for one in second.fragments[:4]}
+
+        async def open_with_the_others(self, request, body):
+            asked.add(body.chunk_id)
+            await until(lambda: body.chunk_id not in wanted or wanted <= asked)
+            return await original(self, request, body)
+
+        monkeypatch.setattr(Transfers, "_open", open_with_the_others)
+        assert await o.content(found) == data
+        assert wanted <= asked
 
 
 async def test_ranges_are_right_also_with_corrupt_and_missing_fragments(tmp_path, monkeypatch):
