@@ -55,6 +55,10 @@ CACHE_S = 0.5
 """Maximum age of a cached row, from the start of its read (chosen). Only writes use the cache, because their commit
 checks the bucket again. But when it refuses a plain write, the content has reached the disks or the log. So
 `set_encryption` waits for this long. So do `set_scheme` and `set_compression`, because a commit accepts any chunks."""
+
+EARLY_SHARE = 0.2
+"""In this last share of `CACHE_S` one write reads the row again, so that the others need not wait for it (chosen)."""
+
 _CACHE_MAX = 1024
 
 KEY_ID_CHARS_MAX = 2048
@@ -92,6 +96,7 @@ class Buckets:
             self.first_encryption = BucketEncryption("s3") if key == DEFAULT_KEY else BucketEncryption("kms", key)
         self._clock = clock
         self._cache: dict[str, tuple[float, Bucket]] = {}
+        self._being_read: set[str] = set()
 
     async def create(
         self,
@@ -344,14 +349,18 @@ class Buckets:
 
         Use it only to prepare a commit, which finds out whether the bucket was replaced (`Call.admit`).
         """
-        cached = self._cache.get(name)
-        if cached is not None and cached[0] > self._clock() and call.admitted.get(name) in (None, cached[1].bucket_id):
+        cached, began = self._cache.get(name), self._clock()
+        valid_at = began if name in self._being_read else began + EARLY_SHARE * CACHE_S
+        if cached is not None and cached[0] > valid_at and call.admitted.get(name) in (None, cached[1].bucket_id):
             with suppress(Refused):
                 chosen(asked, cached[1])
                 call.written[name] = cached[1]
                 return cached[1]
-        began = self._clock()
-        bucket = call.written[name] = (await self.find(name, call)).bucket
+        self._being_read.add(name)
+        try:
+            bucket = call.written[name] = (await self.find(name, call)).bucket
+        finally:
+            self._being_read.discard(name)
         self.keep(bucket, began)
         return bucket
 
