@@ -39,7 +39,7 @@ _CUT_HEAD_CODES = frozenset({"RequestHeadTooLarge", "RequestTargetTooLong"})
 class Dialect(Protocol):
     """What the router needs of a dialect."""
 
-    async def handle(self, request: Request) -> Response:
+    def handle(self, request: Request) -> Awaitable[Response]:
         """The response to a request."""
 
     def error(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
@@ -92,13 +92,14 @@ class Router:
         return bucket_of_host(headers.get("host", ""), self._domains) is not None
 
     def _dialect(self, method: str, path: bytes, query: bytes, headers: Mapping[str, str]) -> Dialect:
-        if self._names_website(headers) and not is_signed(headers.get("authorization", ""), query):
+        signed = is_signed(headers.get("authorization", ""), query)
+        if not signed and self._names_website(headers):
             return self._website
         if is_query_request(method, path, query, headers) and not self._names_bucket(headers):
             return self.iam
         if path == TRANSACTIONS and not self._names_bucket(headers):
             return self.native
-        if self._is_s3(query, headers):
+        if signed or self._names_bucket(headers):
             return self._admin if path[:7] == b"/minio/" and is_admin_call(path, headers) else self.s3
         scheme = headers.get("authorization", "").strip().partition(" ")[0].lower()
         return self.native if scheme in _NATIVE_SCHEMES or _is_challenged(method, path, headers) else self.s3

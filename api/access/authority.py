@@ -14,9 +14,10 @@ authorizes the call again, by what it has found, and a commit has no effect.
 """
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
 from functools import reduce
 from typing import Protocol
+
+import msgspec
 
 from metaraft.protocol.envelope import ObjectName, Objects, access_of
 from metaraft.protocol.iam.changes import AccessChanges, Subject
@@ -42,19 +43,18 @@ It gets the call and does not keep it: a commit after a long upload has a later 
 each request costs pauses of 20 ms for the garbage collector (measured)."""
 
 
-@dataclass(slots=True)
-class Authority[C]:
+class Authority[C](msgspec.Struct):
     """The decisions about one call. They hold unless one of their `subjects` has changed after `revision`. Whoever
     reads rules for a decision adds their subjects. `confirmed`: a read or commit has shown that the decisions held
     after the call began."""
 
     revision: int = 0
     confirmed: bool = False
-    subjects: set[Subject] = field(default_factory=set)
+    subjects: set[Subject] = set()
     _rules: Rules | None = None
-    _rechecks: list[Recheck[C]] = field(default_factory=list)
-    _versions: dict[ObjectName, Version | None] = field(default_factory=dict)
-    _decisive: dict[ObjectName, None] = field(default_factory=dict)
+    _rechecks: list[Recheck[C]] = []
+    _versions: dict[ObjectName, Version | None] = {}
+    _decisive: dict[ObjectName, None] = {}
 
     @property
     def objects(self) -> Objects:
@@ -73,8 +73,8 @@ class Authority[C]:
         return self._versions.get(name)
 
     def note_found(self, name: ObjectName, version: Version) -> None:
-        """A read has found this version. `confirm` must follow."""
-        if name in self._decisive and access_of(version) != access_of(self._versions[name]):
+        """A read has found this version. `Call.confirm` must follow."""
+        if self._decisive and name in self._decisive and access_of(version) != access_of(self._versions[name]):
             self.revision = _OUTDATED
         self._versions[name] = version
 
@@ -94,11 +94,9 @@ class Authority[C]:
         were read since then were all in force at one moment."""
         return rules.access_changes.leave_valid(self.subjects, since)
 
-    async def confirm(self, call: C) -> None:
-        """Call this after a read: authorize the call again if the rules have changed. Raises Refused, Unavailable."""
-        if self._rules is not None and not self.is_unchanged(self._rules, self.revision):
-            await self.renew(call)
-        self.confirmed = True
+    def is_outdated(self) -> bool:
+        """Whether the rules of a decision have changed, as far as this process knows."""
+        return self._rules is not None and not self._rules.access_changes.leave_valid(self.subjects, self.revision)
 
     async def renew(self, call: C) -> None:
         """Authorize the call again, by the rules in force. Raises Refused, Unavailable."""

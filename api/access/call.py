@@ -1,7 +1,6 @@
 """The context of one operation: principal, deadline, idempotency key, and the buckets that it was authorised for."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 
 import msgspec
 import trio
@@ -37,8 +36,7 @@ def replaced(bucket: str) -> Unavailable:
     return Unavailable("BucketReplaced", f"the bucket {bucket!r} has just been created again; try again")
 
 
-@dataclass(slots=True)
-class Call:
+class Call(msgspec.Struct):
     """The context of one operation. `deadline` is by trio's clock; `idempotency` is the client's key, if it sent one.
 
     `trace_id` goes with every message to other processes. `admitted` has the ids of the buckets that the call was
@@ -54,24 +52,24 @@ class Call:
     deadline: float
     trace_id: str
     idempotency: str | None = None
-    admitted: dict[str, int] = field(default_factory=dict, compare=False)
-    rows: dict[str, Bucket] = field(default_factory=dict, compare=False)
+    admitted: dict[str, int] = {}
+    rows: dict[str, Bucket] = {}
     """The admitted buckets themselves."""
-    seen: set[int] = field(default_factory=set, compare=False)
+    seen: set[int] = set()
     """The ids of the admitted buckets that a read or commit has confirmed. The others only came from a cache."""
-    written: dict[str, Bucket] = field(default_factory=dict, compare=False)
+    written: dict[str, Bucket] = {}
     """The rows that its writes were prepared for, by name."""
-    owners: dict[str, str] = field(default_factory=dict, compare=False)
+    owners: dict[str, str] = {}
     acl_owner: str = ""
     """The owner of the new object if the request gives it an ACL. It takes the place of `owners`."""
-    authority: "Authority[Call]" = field(default_factory=Authority, compare=False)
-    notes: Notes = field(default_factory=Notes, compare=False)
+    authority: "Authority[Call]" = msgspec.field(default_factory=Authority)
+    notes: Notes = msgspec.field(default_factory=Notes)
     postponed_s: float = 0.0
-    bucket_tags: dict[str, Mapping[str, str]] = field(default_factory=dict, compare=False)
+    bucket_tags: dict[str, Mapping[str, str]] = {}
     """The tags of buckets that its decisions have read."""
-    context: Context = field(default_factory=Context, compare=False)
+    context: Context = msgspec.field(default_factory=Context)
     """What its last decision knew of the request, for the decisions about named keys."""
-    guest_in: set[str] = field(default_factory=set, compare=False)
+    guest_in: set[str] = set()
     """The admitted buckets that belong to another account than the principal's. Empty for root."""
     recorded_client: str | None = None
     """The client's address, if an admitted bucket has its change feed on."""
@@ -112,8 +110,11 @@ class Call:
         self.postponed_s += seconds
 
     async def confirm(self) -> None:
-        """As `Authority.confirm`. The call then stays with its buckets."""
-        await self.authority.confirm(self)
+        """Call this after a read: authorize the call again if the rules have changed. The call then stays with its
+        buckets. Raises Refused, Unavailable."""
+        if self.authority.is_outdated():
+            await self.authority.renew(self)
+        self.authority.confirmed = True
         self.seen.update(self.admitted.values())
 
     def decide_for(self, principal: Principal) -> None:
@@ -133,6 +134,15 @@ class Call:
         has confirmed the deleted bucket. Raises Unavailable (BucketReplaced) if the call has prepared a write for the
         deleted bucket's encryption or object lock, and this bucket differs in that.
         """
+        if self.admitted or self.written:
+            self._leave_former(bucket)
+        self.admitted[bucket.name], self.rows[bucket.name] = bucket.bucket_id, bucket
+        if bucket.feed:
+            self.recorded_client = self.recorded_client or client
+        if self.principal.kind != "root" and bucket.owner != self.principal.name:
+            self.guest_in.add(bucket.name)
+
+    def _leave_former(self, bucket: Bucket) -> None:
         if self.admitted.get(bucket.name) in self.seen:
             self.check(bucket)
         old = self.written.get(bucket.name, bucket)
@@ -143,11 +153,6 @@ class Call:
         if self.admitted.get(bucket.name, bucket.bucket_id) != bucket.bucket_id:
             self.bucket_tags.pop(bucket.name, None)
             self.guest_in.discard(bucket.name)
-        self.admitted[bucket.name], self.rows[bucket.name] = bucket.bucket_id, bucket
-        if bucket.feed:
-            self.recorded_client = self.recorded_client or client
-        if self.principal.kind != "root" and bucket.owner != self.principal.name:
-            self.guest_in.add(bucket.name)
 
     def check(self, bucket: Bucket) -> None:
         """Raises Refused (NoSuchBucket) if the name belongs to another bucket than the one authorised."""

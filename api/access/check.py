@@ -1,13 +1,13 @@
 """The question that `api.access.authorizer` decides."""
 
+import msgspec
+
 from api.access.policies.actions import ACTIONS
 from api.access.principal import Context
-from api.http.records import record
 from metaraft.protocol.model import Which
 
 
-@record
-class Check:
+class Check(msgspec.Struct, frozen=True):
     """Asks whether the caller may do an action on an object, a bucket or the account.
 
     For a bucket, `key` is empty. For the account, `bucket` is empty too.

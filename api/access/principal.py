@@ -5,6 +5,7 @@ from dataclasses import field
 from functools import lru_cache
 from typing import Literal
 
+import msgspec
 from blake3 import blake3
 
 from api.access.policies.condition_keys import tag_keys
@@ -63,8 +64,7 @@ class Principal:
         notes.access_key = self.access_key or notes.access_key  # authentication noted that of root or a session
 
 
-@record
-class Context:
+class Context(msgspec.Struct, frozen=True):
     """What a decision may need to know of a request: the peer's address by its socket, and the values of condition
     keys, which are only looked up if a policy has conditions."""
 

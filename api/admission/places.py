@@ -133,7 +133,7 @@ class Ticket(msgspec.Struct):
                     raise _too_many(slots.most(), slots.held.get(caller, 0))
             self.has_place = True
             if may_have_waited and request is not None:
-                request.deadline += trio.current_time() - self.began  # type: ignore[misc]  # only changed here
+                request.deadline += trio.current_time() - self.began
         if proven is not None and proven.rates is not None:
             self.limit(("user", user), proven.rates)
 

@@ -8,7 +8,7 @@ The console's own pages run only its own scripts, and its origin serves the cont
 """
 
 from collections.abc import Iterable
-from dataclasses import replace
+from copy import replace
 
 from hypercorn.typing import HTTPScope
 from quart import Blueprint, ResponseReturnValue, g

@@ -14,7 +14,8 @@ All of them authenticate and decide as if the browser had sent the key itself.
 
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlencode
 

@@ -1,7 +1,8 @@
 """Sign-in to the console with the name and the password of a user of the LDAP directory."""
 
 import time
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 
 import msgspec
 import trio

@@ -8,7 +8,7 @@ the sessions that were signed out, and each request reads that.
 
 import secrets
 import time
-from dataclasses import replace
+from copy import replace
 
 import msgspec
 import trio

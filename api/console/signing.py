@@ -2,7 +2,8 @@
 
 import base64
 import hashlib
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 
 from api.access.bearer import SESSION_HEADER
 from api.http.messages import Request, WholeBody

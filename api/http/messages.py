@@ -12,10 +12,11 @@ Paths and queries are percent-decoded here and nowhere else, exactly once (`urll
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Protocol, runtime_checkable
 from urllib.parse import unquote_to_bytes
+
+import msgspec
 
 from api.http.records import record
 from cluster.errors import Refused
@@ -107,8 +108,7 @@ class ObjectNote:
     decided_by: str
 
 
-@dataclass(slots=True)
-class Notes:
+class Notes(msgspec.Struct):
     """What logs and metrics say about a request, its caller and the decision about it; noted while it is handled.
     `operation` is one of the program's constants. `decision` is only converted to text for a log."""
 
@@ -143,11 +143,11 @@ class Notes:
         self.decision = f"denied: {reason}"
 
 
-@record
-class Request:
+class Request(msgspec.Struct):
     """One request. `path` and `query` are raw; header names are in lower case; `scheme` is `http` or `https`.
 
     `length` is Content-Length, None when the body is chunked (0 when there is none). `deadline` is trio's clock.
+    Only `deadline` changes, after a wait for a place.
     """
 
     method: str
@@ -160,15 +160,14 @@ class Request:
     request_id: str
     deadline: float
     scheme: str = "http"
-    notes: Notes = field(default_factory=Notes, compare=False)
+    notes: Notes = msgspec.field(default_factory=Notes)
     tls_version: str = ""
     """Such as `1.3`, if the client's own connection has TLS; behind a proxy it is not known."""
     edge: str = ""
     """The name of the authenticated edge that has sent the request."""
 
 
-@record
-class Response:
+class Response(msgspec.Struct, frozen=True):
     """One response. `length` is the size of `stream`, None if unknown.
 
     The `length` of a HEAD is that of the GET. `late_headers` are produced one by one while the head is sent, before
@@ -180,17 +179,14 @@ class Response:
     body: bytes = b""
     stream: Stream | None = None
     length: int | None = None
-    error_code: str = field(default="", compare=False)
+    error_code: str = ""
     late_headers: Callable[[], AsyncGenerator[Headers]] | None = None
     request_id: str = ""
     """Set by an edge to the id under which the origin has logged the request."""
 
     def with_headers(self, added: Headers) -> "Response":
         """The same response with further headers."""
-        headers, late = self.headers + added, self.late_headers
-        return Response(
-            self.status, headers, self.body, self.stream, self.length, self.error_code, late, self.request_id
-        )
+        return msgspec.structs.replace(self, headers=self.headers + added)
 
 
 def parse_headers(raw: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:

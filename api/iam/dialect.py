@@ -7,7 +7,7 @@ Source: IAM User Guide, 'Making HTTP query requests'.
 
 import hashlib
 from collections.abc import Mapping
-from dataclasses import replace
+from copy import replace
 
 from api.access.call import Call, invocation_id
 from api.access.principal import ANONYMOUS, Principal, common_facts

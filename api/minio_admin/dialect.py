@@ -5,7 +5,7 @@ client sends. The body is read and decrypted only after the signature was verifi
 """
 
 from collections.abc import Mapping
-from dataclasses import replace
+from copy import replace
 from functools import cached_property
 from urllib.parse import parse_qs
 

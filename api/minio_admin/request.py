@@ -4,7 +4,8 @@ A call is a sequence of IAM's actions, each with its own decision. A call that f
 """
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 
 from api.access.authority import Authority
 from api.access.authorizer import Authorizer

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from functools import cached_property, partial
 from urllib.parse import unquote_to_bytes
 

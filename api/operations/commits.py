@@ -1,9 +1,9 @@
 """Reads and commits on behalf of one call, and retries of a commit that references already stored chunks."""
 
 from collections.abc import Callable
-from dataclasses import replace
 
 import trio
+from msgspec.structs import replace
 
 from api.access.call import Call, replaced
 from api.data.writer import Stored

@@ -6,7 +6,7 @@ ever, and a readable MD5 could give away a hidden one.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import replace
+from copy import replace
 from functools import partial
 
 import msgspec

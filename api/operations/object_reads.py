@@ -1,6 +1,5 @@
 """Reads of objects: find a version, read its bytes or its parts, and open the source of a copy."""
 
-import dataclasses
 import os
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext
@@ -149,7 +148,7 @@ class Reads:
 
         Raises Unavailable (ObjectGone), and the errors of `unlock`.
         """
-        call = dataclasses.replace(call, deadline=trio.current_time() + _AGAIN_S)
+        call = replace(call, deadline=trio.current_time() + _AGAIN_S)
         now = await self._find_again(found, call, offset=offset)
         if now is None:
             raise gone()

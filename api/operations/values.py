@@ -7,6 +7,8 @@ digits.
 import re
 from dataclasses import dataclass, field
 
+import msgspec
+
 from api.encryption.choice import Choice
 from api.encryption.cipher import ObjectKey
 from api.http.records import record
@@ -150,8 +152,7 @@ class PartStored:
     encryption: Choice | None = None
 
 
-@record
-class Unlocked:
+class Unlocked(msgspec.Struct, frozen=True):
     """A version with its encryption as responses show it. If it has a `key`, its checksums have their values."""
 
     found: ObjectFound

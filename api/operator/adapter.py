@@ -7,7 +7,7 @@ Routing is exact: it sees the path before percent-decoding, never redirects, and
 """
 
 import time
-from dataclasses import replace
+from copy import replace
 from typing import Any, cast
 from urllib.parse import unquote
 

@@ -1,6 +1,6 @@
 """Named keys on the operator port, as JSON (`api.kms.schema`)."""
 
-from dataclasses import replace
+from copy import replace
 
 from quart import Blueprint, ResponseReturnValue, jsonify
 

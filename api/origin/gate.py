@@ -6,7 +6,8 @@ then only replaces a body of plain chunks by its references. Without a valid cre
 
 import ipaddress
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from api.http.cache_control import forbids_storing
 from api.http.messages import Handler, Request, Response

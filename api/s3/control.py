@@ -6,7 +6,8 @@ ignored. The tags are those of GetBucketTagging. Source: S3 API reference, 'Amaz
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from urllib.parse import unquote
 
 from api.access.authorizer import Authorizer

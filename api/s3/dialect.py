@@ -6,9 +6,10 @@ handler runs.
 """
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from functools import partial
 
 from api.access.authorizer import Authorizer
@@ -86,11 +87,12 @@ class S3Dialect:
         self._components = parts
         self._control = ControlApi(parts.authentication, parts.authorizer, parts.buckets, parts.now)
 
-    async def handle(self, request: Request) -> Response:
+    def handle(self, request: Request) -> Awaitable[Response]:
         """The response to a request, also for an error."""
-        if is_control_call(request):
-            return self._with_ids(await self._control.handle(request), request.request_id)
-        return await self.respond(request)
+        return self._respond_to_control(request) if is_control_call(request) else self.respond(request)
+
+    async def _respond_to_control(self, request: Request) -> Response:
+        return self._with_ids(await self._control.handle(request), request.request_id)
 
     async def respond(self, request: Request, *, shows_missing: bool = False) -> Response:
         """The response to an operation of S3. With `shows_missing`, a caller who may read a key learns that it is
@@ -214,7 +216,7 @@ class S3Dialect:
         if operation.name == "GetObjectAttributes":  # needs both actions
             reading = action_of("GetObject", version="versionId" in query)
             await authorizer.require(reading, bucket, key, call, context, version)
-        elif needs_read(action, headers):
+        elif operation.method not in ("GET", "HEAD") and needs_read(action, headers):
             await authorizer.require_read(ObjectName(bucket, key, version), call, context)
 
     async def _with_region(self, error: Refused, bucket: str, call: Call) -> Refused:

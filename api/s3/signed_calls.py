@@ -6,7 +6,8 @@ The signature must be in the header. A presigned URL does not cover the body, so
 import hashlib
 import time
 from collections.abc import AsyncIterator
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from functools import partial
 
 from api.access.call import invocation_id

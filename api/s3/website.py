@@ -5,7 +5,7 @@ is ignored. Unlike in the S3 API, a missing key that everybody might read gives 
 Source: S3, 'Website endpoints'.
 """
 
-from dataclasses import replace
+from copy import replace
 from functools import lru_cache
 from html import escape
 from http import HTTPStatus

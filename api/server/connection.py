@@ -78,6 +78,7 @@ class Connection:
         self.limits = connections.limits
         self.sender = Sender(stream, connections.stalls)
         self._ids = ids
+        self.now: Callable[[], float] = trio.lowlevel.current_clock().current_time
         self.stopping = stopping
         self._buffer = bytearray()
         self._scope = trio.CancelScope()
@@ -130,7 +131,7 @@ class Connection:
     def close_if_idle(self) -> None:
         """Close the connection if it is waiting for a request and none is arriving."""
         if self._idle and self._stream.idle():
-            self._scope.deadline = trio.current_time() + (0 if self._had_request else FIRST_S)
+            self._scope.deadline = self.now() + (0 if self._had_request else FIRST_S)
 
     def close_overdue(self) -> None:
         """Close the connection after a timeout, because it is idle or its request head is too slow."""
@@ -164,9 +165,10 @@ class Connection:
         # Yield to other tasks: pipelined requests might otherwise run one after another without ever waiting.
         if buffer:
             await trio.lowlevel.checkpoint()
-        idle_until = trio.current_time() + self.limits.keep_alive_s
+        idle_until = self.now() + self.limits.keep_alive_s
         while True:
-            drop_empty_lines(buffer)
+            if buffer.startswith(b"\r"):
+                drop_empty_lines(buffer)
             if buffer:
                 end = find_head(buffer, searched, self.limits)
                 if end >= 0:
@@ -178,12 +180,12 @@ class Connection:
                         self._scope.deadline = math.inf
                     return head
                 if not searched:
-                    self.overdue_at = trio.current_time() + HEAD_S
+                    self.overdue_at = self.now() + HEAD_S
                 searched = len(buffer)
             elif self.stopping.is_set():
                 if self._had_request:
                     return None
-                self._scope.deadline = min(self._scope.deadline, trio.current_time() + FIRST_S)
+                self._scope.deadline = min(self._scope.deadline, self.now() + FIRST_S)
             else:
                 searched, self.overdue_at = 0, idle_until
             self._idle = not buffer
@@ -232,9 +234,10 @@ class _Exchange:
 
     def __init__(self, connection: Connection, head: Head) -> None:
         self._connection = connection
-        self.method, target, minor, headers, length, keep_alive, self._expects_continue = head
-        self.path, _, self.query = target.partition(b"?")
-        self.headers: Iterable[tuple[bytes, bytes]] = headers
+        self.method, minor, length, self._expects_continue = head.method, head.minor, head.length, head.expects_continue
+        self.path, _, self.query = head.target.partition(b"?")
+        self.headers: Iterable[tuple[bytes, bytes]] = head.headers
+        self.now = connection.now
         self.peer, self.scheme, self.tls_version = connection.client[0], connection.scheme, connection.tls_version
         self._minor = minor
         self.has_late_headers = minor > 0  # in HTTP/1.0 a truncated head would look like a response without a body
@@ -242,7 +245,7 @@ class _Exchange:
         self._chunked = None if length is not None else Chunked(connection.limits)
         self.body_read = length == 0
         self._before_response = _CONTINUE if self._expects_continue and length == 0 else b""
-        self.close = not keep_alive
+        self.close = not head.keep_alive
 
     @property
     def scope(self) -> HTTPScope:

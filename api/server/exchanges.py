@@ -6,6 +6,7 @@
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Protocol
 
+import trio
 from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, HTTPScope
 
 from api.http.messages import Buffer, Headers
@@ -19,7 +20,7 @@ class Exchange(Protocol):
     """`path` and `query` are raw, the names of `headers` are in lower case, and `peer` is the address of the socket.
 
     `body_read` says whether all of the request's body was received, and `has_late_headers` whether the server can send
-    a head in pieces.
+    a head in pieces. `now` reads trio's clock, and may be faster than `trio.current_time`.
     """
 
     method: str
@@ -31,6 +32,7 @@ class Exchange(Protocol):
     tls_version: str
     body_read: bool
     has_late_headers: bool
+    now: Callable[[], float]
 
     @property
     def scope(self) -> HTTPScope:
@@ -72,6 +74,7 @@ class AsgiExchange:
         self.peer, self.scheme = scope["client"][0] if scope["client"] else "", scope["scheme"]
         self.tls_version = str(scope["extensions"].get(TLS_VERSION, ""))
         self.body_read = False
+        self.now: Callable[[], float] = trio.current_time
         self._receive = receive
         self._send: Callable[[Any], Awaitable[None]] = send  # a body may be any buffer
         self._start: dict[str, object] | None = None

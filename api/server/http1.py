@@ -17,8 +17,9 @@ laxer: bytes above 0x7f in the target are treated as percent-encoded, because so
 import http
 import re
 from functools import lru_cache
-from typing import NamedTuple, cast
+from typing import cast
 
+import msgspec
 from hypercorn.typing import HTTPScope
 
 from api.http.messages import Headers, Response
@@ -28,9 +29,10 @@ from cluster.limits import Limits
 CHUNK_LINE_BYTES_MAX = 256
 """Size line of a chunk, with its extensions."""
 
-_TEXT = bytes({0x09, 0x0A, 0x0D, *range(0x20, 0x7F), *range(0x80, 0x100)})
-"""Bytes allowed in a head; CR and LF only as a pair."""
+_TEXT = bytes({0x09, *range(0x20, 0x7F), *range(0x80, 0x100)})
+"""Bytes allowed within a line of a head."""
 
+_FOLDS = (b" ", b"\t")
 _BARE_LF = re.compile(rb"(?<!\r)\n")
 _TOKEN = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _REQUEST_LINE = re.compile(rb"(%b) ([^ \t]*) (?:HTTP/1\.([0-9])|[^ \t]*)" % _TOKEN.pattern)
@@ -49,7 +51,7 @@ _CACHED_HEAD_BYTES_MAX = 2048
 """The lines of a head up to this size are cached: a client sends most of them with each request."""
 
 
-class Head(NamedTuple):
+class Head(msgspec.Struct, frozen=True):
     """The head of a request. `length` is None when the body is chunked; names are in lower case.
 
     The target begins with a slash, or is the `*` of an OPTIONS request.
@@ -97,7 +99,8 @@ def find_trailers_end(buffer: bytearray, searched: int, limits: Limits) -> int:
     end = _find_blank_line(buffer, searched, limits)
     if end < 0:
         return -1
-    _check_lines(bytes(buffer[:end]))
+    if any(line.startswith(_FOLDS) for line in _lines(bytes(buffer[:end]))[1:]):
+        raise _bad_lines()
     return end + 4
 
 
@@ -115,22 +118,17 @@ def _find_blank_line(buffer: bytearray, searched: int, limits: Limits) -> int:
     return end
 
 
-def _check_lines(block: bytes) -> None:
-    pairs = block.count(b"\r\n")
-    if (
-        block.translate(None, _TEXT)
-        or block.count(b"\n") != pairs
-        or block.count(b"\r") != pairs
-        or b"\n " in block
-        or b"\n\t" in block
-    ):
+def _lines(block: bytes) -> list[bytes]:
+    """The lines of a block. Raises Refused if it has any control character besides the CRLF between two lines."""
+    lines = block.split(b"\r\n")
+    if len(block.translate(None, _TEXT)) != 2 * (len(lines) - 1):
         raise _bad_lines()
+    return lines
 
 
 def parse_head(block: bytes, limits: Limits) -> Head:
     """Parse a head without its blank line. Raises Refused."""
-    _check_lines(block)
-    lines = block.split(b"\r\n")
+    lines = _lines(block)
     if len(lines) - 1 > limits.request_headers_max:
         raise Refused(
             "TooManyHeaders",
@@ -198,6 +196,8 @@ def _header(line: bytes) -> tuple[bytes, bytes]:
     """The name in lower case, and the value."""
     name, colon, value = line.partition(b":")
     if _TOKEN.fullmatch(name) is None:
+        if line.startswith(_FOLDS):
+            raise _bad_lines()
         raise _bad("a header's name is empty or has an invalid character, such as a space")
     if not colon:
         raise _bad("a header line has no colon")

@@ -78,7 +78,7 @@ class TimedBody:
             if exchange.has_bytes():  # no wait, so no timer
                 data, waited = await exchange.receive(), 0.0
             else:
-                began = trio.current_time()
+                began = exchange.now()
                 with trio.move_on_at(began + self._limits.body_idle_s) as scope:
                     data = await exchange.receive()
                 if scope.cancelled_caught:
@@ -86,7 +86,7 @@ class TimedBody:
                         f"no byte of the body came for {self._limits.body_idle_s:g} s",
                         {"body_idle_s": self._limits.body_idle_s},
                     )
-                waited = trio.current_time() - began
+                waited = exchange.now() - began
             if data is None:
                 raise Refused("IncompleteBody", f"the connection ended after {self.total} bytes of the body")
             self._measure(len(data), waited)
@@ -164,7 +164,7 @@ class ObjectPort:
 
     async def serve(self, exchange: Exchange) -> None:
         """Serve one request. Raises ClientGone."""
-        began = trio.current_time()
+        began = exchange.now()
         request_id = next(self._ids)
         ticket = Ticket(self.places, began, exchange.claim)
         reply, notes, client = _Reply(exchange, request_id, self._counters, ticket), Notes(), exchange.peer
@@ -194,7 +194,7 @@ class ObjectPort:
                 self.places.slots.release(ticket.caller)
             current_ticket.set(None)
             current_caller.set(OWN_WORK)
-            status, code, seconds = reply.status, reply.code, trio.current_time() - began
+            status, code, seconds = reply.status, reply.code, exchange.now() - began
             self._counters.ended(notes.operation, status, code, reply.started_at and reply.started_at - began, seconds)
             if status != 200 or exchange.path not in self._polled:
                 client = client if request is None else request.client
@@ -273,7 +273,7 @@ class _Reply(msgspec.Struct):
             await exchange.send(b"", more=False)
 
     def _start(self, response: Response) -> None:
-        self.status, self.code, self.started_at = response.status, response.error_code, trio.current_time()
+        self.status, self.code, self.started_at = response.status, response.error_code, self.exchange.now()
         length = response.length
         if length is None and response.stream is None and response.status not in (204, 304):
             length = len(response.body)

@@ -58,8 +58,8 @@ async def serve(
     sockets: list[trio.socket.SocketType] = []
     context = WorkerContext(None)
 
-    async def by_own(stream: Stream) -> None:
-        await Connection(stream, app.serve, connections, ids, stopping).run()
+    def by_own(stream: Stream) -> Awaitable[None]:
+        return Connection(stream, app.serve, connections, ids, stopping).run()
 
     handle = by_own if server == "own" else hypercorn_handler(app, connections, ids, context)
 

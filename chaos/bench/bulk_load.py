@@ -21,11 +21,11 @@ from cluster.config import Config
 from metaraft.protocol.model import Bucket
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lmdb import DATA_FILE, LmdbRows, open_environment
-from metaraft.rows.schema import version_key, versions_key
+from metaraft.rows.schema import APPLIED_KEY, version_key, versions_key
 from metaraft.state.counters import Counters
 from metaraft.state.versions import Place, newest_version, place_of
 from metaraft.storage.database import Store
-from metaraft.storage.inspect import APPLIED_KEY, Applied, hash_bytes, read_applied
+from metaraft.storage.inspect import Applied, hash_bytes, read_applied
 from metaraft.storage.member_folder import open_journal, store_directory
 
 OBJECT_BYTES = 64

@@ -42,13 +42,14 @@ from metaraft.direct.notices import (
     readable_member,
 )
 from metaraft.direct.size_limit import direct_bytes_max
+from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.messages import SERVICE, Method, encode
 from metaraft.protocol.queries import QueryRequest
 from metaraft.protocol.queries.objects import GetObject
-from metaraft.query.objects import get_object
+from metaraft.query.objects import get_in_bucket
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, LmdbReader
-from metaraft.rows.lookups import access_changes_since
-from metaraft.rows.schema import LEVEL, SCHEMA
+from metaraft.rows.lookups import access_changes_since, bucket_row
+from metaraft.rows.schema import APPLIED_KEY, LEVEL, SCHEMA
 
 HEARTBEATS_MAX = 3
 """Greatest age of a notice that still counts, in heartbeats (chosen)."""
@@ -77,6 +78,8 @@ class DirectReader:
         self._members: list[LocalMember] = []
         self._needs_notices = False  # of other hosts, at the last read
         self._prepared: Round | None = None
+        self._shared_by: object = None
+        self._shared: tuple[bytes | None, int, Subjects] = None, 0, ()
         self._connections = select.poll()
         self._confirmation = Confirmation(self._local_notices, self._age_s_max, clock)
 
@@ -105,7 +108,12 @@ class DirectReader:
         try:
             with members[position].database.begin() as transaction:
                 rows = LmdbReader(transaction)
-                found = encode(get_object(rows, space, query, 0)), *access_changes_since(rows, known)
+                # Reads of one bucket share these rows until the applied index or the hash of all rows changes.
+                if (shared_by := (transaction.get(APPLIED_KEY), query.bucket, known)) != self._shared_by:
+                    self._shared = bucket_row(rows, query.bucket), *access_changes_since(rows, known)
+                    self._shared_by = shared_by
+                stored_bucket, revision, changed = self._shared
+                found = encode(get_in_bucket(rows, space, query, stored_bucket)), revision, changed
         except (lmdb.Error, Corrupt, AssertionError, *UNDECODABLE):
             return None
         if (ended := self._clock()) > now + SLOW_S:

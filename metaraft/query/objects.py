@@ -79,7 +79,13 @@ class StoredObjectFound(msgspec.Struct, frozen=True, tag="object_found", omit_de
 
 def get_object(rows: Reader, space: int, query: GetObject, _rows_max: int) -> StoredObjectFound | Failed:
     """The current version of a key, or the one that `which` names."""
-    stored_bucket = bucket_row(rows, query.bucket)
+    return get_in_bucket(rows, space, query, bucket_row(rows, query.bucket))
+
+
+def get_in_bucket(
+    rows: Reader, space: int, query: GetObject, stored_bucket: bytes | None
+) -> StoredObjectFound | Failed:
+    """As `get_object`, with the `bucket_row` of the query."""
     if stored_bucket is None:
         return _get_in_alias(rows, space, query)
     bucket = decode_bucket(stored_bucket)

@@ -318,6 +318,7 @@ _REVISION = struct.Struct(">Q")
 _NUMBER = struct.Struct(">H")
 _TWO = struct.Struct(">BQQ")
 
+APPLIED_KEY = bytes([Kind.LOCAL]) + b"applied"
 STATE_KEY = bytes([Kind.STATE])
 ACCESS_CHANGES_KEY = bytes([Kind.ACCESS_CHANGES])
 LEASE_KEY = bytes([Kind.STEWARDSHIP])

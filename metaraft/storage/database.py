@@ -45,7 +45,7 @@ from metaraft.rows.lmdb import (
     tree_bytes,
     used_bytes,
 )
-from metaraft.rows.schema import MEMBERSHIP_KEY, SCHEMA, Reader, Rows
+from metaraft.rows.schema import APPLIED_KEY, MEMBERSHIP_KEY, SCHEMA, Reader, Rows
 from metaraft.state import machine
 from metaraft.state.machine import Machine
 from metaraft.storage import inspect
@@ -432,4 +432,4 @@ def _restore_length(directory: Path, env: lmdb.Environment) -> None:
 
 
 def _note_applied(rows: LmdbRows, index: int, term: int) -> None:
-    rows.note(inspect.APPLIED_KEY, _encode(Applied(index, hash_bytes(rows.set_hash), term)))
+    rows.note(APPLIED_KEY, _encode(Applied(index, hash_bytes(rows.set_hash), term)))

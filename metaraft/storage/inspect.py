@@ -8,10 +8,9 @@ import msgspec
 from cluster.errors import Corrupt, Refused
 from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash
 from metaraft.rows.lmdb import LmdbReader, checked_rows
-from metaraft.rows.schema import SCHEMA, Kind, Reader
+from metaraft.rows.schema import APPLIED_KEY, SCHEMA, Kind, Reader
 
 FORMAT_KEY = bytes([Kind.LOCAL]) + b"format"
-APPLIED_KEY = bytes([Kind.LOCAL]) + b"applied"
 
 
 class Format(msgspec.Struct, frozen=True, array_like=True):

@@ -10,9 +10,7 @@ import msgspec
 from cluster.limits import MIB
 from metaraft.rows.checksums import seal, unseal
 from metaraft.rows.lmdb import LMDB_MAJOR, LmdbRows
-from metaraft.rows.schema import STATE_KEY, Kind, State
-
-APPLIED_KEY = bytes([Kind.LOCAL]) + b"applied"
+from metaraft.rows.schema import APPLIED_KEY, STATE_KEY, State
 
 
 def alter_row(store: Path, key: bytes, change: Callable[[bytes], bytes]) -> None:

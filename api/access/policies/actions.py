@@ -297,6 +297,7 @@ RenameObject) need the closest one."""
 _OTHER_NAMES = {name: f"s3:{action}" for action, names in _OPERATIONS_OF.items() for name in names.split()}
 
 
+@lru_cache(maxsize=64)
 def action_of(operation: str, *, version: bool = False) -> str:
     """The action that an operation of S3's API needs; `version`: on a version named by the request. The operation may
     need more: reading the source of a copy, or setting tags and ACLs."""

@@ -250,7 +250,7 @@ def decide(
     facts = {**context, **caller.context}
     if account := _account_of(caller, arn) if bucket is None else bucket.account_id:
         facts["aws:resourceaccount"] = facts["s3:resourceaccount"] = account
-    if denied := _denied(caller, action, arn, facts):
+    if caller.policies and (denied := _denied(caller, action, arn, facts)):
         return denied
     if bucket is None:
         if caller.superuser or account in ("aws", caller.account_id):

@@ -12,7 +12,8 @@ connection is cut.
 import hmac
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing, contextmanager
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from functools import partial
 from itertools import batched
 from urllib.parse import quote, urlencode

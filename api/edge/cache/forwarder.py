@@ -9,7 +9,7 @@ import re
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping
 from contextlib import aclosing, asynccontextmanager, closing
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from urllib.parse import quote
 

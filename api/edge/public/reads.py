@@ -6,7 +6,7 @@ bytes are cached. While the edge does not hear of evictions, a cached response c
 
 import math
 import time
-from dataclasses import replace
+from copy import replace
 from typing import NamedTuple
 
 import trio

@@ -4,7 +4,7 @@ MinIO's SDKs send no role. AWS's SDKs need one, so their users make one up.
 """
 
 import re
-from dataclasses import replace
+from copy import replace
 
 from api.access.policies.minio import from_minio
 from api.iam.protocol.arns import invalid

@@ -1,6 +1,6 @@
 """Plans, starts, finds and cancels jobs for a caller. `api.steward.jobs` runs them."""
 
-from dataclasses import replace
+from copy import replace
 
 import trio
 

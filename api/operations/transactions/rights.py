@@ -3,7 +3,8 @@
 All decisions belong to one call, so the commit has no effect if the rules behind any of them have changed.
 """
 
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 
 from api.access.authorizer import Authorizer
 from api.access.call import Call

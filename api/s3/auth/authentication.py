@@ -7,14 +7,14 @@ anonymous.
 
 import time
 from collections.abc import Callable, Mapping
-from dataclasses import replace
+from copy import replace
 from typing import Protocol
 
 from api.access.keyring import KnownKey
 from api.access.principal import ANONYMOUS
 from api.admission.places import current_ticket
 from api.http.messages import Request, RequestBody
-from api.s3.auth.claims import Claim, ClaimV2, signature_of
+from api.s3.auth.claims import IN_QUERY, Claim, ClaimV2, signature_of
 from api.s3.auth.payload import payload_of
 from api.s3.auth.post_signature import PostClaim
 from api.s3.auth.presigned import with_hoisted
@@ -99,7 +99,7 @@ class SignatureAuthentication:
         )
         body = open_body(request, verified.payload, verified.chunk_key)
         signature = signature_of(claim)
-        if signature.kind == "REST-QUERY-STRING":
+        if signature.kind == IN_QUERY:
             request = replace(request, headers=with_hoisted(request))
         return Authenticated(known.principal, SignedPayload(body), request, signature)
 

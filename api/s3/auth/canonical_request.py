@@ -24,8 +24,6 @@ _VISIBLE = bytes(range(0x21, 0x7F))
 
 def canonical_paths(path: bytes) -> tuple[str, ...]:
     """The forms in which clients sign a path; the documented one is first."""
-    if _PLAIN_PATH.fullmatch(path):  # the fast path: nothing is encoded in any form
-        return (path.decode(),)
     return _forms(quote_from_bytes(unquote_to_bytes(path), safe="/-_.~") or "/", as_sent(path) or "/")
 
 
@@ -55,6 +53,8 @@ def canonical_requests(request: Request, signed_headers: Sequence[str], payload_
     """The canonical forms of a request, one of which must have been signed."""
     headers = canonical_headers(request.headers, signed_headers)
     end = f"{headers}\n{';'.join(signed_headers)}\n{payload_hash}"
+    if not request.query and _PLAIN_PATH.fullmatch(request.path):  # nothing is encoded in any form
+        return [f"{request.method}\n{request.path.decode()}\n\n{end}"]
     queries = canonical_queries(request.query)
     return [f"{request.method}\n{path}\n{query}\n{end}" for path in canonical_paths(request.path) for query in queries]
 

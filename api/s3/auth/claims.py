@@ -2,12 +2,15 @@
 temporary credentials."""
 
 from dataclasses import field
-from typing import Literal
+from typing import Final
 
 from api.http.records import record
 from api.s3.auth.payload import Payload
 from api.s3.auth.signing_key import Scope
 from api.s3.protocol.request import Signature
+
+IN_QUERY: Final = "REST-QUERY-STRING"
+_IN_HEADER: Final = "REST-HEADER"
 
 
 @record
@@ -47,9 +50,5 @@ type Claim = ClaimV4 | ClaimV2
 def signature_of(claim: Claim) -> Signature:
     """What policies may know of a verified signature."""
     if isinstance(claim, ClaimV4):
-        return Signature(_kind(claim.expires_s), "AWS4-HMAC-SHA256", claim.signed_at)
-    return Signature(_kind(claim.expires_at), "AWS")
-
-
-def _kind(expiry: int | None) -> Literal["REST-HEADER", "REST-QUERY-STRING"]:
-    return "REST-HEADER" if expiry is None else "REST-QUERY-STRING"
+        return Signature(_IN_HEADER if claim.expires_s is None else IN_QUERY, "AWS4-HMAC-SHA256", claim.signed_at)
+    return Signature(_IN_HEADER if claim.expires_at is None else IN_QUERY, "AWS")

@@ -13,8 +13,9 @@ from dataclasses import replace
 from functools import lru_cache
 from urllib.parse import unquote_to_bytes
 
+import msgspec
+
 from api.http.messages import Request, parse_query
-from api.http.records import record
 from api.s3.auth import signature_v2
 from api.s3.auth.canonical_request import canonical_requests
 from api.s3.auth.claims import Claim, ClaimV2, ClaimV4
@@ -24,6 +25,7 @@ from api.s3.auth.presigned import check_lifetime, is_presigned, parse_presigned
 from api.s3.auth.signing_key import (
     ALGORITHM,
     S3_ALONE,
+    TOKEN,
     ChunkKey,
     Scope,
     SigningKeys,
@@ -47,14 +49,12 @@ from cluster.errors import Refused
 
 _CODE = "AuthorizationHeaderMalformed"
 _MALFORMED = "The authorization header is malformed; "
-_PARTS = ("Credential", "SignedHeaders", "Signature")
 _NEEDS_SIGNATURE = re.compile("host|x-amz-.*|content-md5", re.DOTALL)
 
 _keys = SigningKeys()
 
 
-@record
-class Verified:
+class Verified(msgspec.Struct, frozen=True):
     """A verified claim: the access key, the payload, and the key of its chunks if they are signed."""
 
     access_key: str
@@ -90,8 +90,9 @@ def parse(request: Request, *, v2: bool = False, services: tuple[str, ...] = S3_
             detail={"ArgumentName": "Authorization"},
         )
     if authorization:
-        claim = _parse_header(request, authorization, v2=v2, services=services)
-        token = session_token(request.headers, parameters)
+        scheme, _, rest = authorization.partition(" ")
+        claim = _parse_v4(request, rest, services) if scheme == ALGORITHM else _parse_v2(request, scheme, rest, v2=v2)
+        token = session_token(request.headers, parameters) if parameters else request.headers.get(TOKEN, "")
     elif in_v4:
         claim = parse_presigned(request, parameters, services)
         token = session_token(parameters, request.headers)
@@ -111,22 +112,16 @@ def verify(claim: Claim, request: Request, secret: str, now: float, *, virtual_b
     `virtual_bucket` is the bucket in the Host header. Raises Refused: SignatureDoesNotMatch, RequestTimeTooSkewed,
     AccessDenied (expired, not valid yet, unsigned headers).
     """
-    match claim:
-        case ClaimV2():
-            signature_v2.verify(claim, request, secret, now, virtual_bucket)
-            return Verified(claim.access_key, claim.payload, None)
-        case ClaimV4():
-            key = _verify_v4(claim, request, secret, now)
-            chunk_key = None
-            if isinstance(claim.payload, Chunked) and claim.payload.signed:
-                chunk_key = ChunkKey(claim.access_key, key, claim.timestamp, str(claim.scope), claim.signature)
-            return Verified(claim.access_key, claim.payload, chunk_key)
+    if isinstance(claim, ClaimV2):
+        signature_v2.verify(claim, request, secret, now, virtual_bucket)
+        return Verified(claim.access_key, claim.payload, None)
+    key, chunk_key = _verify_v4(claim, request, secret, now), None
+    if isinstance(claim.payload, Chunked) and claim.payload.signed:
+        chunk_key = ChunkKey(claim.access_key, key, claim.timestamp, str(claim.scope), claim.signature)
+    return Verified(claim.access_key, claim.payload, chunk_key)
 
 
-def _parse_header(request: Request, authorization: str, *, v2: bool, services: tuple[str, ...]) -> Claim:
-    scheme, _, rest = authorization.partition(" ")
-    if scheme == ALGORITHM:
-        return _parse_v4(request, rest, services)
+def _parse_v2(request: Request, scheme: str, rest: str, *, v2: bool) -> Claim:
     if scheme == "AWS" and v2:
         return signature_v2.parse_header(request, rest)
     if scheme in ("AWS", "AWS4-ECDSA-P256-SHA256"):
@@ -135,46 +130,46 @@ def _parse_header(request: Request, authorization: str, *, v2: bool, services: t
 
 
 def _parse_v4(request: Request, text: str, services: tuple[str, ...]) -> ClaimV4:
-    credential, signed_headers, provided = _components(text)
-    access_key, scope = _credential(credential, services)
-    timestamp, signed_at = _time(request.headers)
-    check_scope_date(scope, timestamp, _CODE, _MALFORMED)
-    payload_hash = request.headers.get(PAYLOAD_HEADER)
+    headers = request.headers
+    before, _, after = text.rpartition("Signature=")
+    provided, comma, others = after.partition(",")
+    if not (provided := provided.rstrip()):
+        raise _incomplete()
+    access_key, scope, signed_headers, timestamp, signed_at = _parse_shared(
+        f"{before}Signature={comma}{others}", headers.get("x-amz-date"), headers.get("date", ""), services
+    )
+    payload_hash = headers.get(PAYLOAD_HEADER)
     if payload_hash is None:
         raise Refused("InvalidRequest", f"Missing required header for this request: {PAYLOAD_HEADER}")
     names = parse_signed_headers(signed_headers, _CODE, _MALFORMED)
     return ClaimV4(access_key, scope, names, provided, timestamp, signed_at, payload_hash, parse_payload(payload_hash))
 
 
-def _components(text: str) -> tuple[str, str, str]:
-    """The values of `_PARTS`, in any order and with any spaces around them."""
-    first, _, last = text.rpartition(",")
-    name, _, value = last.strip().partition("=")
-    parts = {**_named(first), name: value}
-    if text.count(",") != len(_PARTS) - 1 or not all(map(parts.get, _PARTS)):
-        raise Refused(
-            _CODE, "The authorization header requires three components: Credential, SignedHeaders, and Signature."
-        )
-    return parts["Credential"], parts["SignedHeaders"], parts["Signature"]
+@lru_cache(maxsize=64)
+def _parse_shared(
+    text: str, amz_date: str | None, date: str, services: tuple[str, ...]
+) -> tuple[str, Scope, str, str, float]:
+    """What a client's requests of one second share: access key, scope, signed headers, and the time as signed and in
+    Unix seconds. The Date header counts if there is no x-amz-date.
 
-
-@lru_cache(maxsize=32)  # a client's requests differ only in their last component, the signature
-def _named(text: str) -> Mapping[str, str]:
-    return {name: value for name, _, value in (item.strip().partition("=") for item in text.split(",", 1))}
-
-
-@lru_cache(maxsize=32)
-def _credential(text: str, services: tuple[str, ...]) -> tuple[str, Scope]:
-    return parse_credential(text, _CODE, _MALFORMED, services=services)
-
-
-def _time(headers: Mapping[str, str]) -> tuple[str, float]:
-    """The time of the signature, as signed and in Unix seconds. The Date header counts if there is no x-amz-date."""
-    sent = headers.get("x-amz-date")
-    signed_at = parse_time(headers.get("date", "")) if sent is None else parse_timestamp(sent)
+    `text` has the three components in any order and with any spaces around them, but without the signature's value.
+    """
+    items = text.split(",", 3)
+    parts = {name: value for name, _, value in (item.strip().partition("=") for item in items)}
+    if len(items) != 3 or not parts.get("Credential") or not parts.get("SignedHeaders") or parts.get("Signature") != "":
+        raise _incomplete()
+    access_key, scope = parse_credential(parts["Credential"], _CODE, _MALFORMED, services=services)
+    signed_at = parse_time(date) if amz_date is None else parse_timestamp(amz_date)
     if signed_at is None:
         raise missing_date()
-    return format_timestamp(signed_at) if sent is None else sent, signed_at
+    timestamp = amz_date or format_timestamp(signed_at)
+    check_scope_date(scope, timestamp, _CODE, _MALFORMED)
+    return access_key, scope, parts["SignedHeaders"], timestamp, signed_at
+
+
+def _incomplete() -> Refused:
+    message = "The authorization header requires three components: Credential, SignedHeaders, and Signature."
+    return Refused(_CODE, message)
 
 
 def _verify_v4(claim: ClaimV4, request: Request, secret: str, now: float) -> bytes:
@@ -183,7 +178,8 @@ def _verify_v4(claim: ClaimV4, request: Request, secret: str, now: float) -> byt
         check_skew(claim.signed_at, claim.timestamp, now)
     else:
         check_lifetime(claim.signed_at, claim.expires_s, now)
-    _check_coverage(claim, request)
+    if names := _unsigned(claim.signed_headers, *request.headers):
+        _check_coverage(claim, request.headers, names)
     cached = _keys.cached(secret, claim.scope)
     key = cached or signing_key(secret, claim.scope)
     canonicals = canonical_requests(request, claim.signed_headers, claim.payload_hash)
@@ -196,15 +192,20 @@ def _verify_v4(claim: ClaimV4, request: Request, secret: str, now: float) -> byt
     raise does_not_match(claim.access_key, claim.signature, to_sign, canonicals[0])
 
 
-def _check_coverage(claim: ClaimV4, request: Request) -> None:
-    """Raises Refused (AccessDenied) if a header that changes the effect of the request is not signed.
+@lru_cache(maxsize=32)
+def _unsigned(signed: tuple[str, ...], *names: str) -> tuple[str, ...]:
+    """The headers that may need a signature and have none."""
+    return tuple(filter(_NEEDS_SIGNATURE.fullmatch, {"host", *names}.difference(signed)))
+
+
+def _check_coverage(claim: ClaimV4, headers: Mapping[str, str], names: tuple[str, ...]) -> None:
+    """Raises Refused (AccessDenied) if one of these unsigned headers changes the effect of the request.
 
     x-amz-content-sha256 also counts as signed if its value is the last line of the canonical request.
     """
-    headers = request.headers
     unsigned = [
         name
-        for name in filter(_NEEDS_SIGNATURE.fullmatch, {"host", *headers}.difference(claim.signed_headers))
+        for name in names
         if (name != "content-md5" or claim.expires_s is not None)
         and not (name == PAYLOAD_HEADER and headers[name] == claim.payload_hash)
     ]

@@ -4,14 +4,17 @@ Rules: the caller may process pieces as they arrive, but must not commit anythin
 because the last signature or hash is checked then. Trailers are available only after that, too.
 """
 
+import hashlib
 import re
 from collections.abc import AsyncIterator, Mapping
 from types import MappingProxyType
 from typing import Protocol
 
+import msgspec
+
 from api.http.messages import Request, RequestBody
 from api.s3.auth.aws_chunked import ChunkedDecoder
-from api.s3.auth.payload import Chunked, Payload, Unsigned, Whole
+from api.s3.auth.payload import Chunked, Payload, Whole
 from api.s3.auth.signing_key import ChunkKey, new_sha256
 from api.s3.protocol.checksums import HEADERS, multiple_checksums
 from api.s3.protocol.errors import invalid_argument
@@ -35,13 +38,12 @@ class Decoder(Protocol):
         """Verify the whole after the last byte. Raises Refused."""
 
 
-class Unframed:
+class Unframed(msgspec.Struct):
     """Decodes a body without framing, and verifies its SHA-256 if that is signed."""
 
-    def __init__(self, signed: bytes | None = None) -> None:
-        self.trailers: dict[str, str] = {}
-        self._signed = signed
-        self._sha256 = new_sha256()
+    _signed: bytes | None = None
+    _sha256: "hashlib._Hash" = msgspec.field(default_factory=new_sha256)
+    trailers: dict[str, str] = {}
 
     def feed(self, data: bytes) -> list[bytes]:
         """The bytes themselves."""
@@ -59,29 +61,21 @@ class Unframed:
             )
 
 
-class Body:
+class Body(msgspec.Struct):
     """The payload of one request, which can be read once.
 
     `length` is in bytes, None if unknown. `sha256` is the hash in x-amz-content-sha256, None if there is none.
     `announced` has the names of the announced trailers, in lower case.
     """
 
-    def __init__(
-        self,
-        source: RequestBody,
-        decoder: Decoder,
-        length: int | None,
-        sha256: bytes | None,
-        announced: tuple[str, ...],
-    ) -> None:
-        self.length = length
-        self.sha256 = sha256
-        self.announced = announced
-        self._source = source
-        self._decoder = decoder
-        self._pieces: list[bytes] = []
-        self._packets: AsyncIterator[bytes] | None = None
-        self._is_whole = False
+    _source: RequestBody
+    _decoder: Decoder
+    length: int | None
+    sha256: bytes | None
+    announced: tuple[str, ...]
+    _pieces: list[bytes] = []
+    _packets: AsyncIterator[bytes] | None = None
+    _is_whole: bool = False
 
     @property
     def trailers(self) -> Mapping[str, str]:
@@ -127,16 +121,13 @@ def open_body(request: Request, payload: Payload, chunk_key: ChunkKey | None) ->
     signed chunks in an unsigned request.
     """
     announced = _announced(request.headers, payload) if "x-amz-trailer" in request.headers else ()
-    match payload:
-        case Whole():
-            return Body(request.body, Unframed(payload.sha256), request.length, payload.sha256, announced)
-        case Unsigned():
-            return Body(request.body, Unframed(), request.length, None, announced)
-        case Chunked():
-            if payload.signed and chunk_key is None:
-                raise Refused("AccessDenied", "The chunks of the body are signed, but the request is not.")
-            length = _decoded_length(request.headers)
-            return Body(request.body, ChunkedDecoder(payload, length, announced, chunk_key), length, None, announced)
+    if not isinstance(payload, Chunked):
+        sha256 = payload.sha256 if isinstance(payload, Whole) else None
+        return Body(request.body, Unframed(sha256), request.length, sha256, announced)
+    if payload.signed and chunk_key is None:
+        raise Refused("AccessDenied", "The chunks of the body are signed, but the request is not.")
+    length = _decoded_length(request.headers)
+    return Body(request.body, ChunkedDecoder(payload, length, announced, chunk_key), length, None, announced)
 
 
 def _decoded_length(headers: Mapping[str, str]) -> int:

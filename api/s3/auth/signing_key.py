@@ -36,6 +36,7 @@ _DATE = re.compile(r"[0-9]{8}")
 _UTC = re.compile(r"([+-]0000|UTC)$")
 _SIGNED_HEADERS = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+(;[a-z0-9!#$%&'*+.^_`|~-]+)*")
 _KEYS_MAX = 1024
+_BLOCK_BYTES = new_sha256().block_size
 TOKEN = "x-amz-security-token"  # noqa: S105 - the name of a header
 
 
@@ -48,6 +49,9 @@ class Scope(NamedTuple):
 
     def __str__(self) -> str:
         return "/".join(self) + "/aws4_request"
+
+
+_scope_text = lru_cache(maxsize=32)(Scope.__str__)
 
 
 @record
@@ -87,7 +91,7 @@ class SigningKeys:
 
 
 def _cache_key(secret: str, scope: Scope) -> tuple[bytes, Scope]:
-    return hashlib.sha256(secret.encode()).digest(), scope  # no secret outlives its access key here
+    return hashlib.blake2s(secret.encode()).digest(), scope  # no secret outlives its access key here
 
 
 def signing_key(secret: str, scope: Scope) -> bytes:
@@ -100,22 +104,26 @@ def signing_key(secret: str, scope: Scope) -> bytes:
 
 def signature(key: bytes, string_to_sign: str) -> str:
     """The signature of a text, in hex."""
-    running = _keyed(key).copy()
-    running.update(string_to_sign.encode())
-    return running.hexdigest()
+    inner, outer = _keyed(key)
+    inner, outer = inner.copy(), outer.copy()
+    inner.update(string_to_sign.encode())
+    outer.update(inner.digest())
+    return outer.hexdigest()
 
 
 @lru_cache(maxsize=64)
-def _keyed(key: bytes) -> hmac.HMAC:
-    """Not `hmac.digest` for each signature: it looks the algorithm up, and releases the interpreter's lock."""
-    return hmac.new(key, digestmod="sha256")
+def _keyed(key: bytes) -> "list[hashlib._Hash]":
+    """The inner and outer hash of HMAC after the key (RFC 2104, section 4). `hmac.HMAC` copies more state for each
+    signature, and `hmac.digest` looks the algorithm up and releases the interpreter's lock."""
+    assert len(key) <= _BLOCK_BYTES, "a signing key is a digest"
+    return [hashlib.sha256(bytes(byte ^ pad for byte in key.ljust(_BLOCK_BYTES, b"\0"))) for pad in (0x36, 0x5C)]
 
 
 def string_to_sign(timestamp: str, scope: Scope, canonical_request: str) -> str:
     """The text whose signature authenticates a canonical request."""
     digest = new_sha256()
     digest.update(canonical_request.encode())
-    return f"{ALGORITHM}\n{timestamp}\n{scope}\n{digest.hexdigest()}"
+    return f"{ALGORITHM}\n{timestamp}\n{_scope_text(scope)}\n{digest.hexdigest()}"
 
 
 def same(provided: str, computed: str) -> bool:

@@ -8,7 +8,8 @@ fails the request and leaves the objects that were stored before.
 import mimetypes
 from collections.abc import Iterator, Mapping
 from contextlib import nullcontext
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 
 import trio
 

@@ -1,6 +1,6 @@
 """Rewrites an authenticated request to what MinIO takes it to mean, before it is authorized. Pure."""
 
-from dataclasses import replace
+from copy import replace
 from urllib.parse import quote
 
 from api.http.messages import Request

@@ -12,7 +12,8 @@ Source: S3 API reference, 'DeleteObjects'.
 
 import itertools
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 
 import msgspec
 import trio

@@ -55,19 +55,23 @@ class DownloadHandlers:
 
     async def get(self, request: S3Request) -> Response:
         """GetObject, and HeadObject without a body."""
-        given, head = request.headers, request.request.method == "HEAD"
+        given, head = request.request.headers, request.request.method == "HEAD"
         range_header, part = given.get("range"), _part_of(request) if request.query else None
         offset = 0 if range_header is None else begins_at(range_header)
         found = await find_version(self.objects, request, with_holders=not head, offset=offset, part=part)
         checksums = given.get("x-amz-checksum-mode", "").upper() == "ENABLED"
-        need: Need = ("checksums" if checksums else "headers") if head else ("content" if checksums else "bytes")
-        if not head:
+        version = found.version
+        if not head and version.storage_class is not None:
             refuse_archived(found, request.key)
-        if part is None:
+        if part is None and found.bucket.edge_responses:
             note_for_edges(found, request.key, request.call)
-        customer_key = parse_customer_key(request.request)
-        unlocked = await self.objects.unlock(found, request.key, customer_key, request.call, need)
-        version, headers = found.version, _validators(found)
+        unlocked, customer_key = Unlocked(found), parse_customer_key(request.request)
+        if version.encryption is not None or customer_key is not None:
+            need: Need = ("checksums" if checksums else "headers") if head else ("content" if checksums else "bytes")
+            unlocked = await self.objects.unlock(found, request.key, customer_key, request.call, need)
+        headers = [("last-modified", http_date(version.created_ms)), ("etag", f'"{version.etag}"')]
+        if found.bucket.versioning != "off":
+            headers += version_headers(shown_version(found.bucket, version))
         if (condition := parse_conditions(given)) is not NO_CONDITION:
             verdict = decide_read(condition, version.etag, version.created_ms)
             if verdict == "failed":
@@ -76,7 +80,7 @@ class DownloadHandlers:
                 kept = [header for header in _content_headers(found, request, part) if header[0] in _WITH_304]
                 return Response(304, (*headers, *kept))
         span = None if part is None else _part_span(found, part)
-        if range_applies(given.get("if-range"), version.etag, version.created_ms) and range_header is not None:
+        if range_header is not None and range_applies(given.get("if-range"), version.etag, version.created_ms):
             span = _span(range_header, version.size)
         headers += _content_headers(found, request, part)
         if checksums:
@@ -113,17 +117,11 @@ class DownloadHandlers:
         return Response(status, tuple(headers), b"", content, length)
 
 
-def _validators(found: ObjectFound) -> list[tuple[str, str]]:
-    version = found.version
-    headers = [("last-modified", http_date(version.created_ms)), ("etag", f'"{version.etag}"')]
-    return headers + version_headers(shown_version(found.bucket, version))
-
-
 def _content_headers(found: ObjectFound, request: S3Request, part: int | None) -> list[tuple[str, str]]:
     stored = object_headers(found.version) + class_headers(found.version)
     if request.query:
         stored = override_headers(stored, request.query, request.call.principal)
-    stored = with_cache_headers(stored, found, request.headers, request.call)
+    stored = with_cache_headers(stored, found, request.request.headers, request.call)
     headers = [("accept-ranges", "bytes"), ("x-content-type-options", "nosniff"), *stored]
     if part is not None and (count := parts_count(found.version)) is not None:
         headers.append(("x-amz-mp-parts-count", str(count)))

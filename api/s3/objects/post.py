@@ -11,7 +11,8 @@ import re
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from functools import partial
 from urllib.parse import quote, urlsplit, urlunsplit
 

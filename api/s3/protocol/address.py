@@ -9,8 +9,9 @@ normalised.
 
 import re
 from functools import lru_cache
-from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
+
+import msgspec
 
 from api.http.messages import Request
 
@@ -21,7 +22,7 @@ _AMAZON = (".amazonaws.com", ".amazonaws.com.cn")
 _ADDRESS = re.compile(r"\d{1,3}(?:\.\d{1,3}){3}")
 
 
-class Address(NamedTuple):
+class Address(msgspec.Struct, frozen=True):
     """Bucket and key as bytes; None where the request has none. `virtual`: the host names the bucket."""
 
     bucket: bytes | None

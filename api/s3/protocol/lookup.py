@@ -33,7 +33,7 @@ async def find_version(
 
     Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion, InvalidArgument; MethodNotAllowed for a delete marker).
     """
-    version = requested_version(request.query)
+    version = requested_version(request.query) if request.query else None
     try:
         return await objects.find(
             request.bucket,

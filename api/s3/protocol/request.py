@@ -1,13 +1,13 @@
 """An authenticated S3 request as handlers get it: operation, caller, and the body without its framing."""
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import field
 from typing import Literal, Protocol
+
+import msgspec
 
 from api.access.call import Call
 from api.access.principal import Context, Principal
 from api.http.messages import Request, RequestBody, Response
-from api.http.records import record
 from api.s3.protocol.operation import Operation
 
 
@@ -34,8 +34,7 @@ class Payload(Protocol):
         """The trailers; empty until the whole body was read."""
 
 
-@record
-class S3Request:
+class S3Request(msgspec.Struct, frozen=True):
     """An authenticated and authorized request. `query` has the decoded parameters; `context` is for further decisions
     about it. `like_minio` is the cluster's setting of that name."""
 
@@ -46,7 +45,7 @@ class S3Request:
     query: Mapping[str, str]
     call: Call
     payload: Payload
-    context: Context = field(default_factory=Context, repr=False)
+    context: Context = msgspec.field(default_factory=Context)
     like_minio: bool = False
 
     @property
@@ -58,8 +57,7 @@ class S3Request:
 type Handler = Callable[[S3Request], Awaitable[Response]]
 
 
-@record
-class Signature:
+class Signature(msgspec.Struct, frozen=True):
     """How a request was signed, in the words of S3's condition keys. `signed_at`: in Unix seconds, if it is known."""
 
     kind: Literal["REST-HEADER", "REST-QUERY-STRING", "POST"]
@@ -67,8 +65,7 @@ class Signature:
     signed_at: float | None = None
 
 
-@record
-class Authenticated:
+class Authenticated(msgspec.Struct, frozen=True):
     """The sender and the body of a request, and the request itself with the headers that a presigned URL has as
     parameters. `signature` is None for an anonymous one."""
 

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 
 from api.http.messages import Request
 from api.http.storage_classes import STORAGE_CLASS
@@ -62,12 +63,17 @@ def refuse_unsupported(operation: Operation, request: Request) -> None:
         raise not_implemented(operation.name)
     if operation.method == "PUT" and "content-range" in request.headers:  # RFC 9110 14.5
         raise Refused("InvalidRequest", "Content-Range is not allowed with PUT: an object can only be written whole")
-    for name in filter(_MAY_BE_REFUSED.match, request.headers):
+    for name in _suspects(*request.headers):
         if operation.name in _EXTENDED.get(name, ()) or (name == SNOWBALL and "x-trilith-replica" in request.headers):
             continue  # a replica has the metadata of its original, which asks for nothing
         refuse_header(name, request.headers[name], operation)
         if name.startswith(_CONDITION) and not operation.acts_on(name) and operation.method not in ("GET", "HEAD"):
             raise not_implemented(f"the condition {name[:80]!r} of {operation.name}")
+
+
+@lru_cache(maxsize=32)  # a client sends the same names with each request
+def _suspects(*names: str) -> tuple[str, ...]:
+    return tuple(filter(_MAY_BE_REFUSED.match, names))
 
 
 def refuse_header(name: str, value: str, operation: Operation) -> None:

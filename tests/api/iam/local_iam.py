@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Mapping
-from dataclasses import replace
+from copy import replace
 from urllib.parse import urlencode
 
 import trio

@@ -1,6 +1,6 @@
 """Requests of IAM and STS: signatures, parameters, retries, and errors in their XML."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 import trio

@@ -1,7 +1,7 @@
 """Completing multipart uploads: checks of the parts, and the resulting object."""
 
 import hashlib
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 
 import pytest

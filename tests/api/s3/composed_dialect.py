@@ -7,7 +7,7 @@ recorded.
 from collections import defaultdict
 from collections.abc import AsyncGenerator, ItemsView, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from unittest.mock import patch
 

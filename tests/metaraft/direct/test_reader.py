@@ -22,7 +22,7 @@ from metaraft.direct.confirmation import Confirmation
 from metaraft.direct.notices import decode_notice, encode_keys, key_bit
 from metaraft.direct.reader import SLOW_PAUSE_S, SLOW_S, DirectReader
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.messages import Method
 from metaraft.protocol.model import DEFAULT_SPACE, Inline, Replicated
@@ -94,6 +94,25 @@ async def test_each_read_sees_the_write_that_another_client_has_just_made(monkey
             await world.read()
         assert refused.value.code == "NoSuchKey"
         assert world.client.access_revision > 0
+
+
+async def test_reads_share_the_row_of_a_bucket_only_while_it_is_current() -> None:
+    async with running() as world:
+
+        async def find(bucket):
+            found, revision, _ = await until(lambda: world.reader.get_object(GetObject(bucket, "k"), DEFAULT_SPACE))
+            return msgspec.msgpack.decode(found, type=ObjectFound).bucket.owner, revision
+
+        await world.writer.commit(CreateBucket("c", "other", Replicated(3)), deadline=soon())
+        await world.writer.commit(put("k", bucket="c", bucket_id=2), deadline=soon())
+        assert [(await find(name))[0] for name in "bcb"] == ["o", "other", "o"]
+        _, before = await find("b")
+        for command in (DeleteObject("b", "k"), DeleteBucket("b"), CreateBucket("b", "new", Replicated(3))):
+            await world.writer.commit(command, deadline=soon())
+        await world.writer.commit(put("k", bucket_id=3), deadline=soon())
+        owner, revision = await find("b")
+        assert owner == "new"
+        assert revision > before
 
 
 @pytest.mark.guarantee

@@ -1,7 +1,7 @@
 """Presigned URLs: parsing, lifetime, and the headers that their holder may add."""
 
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

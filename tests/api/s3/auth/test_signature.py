@@ -1,7 +1,7 @@
 """Signature Version 4: AWS's documented examples, and requests that are refused."""
 
 import hashlib
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

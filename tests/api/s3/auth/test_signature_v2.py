@@ -3,7 +3,7 @@
 import base64
 import hmac
 from collections.abc import Iterable, Mapping
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime
 from typing import Any
 

@@ -5,7 +5,7 @@ case of an escape or of a header's name in the query, a folded space) do not cou
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime
 from email.utils import formatdate
 from random import Random

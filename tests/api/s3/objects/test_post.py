@@ -4,7 +4,7 @@ import base64
 import hashlib
 import itertools
 from collections.abc import Callable, Iterable
-from dataclasses import replace
+from copy import replace
 from random import Random
 from xml.etree import ElementTree
 
