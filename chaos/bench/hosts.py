@@ -34,7 +34,7 @@ def run(folder: Path, *, seconds: float, say: Callable[[str], object]) -> list[t
 
 @contextmanager
 def three_hosts(
-    folder: Path, disks: int = 1, source: Path | None = None, options: Sequence[str] = ()
+    folder: Path, disks: int = 1, options: Sequence[str] = (), source: Path | None = None
 ) -> Iterator[dict[int, LocalCluster]]:
     """A cluster that is made as the manual says, with `disks` on each host and further `options` of `trilith init`.
 
