@@ -15,6 +15,8 @@ import trio
 from api.http.messages import Buffer
 from api.server.connection_limits import ClientGone, Stalls, Stream
 
+_NOTHING = memoryview(b"")
+
 type TakeBack = Callable[[int], int]
 """Called with the number of unsent bytes. Returns how much memory stays in use."""
 
@@ -26,9 +28,9 @@ class Sender:
         self._stream = stream
         self._stalls = stalls
         self._own_bytes = 0  # of `own`, unsent
-        self._lent_bytes = 0  # of `lent`, unsent
+        self._lent = _NOTHING  # the unsent part; no other view of it may outlive a stall
         self._take_back: TakeBack | None = None
-        self._returned = False
+        self._returned_bytes = 0
         self.address = ""
 
     async def send(self, own: Buffer, lent: Buffer = b"", take_back: TakeBack | None = None) -> int:
@@ -42,24 +44,21 @@ class Sender:
             sent = stream.send_nowait(own, lent) if lent else stream.send_nowait(own)
             if sent == len(own) + len(lent) and not stream.unsent:  # the socket mostly has room
                 return 0
-            self._take_back, self._returned = take_back, False
-            own, lent = memoryview(own), memoryview(lent)
+            self._take_back, self._returned_bytes = take_back, 0
+            own, self._lent = memoryview(own), memoryview(lent)
             while True:
-                own, lent = own[sent:], lent[max(0, sent - len(own)) :]
+                own, self._lent = own[sent:], self._lent[max(0, sent - len(own)) :]
                 self._own_bytes = len(own)
-                if not self._returned:
-                    self._lent_bytes = len(lent)
-                if not (own or lent or stream.unsent):
-                    return self._lent_bytes
+                if not (own or self._lent or stream.unsent):
+                    return self._returned_bytes
                 await self._wait()
-                if self._returned:
-                    lent = memoryview(b"")
+                if self._returned_bytes:
                     self._check()
-                sent = stream.send_nowait(own, lent)
+                sent = stream.send_nowait(own, self._lent)
         except (trio.BrokenResourceError, OSError) as error:
             raise ClientGone(f"the client is gone: {str(error) or type(error).__name__}") from error
         finally:
-            self._take_back = None
+            self._take_back, self._lent = None, _NOTHING
 
     def _check(self) -> None:
         """Raises OSError if the client is gone, so that the download does not fetch the unsent bytes again in vain."""
@@ -79,9 +78,9 @@ class Sender:
         # Call `take_back` only once, although the client may stall again while `own` is sent.
         take_back, self._take_back = self._take_back, None
         if take_back is None:
-            return self._own_bytes + (0 if self._returned else self._lent_bytes)
-        self._returned = True
-        return self._own_bytes + take_back(self._lent_bytes)
+            return self._own_bytes + len(self._lent)
+        self._returned_bytes, self._lent = len(self._lent), _NOTHING
+        return self._own_bytes + take_back(self._returned_bytes)
 
     def drop(self) -> None:
         """Reset the connection; a send in progress raises ClientGone."""
