@@ -274,8 +274,7 @@ def tls_context(certificate: str, key: str) -> ssl.SSLContext:
     """TLS for clients: 1.2 and newer, HTTP/1.1 only. Raises Refused (BadKeys)."""
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    # A client may close its sending side and still wait for the response. OpenSSL 1.1 allows that without the option.
-    context.options |= ssl.OP_NO_RENEGOTIATION | getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)
+    context.options |= ssl.OP_NO_RENEGOTIATION  # a send must never wait for a read
     context.set_alpn_protocols(["http/1.1"])
     try:
         context.load_cert_chain(certificate, key or None, password="")  # no prompt for an encrypted key

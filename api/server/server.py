@@ -64,11 +64,7 @@ async def serve(
     handle = by_own if server == "own" else hypercorn_handler(app, connections, ids, context)
 
     async def accepted(tls: ssl.SSLContext | None, plain: trio.SocketStream) -> None:
-        try:
-            stream = take_over(plain, tls)
-        except OSError:  # closed before it was served
-            return
-        await handle(stream)
+        await handle(take_over(plain, tls))
 
     async def accept(listener: Listener) -> None:
         plain, tls = listener if isinstance(listener, TlsListener) else (listener, None)

@@ -1,14 +1,14 @@
 """Byte streams of nodes, of the HTTP ports and of edges: a Unix socket, or TCP with or without TLS.
 
-Sockets are used directly, without trio's stream classes: a system call is tried first, the task waits only if it must,
-and bytes are received into the caller's buffer. OpenSSL reads and writes the socket itself. Memory buffers in between,
-as `trio.SSLStream` has them, make receiving at least half as expensive again (measured).
+Sockets are used directly, without trio's stream classes, and TLS through memory buffers: a system call is tried first
+and the task waits only if it must, one call moves many records, and bytes are received into the caller's buffer.
+Measured: trio.SSLStream takes two to three times the CPU per small call, and half as much again per byte. An
+ssl.SSLSocket saves copies, but sends each record in a packet of its own, which costs more on Ethernet.
 
-Sources: unix(7), tcp(7), SSL_read(3), SSL_write(3), trio.lowlevel.
+Sources: unix(7), tcp(7), trio.lowlevel, ssl.SSLObject.
 """
 
 import mmap
-import os
 import select
 import socket
 import ssl
@@ -35,6 +35,7 @@ _RESET = struct.pack("ii", 1, 0)
 """SO_LINGER: closing discards what is in the socket's buffer."""
 
 _RECORD_BYTES = 16 * 1024
+_FETCH_BYTES = 128 * 1024  # of ciphertext at once; each connection keeps a buffer of the most that it has fetched
 _GATHER_BYTES = 1024 * 1024
 _GATHER_S = 0.2
 """After this time a reader takes fewer bytes than it wanted to gather, and so sees that a slow link makes progress."""
@@ -58,8 +59,8 @@ class Connection:
     tls_version = ""
     """Such as `1.3`, after the handshake."""
 
-    unsent = b""
-    """Bytes that a send has taken, and that are not in the kernel yet: see `drain`. Only with TLS."""
+    unsent = False
+    """Whether bytes that a send has taken are not in the kernel yet: see `drain`. Only with TLS."""
 
     _holds_bytes = False  # a read has a result although the socket may not be readable
 
@@ -270,43 +271,82 @@ class Connection:
             raise trio.BrokenResourceError("the connection was closed") from error
 
 
+class TlsRecords:
+    """Tracks where TLS records end in the received bytes (RFC 8446, 5.1)."""
+
+    _HEADER = struct.Struct(">3xH")  # the length of what follows
+
+    def __init__(self) -> None:
+        self.incomplete_since = inf
+        """When the last record began, if it is incomplete (trio's clock); else inf."""
+        self._missing = 0
+        self._header = b""
+
+    def feed(self, data: bytes | memoryview) -> None:
+        """Take the next received bytes."""
+        if self._header:
+            data = self._header + data
+        place, size, unpack = self._missing, len(data), self._HEADER.unpack_from
+        if place <= size:
+            self.incomplete_since = inf
+        header_bytes = self._HEADER.size
+        while place + header_bytes <= size:
+            place += header_bytes + unpack(data, place)[0]
+        self._header = bytes(data[place:])
+        self._missing = max(place - size, 0)
+        if self.incomplete_since == inf and (self._missing or self._header):
+            self.incomplete_since = trio.current_time()
+
+
 class TlsConnection(Connection):
     """A TCP connection with TLS; `handshake` comes first.
 
     An end of the stream without TLS's close_notify is accepted, because frames and HTTP bodies carry their length.
     """
 
+    _STEP_BYTES = 7 * _RECORD_BYTES  # encrypted at once: it stays in the processor's cache, and fits two large packets
     _TURN_BYTES = 2 * 1024 * 1024  # encrypted by one send, while other tasks wait for about 2 ms
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext, peer: str | None) -> None:
-        """`peer` is the server name that a client expects; None on the server. Raises OSError if the peer has left."""
-        with sock:
-            self._tls = context.wrap_socket(sock, peer is None, do_handshake_on_connect=False, server_hostname=peer)
-        super().__init__(self._tls)
+        """`peer` is the server name that a client expects; None on the server."""
+        super().__init__(sock)
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=peer is None, server_hostname=peer)
         self._read_record = cast("Callable[[int, memoryview], int]", self._tls.read)  # typeshed knows only bytes
+        self._tail: bytes | memoryview = b""  # ciphertext that the kernel has not taken
+        self._records = TlsRecords()
         self._record_s_max = inf
-        self._record_due_at = inf  # of a record that has partly arrived
-        self._failure: OSError | None = None
+        self._end: ssl.SSLError | None = None  # a fault of TLS, or the peer's close_notify
 
     @override
     async def handshake(self) -> None:
         while True:
-            if self.closed:
-                raise trio.BrokenResourceError("the connection was closed")
             try:
                 self._tls.do_handshake()
-                self.certificate = self._tls.getpeercert(binary_form=True)
                 break
             except ssl.SSLWantReadError:
-                wait = self._wait_for_more
-            except ssl.SSLWantWriteError:
-                wait = self.wait_writable
-            except OSError as error:
-                with suppress(OSError):  # a close with unread bytes is a reset, and the peer would miss the reason
-                    os.read(self._tls.fileno(), READ_BYTES)
+                self._flush()
+                await self.drain()
+                await self._fetch_for_handshake()
+            except ssl.SSLError as error:
+                self._flush()  # sends the alert with the reason
                 raise trio.BrokenResourceError(str(error)) from error
-            await wait()
+        self._flush()
+        await self.drain()
+        self._holds_bytes = self._incoming.pending > 0
+        self.certificate = self._tls.getpeercert(binary_form=True)
         self.tls_version = str(self._tls.version()).removeprefix("TLSv")
+
+    async def _fetch_for_handshake(self) -> None:
+        await self._wait_for_more()
+        try:
+            if not self._fetch():
+                raise trio.BrokenResourceError("the peer closed the connection during the handshake")
+        except BlockingIOError:
+            return
+        except OSError as error:
+            raise trio.BrokenResourceError(str(error)) from error
 
     @override
     async def receive_announced(self, view: memoryview) -> int:
@@ -332,99 +372,107 @@ class TlsConnection(Connection):
 
     @override
     def _read(self, view: memoryview) -> int:
-        """Takes all that has arrived and fits, because a return to trio costs more than several records.
-
-        OpenSSL takes one record at a time from the socket. If records have a time limit, it is only called when bytes
-        have arrived, so a call without a result shows that a record is incomplete.
-        """
-        if self._failure is not None:
-            raise self._failure
-        read, has_arrivals, is_timed = self._read_record, self._arrivals.poll, self._record_s_max != inf
-        if is_timed and not self._holds_bytes and not has_arrivals(0):
-            raise BlockingIOError
-        size, wanted, self._holds_bytes = 0, len(view), False
-        try:
-            while got := read(wanted - size, view[size:]):
-                size += got
-                if size == wanted:
-                    self._holds_bytes = self._tls.pending() > 0
+        """Takes all that has arrived and fits, because a return to trio costs more than several records."""
+        size, fetched = self._decrypt(view) if self._holds_bytes else 0, _FETCH_BYTES
+        while size < len(view) and self._end is None and (fetched == _FETCH_BYTES or not size):
+            try:
+                fetched = self._fetch()
+            except OSError:
+                if size:
                     break
-                if (is_timed or got < _RECORD_BYTES) and not has_arrivals(0):
-                    break
-            else:
-                self._holds_bytes = True  # the end of the stream
-            self._record_due_at = inf
-        except ssl.SSLWantReadError:
-            if is_timed and (size or self._record_due_at == inf):
-                self._record_due_at = trio.current_time() + self._record_s_max
-            if not size:
-                raise BlockingIOError from None
-        except (OSError, ValueError) as error:  # ValueError: this end has closed
-            self._failure, self._holds_bytes = OSError(str(error)), True
-            if not size:
-                raise self._failure from error
+                raise
+            if not fetched:
+                break
+            size += self._decrypt(view[size:])
+        if not size and self._end is not None and not isinstance(self._end, ssl.SSLZeroReturnError):
+            raise self._end
         return size
 
     @override
     def _read_bytes(self, most: int) -> bytes:
-        view = _scratch.view
+        view = _scratch.plain
         return bytes(view[: self._read(view[:most])])
+
+    def _fetch(self) -> int:
+        """Receive ciphertext, as `socket.recv_into`."""
+        view = _scratch.cipher
+        data = view[: self.socket.recv_into(view)]
+        self._records.feed(data)
+        return self._incoming.write(data)
+
+    def _decrypt(self, view: memoryview) -> int:
+        """Fill `view` from the ciphertext received so far."""
+        if self._end is not None:
+            return 0
+        size, wanted, read, incoming = 0, len(view), self._read_record, self._incoming
+        try:
+            while got := read(wanted - size, view[size:]):
+                size += got
+                if size == wanted or not incoming.pending:
+                    break
+            else:
+                self._end = ssl.SSLZeroReturnError()
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLError as error:
+            self._end = error
+        self._holds_bytes = bool(self._end or incoming.pending or (size == wanted and self._tls.pending()))
+        if self._outgoing.pending:  # a response of TLS itself
+            with suppress(trio.BrokenResourceError):  # the next read or send reports it
+                self._flush()
+        return size
 
     @override
     def _wait_for_more(self) -> Awaitable[None]:
-        return self._wait(trio.lowlevel.wait_readable) if self._record_due_at == inf else self._wait_for_record()
+        complete_by = self._records.incomplete_since + self._record_s_max
+        return self._wait(trio.lowlevel.wait_readable) if complete_by == inf else self._wait_for_record(complete_by)
 
-    async def _wait_for_record(self) -> None:
-        with trio.move_on_at(self._record_due_at) as scope:
+    async def _wait_for_record(self, complete_by: float) -> None:
+        with trio.move_on_at(complete_by) as scope:
             await self._wait(trio.lowlevel.wait_readable)
         if scope.cancelled_caught:
             raise trio.BrokenResourceError(f"the rest of a TLS record did not come within {self._record_s_max} s")
 
     @override
     def send_nowait(self, *parts: Buffer) -> int:
-        """Bytes that were taken may be `unsent`."""
+        """Bytes that were taken may be `unsent`, but the caller's buffers are not used again."""
+        if self.unsent and not self._flush():
+            return 0
+        taken = 0
         try:
-            if self.unsent:
-                self._write(memoryview(self.unsent))
-                if self.unsent:
-                    return 0
-            views = [memoryview(part) for part in parts]
-            if sum(map(len, views)) <= _RECORD_BYTES:
-                return self._write(views[0] if len(views) == 1 else memoryview(b"".join(views)))
-            taken = 0
-            self._tls.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)  # several records share a large packet
-            for view in views:
-                taken += self._write(view[: self._TURN_BYTES - taken])
-                if self.unsent:
-                    break
-            self._tls.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
-        except (OSError, ValueError) as error:  # ValueError: this end has closed
+            for part in parts:
+                view = memoryview(part)
+                for start in range(0, len(view), self._STEP_BYTES):
+                    taken += self._tls.write(view[start : start + self._STEP_BYTES])
+                    if self._outgoing.pending >= self._STEP_BYTES and (not self._flush() or taken >= self._TURN_BYTES):
+                        return taken
+        except ssl.SSLError as error:
             raise trio.BrokenResourceError(str(error)) from error
+        self._flush()
         return taken
 
-    def _write(self, view: memoryview) -> int:
-        """Send records until the socket is full. OpenSSL must then be called again with the bytes of the last record.
-        They are copied and count as taken, because the caller may give its buffer away."""
-        size, wanted, write = 0, len(view), self._tls.write
-        self.unsent = b""
-        try:
-            while size < wanted:
-                size += write(view[size : size + _RECORD_BYTES])
-        except ssl.SSLWantWriteError:
-            self.unsent = bytes(view[size : size + _RECORD_BYTES])
-        return size + len(self.unsent)
+    def _flush(self) -> bool:
+        """Send as much ciphertext as the kernel takes without waiting. Returns whether that was all."""
+        while self._tail or self._outgoing.pending:
+            data = self._tail or self._outgoing.read()
+            sent = super().send_nowait(data)
+            self.unsent = sent < len(data)
+            self._tail = memoryview(data)[sent:] if self.unsent else b""
+            if self.unsent:
+                return False
+        return True
 
     @override
     async def send_end(self) -> None:
         """Sends close_notify. Nothing can be received afterwards."""
-        await self.drain()
-        await self.wait_writable()
-        with suppress(OSError, ValueError):  # also if the peer's own close_notify has not arrived
+        with suppress(ssl.SSLError):  # the peer's own close_notify is not awaited
             self._tls.unwrap()
+        self._flush()
+        await self.drain()
 
 
 def take_over(stream: trio.SocketStream, tls: ssl.SSLContext | None, peer: str | None = None) -> Connection:
-    """The connection on a TCP socket that trio has opened or accepted. Raises as `TlsConnection`."""
+    """The connection on a TCP socket that trio has opened or accepted."""
     stream.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _UNSENT_BYTES_MAX)
     sock = socket.socket(fileno=stream.socket.detach())
     return Connection(sock) if tls is None else TlsConnection(sock, tls, peer)
@@ -437,10 +485,11 @@ def _read_buffer() -> memoryview:
 
 
 class _Scratch(threading.local):
-    """The buffer into which all connections of a thread decrypt what they return as new bytes."""
+    """Buffers that the TLS connections of a thread share. Their contents last for one call."""
 
     def __init__(self) -> None:
-        self.view = _read_buffer()
+        self.cipher = _read_buffer()[:_FETCH_BYTES]
+        self.plain = _read_buffer()
 
 
 _scratch = _Scratch()

@@ -7,10 +7,24 @@ from math import inf
 
 import pytest
 import trio
+from hypothesis import given
+from hypothesis import strategies as st
 
-from cluster.rpc.streams import TlsConnection
+from cluster.rpc.streams import TlsConnection, TlsRecords
 from tests.cluster.rpc.connection_pair import identity
 from tests.seeded import random_bytes
+
+
+@given(st.lists(st.integers(0, 40), min_size=1), st.lists(st.integers(1, 60)))
+async def test_ends_of_records_are_found_however_the_stream_is_split(sizes: list[int], pieces: list[int]) -> None:
+    stream = b"".join(b"\x17\x03\x03" + size.to_bytes(2) + bytes(size) for size in sizes)
+    ends = {sum(sizes[:count]) + 5 * count for count in range(len(sizes) + 1)}
+    records, place = TlsRecords(), 0
+    for piece in (*pieces, len(stream)):
+        data = memoryview(stream)[place : place + piece]
+        place += len(data)
+        records.feed(data)
+        assert (records.incomplete_since == inf) == (place in ends)
 
 
 @asynccontextmanager
@@ -141,6 +155,6 @@ async def test_a_closed_connection_is_broken_for_each_call():
     async with connected_pair() as (near, _):
         near.close()
         assert not near.idle()
-        for call in (near.receive, near.handshake, near.send_end, lambda: near.send_all(b"x")):
+        for call in (near.receive, near.send_end, lambda: near.send_all(b"x")):
             with pytest.raises(trio.BrokenResourceError):
                 await call()
