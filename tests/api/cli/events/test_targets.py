@@ -22,7 +22,7 @@ REFUSED = [
     (("x", "s3+http://127.0.0.1:1/"), "HOST[:PORT]/BUCKET"),
     (("x", HOOK, "--region", "eu"), "only a target of the kind s3"),
     (("x", "https://127.0.0.1:1/", "--ca", __file__), "PEM"),
-    (("x", HOOK, "--signing-secret-file", __file__), "24 to 64 bytes"),
+    (("x", HOOK, "--signing-secret-file", __file__), "several lines"),
     (("a:b", HOOK), "letters, digits"),
     (("hook", HOOK), "TargetExists"),
 ]
@@ -55,7 +55,9 @@ async def test_credentials_reach_the_target_and_neither_the_rows_nor_a_listing(t
         site.inbox.is_down = True
         assert "TargetFailed: 127.0.0.1" in (await site.trilith("target", "test", "hook", code=5)).stderr
 
-        for words, text in REFUSED:
+        (tmp_path / "short").write_text("hunter2\n")
+        too_short = ("x", HOOK, "--signing-secret-file", str(tmp_path / "short")), "24 to 64 bytes"
+        for words, text in (*REFUSED, too_short):
             said = (await site.trilith("target", "add", *words, code=1)).stderr
             assert (text in said, "hunter" in said) == (True, False), (words, said)
         for words in (("test", "x"), ("rm", "x"), ("skip", "x"), ("skip", "hook"), ("set", "hook", "--allow", "x")):
