@@ -131,12 +131,12 @@ def _parse_v2(request: Request, scheme: str, rest: str, *, v2: bool) -> Claim:
 
 def _parse_v4(request: Request, text: str, services: tuple[str, ...]) -> ClaimV4:
     headers = request.headers
-    before, _, after = text.rpartition("Signature=")
+    before, name, after = text.rpartition("Signature=")
     provided, comma, others = after.partition(",")
     if not (provided := provided.rstrip()):
         raise _incomplete()
     access_key, scope, signed_headers, timestamp, signed_at = _parse_shared(
-        f"{before}Signature={comma}{others}", headers.get("x-amz-date"), headers.get("date", ""), services
+        f"{before}{name}{comma}{others}", headers.get("x-amz-date"), headers.get("date", ""), services
     )
     payload_hash = headers.get(PAYLOAD_HEADER)
     if payload_hash is None:

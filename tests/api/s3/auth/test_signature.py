@@ -244,6 +244,13 @@ def test_an_invalid_authorization_header_is_refused(old: str, new: str, refused:
     assert code(replaced(GET_OBJECT, "authorization", old, new)) == refused
 
 
+def test_the_signature_may_come_first_but_needs_its_name() -> None:
+    others, _, value = GET_OBJECT.headers["authorization"].partition(" ")[2].partition(",Signature=")
+    first = replaced(GET_OBJECT, "authorization", f"{others},Signature={value}", f"Signature={value},{others}")
+    assert parse(first) == parse(GET_OBJECT)
+    assert code(replaced(first, "authorization", "Signature=", "")) == "AuthorizationHeaderMalformed"
+
+
 def test_errors_do_not_repeat_credentials_of_another_scheme() -> None:
     with pytest.raises(Refused) as caught:
         parse(message("GET", "/b/k", {**HOST, "authorization": "Bearer hunter2:hunter3"}))
