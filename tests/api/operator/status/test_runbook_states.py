@@ -72,7 +72,8 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
         await until(w.status, lambda shown: shown[0] == 0)
         await w.shows("degraded", 0, f"{lost} is down; its replicas are made on other disks")
         await w.commit(RemoveDisk(disk_id(int(lost[-1]))))
-        assert lost not in await w.shows("ok", 0)
+        advice = f"{lost} is removed, but its host keeps its process", f"disk remove {lost}"  # it has no supervisor
+        assert (await w.shows("ok", 0, *advice)).count(lost) == len(advice)
 
 
 @state("A host is lost")
