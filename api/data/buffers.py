@@ -122,7 +122,7 @@ type _Queue = FairQueue[tuple[trio.lowlevel.Task, _Kind]]
 class BufferPool:
     """The pool of one process, for one trio run. Raises Refused (BadConfig) if the limit is too small.
 
-    `on_shortage` is called each time a task begins to wait for a whole-chunk buffer.
+    `on_shortage` is called each time a task is about to wait for a whole-chunk buffer. It may release buffers.
     """
 
     def __init__(self, limits: Limits, *, wait_s: float) -> None:
@@ -151,12 +151,14 @@ class BufferPool:
         Raises Unavailable (SlowDown) if no buffer became free within `wait_s`.
         """
         kind, caller = self._kind(size), current_caller.get()
-        if (not kind.waiting.length or self._is_next(kind, caller)) and self._has_room(kind, caller):
+        if self._may_lend(kind, caller):
             return self._lend(kind, caller)
+        if size >= CHUNK_BYTES:
+            self.on_shortage()  # before this task is in the queue, because a release must not wake a running task
+            if self._may_lend(kind, caller):
+                return self._lend(kind, caller)
         task = trio.lowlevel.current_task()
         kind.waiting.add(caller, (task, kind))
-        if size >= CHUNK_BYTES:
-            self.on_shortage()
 
         def abort(_raise: object) -> trio.lowlevel.Abort:
             kind.waiting.remove(caller, (task, kind))
@@ -202,9 +204,11 @@ class BufferPool:
             self._kinds[size] = _Kind(size, self.bytes_max, self._large.waiting)
         return self._kinds[size]
 
-    def _is_next(self, kind: _Kind, caller: str) -> bool:
-        """Whether a caller holds less than all callers that wait."""
-        return self._held.get(caller, 0) < self._held.get(kind.waiting.first()[0], 0)
+    def _may_lend(self, kind: _Kind, caller: str) -> bool:
+        """Whether there is room for a caller, and it holds less than all callers that wait."""
+        if kind.waiting.length and self._held.get(caller, 0) >= self._held.get(kind.waiting.first()[0], 0):
+            return False
+        return self._has_room(kind, caller)
 
     def _has_room(self, kind: _Kind, caller: str) -> bool:
         free, free_of_kind = self.bytes_max - self.lent_bytes, kind.bytes_max - kind.lent

@@ -175,3 +175,13 @@ async def test_a_prepared_buffer_is_the_memory_of_its_file() -> None:
     await buffer.prepare()
     buffer.view[:] = data = random_bytes(CHUNK_BYTES)
     assert os.pread(buffer.file, CHUNK_BYTES, 0) == data
+
+
+async def test_memory_that_a_shortage_frees_at_once_is_lent_also_during_a_cancel():
+    pool = BufferPool(LIMITS, wait_s=60)
+    for size in (CHUNK_BYTES, CHUNK_BYTES, CHUNK_BYTES, SMALL_BYTES):
+        pool.on_shortage = (await pool.acquire(size)).release
+    with trio.CancelScope() as scope:
+        scope.cancel()
+        (await pool.acquire(CHUNK_BYTES)).release()
+    assert (pool.lent_bytes, pool.waiting) == (3 * CHUNK_BYTES, 0)
