@@ -374,7 +374,9 @@ class TlsConnection(Connection):
     def _read(self, view: memoryview) -> int:
         """Takes all that has arrived and fits, because a return to trio costs more than several records."""
         size, fetched = self._decrypt(view) if self._holds_bytes else 0, _FETCH_BYTES
-        while size < len(view) and self._end is None and (fetched == _FETCH_BYTES or not size):
+        fetches_left = len(view) // _FETCH_BYTES + 2  # records with little or no data might never fill the view
+        while size < len(view) and self._end is None and fetched == _FETCH_BYTES and fetches_left:
+            fetches_left -= 1
             try:
                 fetched = self._fetch()
             except OSError:
@@ -382,10 +384,10 @@ class TlsConnection(Connection):
                     break
                 raise
             if not fetched:
-                break
+                return size
             size += self._decrypt(view[size:])
-        if not size and self._end is not None and not isinstance(self._end, ssl.SSLZeroReturnError):
-            raise self._end
+        if not size and not isinstance(self._end, ssl.SSLZeroReturnError):
+            raise self._end or BlockingIOError
         return size
 
     @override
@@ -416,10 +418,12 @@ class TlsConnection(Connection):
             pass
         except ssl.SSLError as error:
             self._end = error
-        self._holds_bytes = bool(self._end or incoming.pending or (size == wanted and self._tls.pending()))
         if self._outgoing.pending:  # a response of TLS itself
             with suppress(trio.BrokenResourceError):  # the next read or send reports it
                 self._flush()
+            if self._outgoing.pending > _UNSENT_BYTES_MAX:
+                self._end = ssl.SSLError("the peer does not read the responses to its TLS messages")
+        self._holds_bytes = bool(self._end or incoming.pending or (size == wanted and self._tls.pending()))
         return size
 
     @override

@@ -1,9 +1,11 @@
 """TLS connections: incomplete and damaged records, full sockets, and the end of the stream."""
 
+import io
 import os
 import socket
 from contextlib import asynccontextmanager, closing
 from math import inf
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -158,3 +160,29 @@ async def test_a_closed_connection_is_broken_for_each_call():
         for call in (near.receive, near.send_end, lambda: near.send_all(b"x")):
             with pytest.raises(trio.BrokenResourceError):
                 await call()
+
+
+async def test_a_socket_that_is_never_empty_does_not_keep_other_tasks_from_running(monkeypatch):
+    async with connected_pair() as (near, far):
+        view = memoryview(bytearray(20_000))
+        for _ in view:
+            far._tls.write(b"x")
+        arrived = io.BytesIO(far._outgoing.read())
+        with monkeypatch.context() as patch:
+            patch.setattr(near, "socket", SimpleNamespace(recv_into=arrived.readinto))
+            size = near.receive_nowait(view)
+            assert 0 < size < len(view)
+            near.receive_nowait(view[size:])
+        assert view == b"x" * len(view)
+
+
+async def test_responses_of_tls_do_not_pile_up_for_a_peer_that_does_not_read():
+    async with connected_pair() as (near, far):
+        far.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+        far._tail = bytes(8 << 20)
+        far._outgoing.write(bytes(1 << 20))  # Python's `ssl` cannot send the requests that cause such responses
+        await near.send_all(b"x")
+        assert await far.receive_some(1) == b"x"
+        await near.send_all(b"y")
+        with pytest.raises(trio.BrokenResourceError, match="does not read"):
+            await far.receive_some(1)
