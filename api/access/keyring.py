@@ -83,7 +83,7 @@ class Keyring:
         self._generation = 0
 
     async def find(self, access_key: str, *, deadline: float, trace_id: str = "") -> KnownKey | None:
-        """The key of that name, or None. Raises Unavailable, Corrupt (WrongClusterKey, BadSeal)."""
+        """The key of that name, or None. Raises Unavailable, Corrupt (BadSeal)."""
         if (known := self._cached_key(access_key)) is not None:
             return known
         async with look_up_place():
@@ -107,7 +107,7 @@ class Keyring:
 
         Each None costs a query and a comparison at least, so neither the response nor its time distinguishes an unknown
         key from a wrong secret; and a key that was recreated with another secret works at once. `matches` compares in
-        constant time; it may be called twice. Raises Unavailable, Corrupt (WrongClusterKey, BadSeal).
+        constant time; it may be called twice. Raises Unavailable, Corrupt (BadSeal).
         """
         found: KnownKey | None
         current = self._current_key(access_key)

@@ -109,7 +109,7 @@ class KeyAdministration:
     async def rotate(self, name: str, call: Call) -> str | None:
         """Add a version, which the steward then rewraps all objects with. Returns a warning, if there is one.
 
-        Raises Refused (NoSuchNamedKey, NamedKeyDisabled, TooManyKeyVersions), Corrupt (WrongClusterKey, BadSeal).
+        Raises Refused (NoSuchNamedKey, NamedKeyDisabled, TooManyKeyVersions), Corrupt (BadSeal).
         """
         key, warning = await self._find(name, call), None
         number = key.versions[0].number + 1

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from api.encryption.sealing import KEY_BYTES
 from cluster.errors import Corrupt
-from cluster.sealing import Sealer, sealing_key_id, wrong_cluster_key
+from cluster.sealing import Sealer, sealing_key_id
 from metaraft.protocol.named_keys import KeyVersion, NamedKey, VaultKey
 
 
@@ -53,7 +53,7 @@ def new_version(sealer: Sealer, key_id: str, number: int, *, in_vault: bool = Fa
 
 
 def version_bytes(sealer: Sealer, key: NamedKey, version: KeyVersion) -> bytes:
-    """The bytes of a version. Raises Corrupt (WrongClusterKey, BadSeal)."""
+    """The bytes of a version. Raises Corrupt (BadSeal)."""
     return bytes.fromhex(_unseal(sealer, key.name, version.sealed, _of_version(key.key_id, version.number)))
 
 
@@ -63,7 +63,7 @@ def with_credentials(sealer: Sealer, name: str, vault: VaultKey, credentials: Va
 
 
 def credentials_of(sealer: Sealer, name: str, vault: VaultKey) -> VaultCredentials:
-    """The credentials for a key in Vault. Raises Corrupt (WrongClusterKey, BadSeal)."""
+    """The credentials for a key in Vault. Raises Corrupt (BadSeal)."""
     return msgspec.json.decode(_unseal(sealer, name, vault.sealed, _of_vault(name, vault)), type=VaultCredentials)
 
 
@@ -115,7 +115,5 @@ def _of_vault(name: str, vault: VaultKey) -> str:
 def _unseal(sealer: Sealer, name: str, sealed: bytes, associated: str) -> str:
     try:
         return sealer.unseal(sealed, associated)
-    except Corrupt as error:
-        if error.code == "WrongClusterKey":
-            raise wrong_cluster_key(f"the key {name!r}") from None
+    except Corrupt:
         raise Corrupt("BadSeal", f"the cluster key of this host does not decrypt the key {name!r}") from None

@@ -49,7 +49,7 @@ class _Known:
 
 
 class KeyService:
-    """The named keys, for one process. All methods may raise Unavailable, and Corrupt (WrongClusterKey, BadSeal)."""
+    """The named keys, for one process. All methods may raise Unavailable, and Corrupt (BadSeal)."""
 
     def __init__(
         self, meta: AccessMetadata, sealer: Sealer, keyring: Keyring | None = None, region: str = "us-east-1"

@@ -29,7 +29,7 @@ _RELEASE_S = 1.0
 
 
 def notes_of(sealer: Sealer, key: NamedKey) -> VaultNotes:
-    """Raises Corrupt (WrongClusterKey, BadSeal)."""
+    """Raises Corrupt (BadSeal)."""
     return VaultNotes() if key.vault is None else credentials_of(sealer, key.name, key.vault).notes
 
 

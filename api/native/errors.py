@@ -66,7 +66,6 @@ STATUS: dict[str, int] = {
     "NoSuchVersion": 404,
     "NotDrained": 409,
     "NotImplemented": 501,
-    "WrongClusterKey": 503,
     "ObjectLocked": 409,
     "OutsideHistory": 404,
     "PreconditionFailed": 412,

@@ -15,11 +15,9 @@ from api.access.bearer import Authenticator
 from api.access.call import Call
 from api.access.keyring import CACHE_MAX, CACHE_S, Keyring, KnownKey
 from api.access.principal import ANONYMOUS, Context, Principal
-from api.native.errors import status_of
 from api.operations.commits import Commits, commit, read
 from api.operations.names import may_exist
 from api.operations.users import NewKey, NewUser, Users
-from api.s3.protocol.errors import s3_code
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
@@ -280,9 +278,8 @@ async def test_a_secret_sealed_under_another_cluster_key_is_said_and_never_taken
 ) -> None:
     door = Door()
     door.add("bob", "BOBKEY", "bobs-secret-key", sealer=Sealer(bytes(31) + b"\1"))
-    with pytest.raises(Corrupt, match=r"another cluster key; copy the right cluster\.key") as raised:
+    with pytest.raises(Corrupt, match="another cluster key"):
         await door.authenticate("Bearer BOBKEY:bobs-secret-key")
-    assert (status_of(raised.value), s3_code(raised.value)) == (503, "ServiceUnavailable")
     said = capsys.readouterr().err
     assert "BOBKEY" in said
     assert "another cluster key" in said
