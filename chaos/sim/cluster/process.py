@@ -26,7 +26,10 @@ from metaraft.server.member import CUT_EVERY_S, NOTE_S
 from metaraft.server.proposals import not_leader
 from metaraft.server.ready_loop import IDLE_S
 from metaraft.state.machine import UnknownMeaning
-from metaraft.storage.applier import LINGER_S, SLICE_BYTES_MAX, Executed
+from metaraft.storage.applier import SLICE_BYTES_MAX, Executed
+
+LINGER_S = 0.03
+"""How long a follower gathers entries. The delay of a real one varies with the load (`metaraft.storage.applier`)."""
 
 
 class _Reply(NamedTuple):
