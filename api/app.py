@@ -228,7 +228,6 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     website = WebsiteDialect(s3.dialect, operations.buckets, config.s3.websites)
     node = next(api for api in config.api if api.name == name)
     process = Process(node, lambda: port.in_flight, lambda: len(connections.open))
-    meta.groups.requests = lambda: port.in_flight
     key_problems = KeyProblems(data.keys)
     status = Status(config, meta, data.nodes, process, key_problems, keyring.root)
     admin = AdminDialect(Components(iam.services, data.authorizer, operations, status.read))

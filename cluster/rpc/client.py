@@ -152,11 +152,8 @@ class Channel:
             await trio.sleep(delay)
             delay = min(delay * 2, self._timings.reconnect_s)
 
-    async def call(
-        self, method: int, body: bytes, *, deadline: float, trace_id: str = "", space: int = 1, in_group: bool = False
-    ) -> bytes:
-        """Send a request and wait for its response until `deadline` (trio's clock). With `in_group` the request leaves
-        together with the others of this round of the event loop.
+    async def call(self, method: int, body: bytes, *, deadline: float, trace_id: str = "", space: int = 1) -> bytes:
+        """Send a request and wait for its response until `deadline` (trio's clock).
 
         Raises the peer's error; Unavailable (NotConnected, Overloaded, DeadlineExceeded) if the request was certainly
         not sent; OutcomeUnknown (ConnectionLost, DeadlineExceeded) if it was sent and got no response; Refused
@@ -165,7 +162,7 @@ class Channel:
         try:
             resume = partial(trio.lowlevel.reschedule, trio.lowlevel.current_task())
             call = _Call(self._connected_session(), deadline, resume)
-            call.send(method, body, trace_bytes(trace_id), space, in_group=in_group)
+            call.send(method, body, trace_bytes(trace_id), space)
         except TrilithError:
             await trio.lowlevel.checkpoint()
             raise
@@ -319,7 +316,7 @@ class _Call:
         self._session = session
         self.deadline = deadline
 
-    def send(self, method: int, body: bytes, trace: bytes, space: int, *, in_group: bool = False) -> None:
+    def send(self, method: int, body: bytes, trace: bytes, space: int) -> None:
         """Queue the request. Raises if it is refused."""
         session = self._session
         others = len(session.calls)
@@ -332,7 +329,7 @@ class _Call:
         self._ticket = session.queue.put(with_context(frame, trace) if session.trace_contexts else frame)
         session.calls[request_id] = self
         session.watch(self.deadline)
-        if others or in_group:
+        if others:
             session.queue.wake()  # the writer task joins this frame with those of other calls
         else:
             session.queue.flush()

@@ -21,7 +21,6 @@ from cluster.rpc.server import Channel
 from metaraft.protocol.addresses import dial_address, remember, remembered, with_members
 from metaraft.protocol.channels import MemberChannels
 from metaraft.protocol.command_and_query import Command, Query
-from metaraft.protocol.command_groups import CommandGroups
 from metaraft.protocol.envelope import Objects
 from metaraft.protocol.feed import Origin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
@@ -125,8 +124,6 @@ class MetaClient:
     def __init__(
         self, config: Config, me: NodeIdentity, *, random: Random | None = None, direct: Direct | None = None
     ) -> None:
-        self.groups = CommandGroups()
-        self._commands = 0  # without a response
         self._configured = config
         self.status_timeout_s = max(STATUS_TIMEOUT_S, config.timings.election_timeout_max_s)
         self._direct = direct
@@ -308,12 +305,7 @@ class MetaClient:
             access_subjects=access_subjects,
             origin=origin,
         )
-        self._commands += 1
-        try:
-            in_group = await self.groups.wait(overlaps=self._commands > 1)
-            return await self._run(call, trace_id, space, in_group=in_group)
-        finally:
-            self._commands -= 1
+        return await self._run(call, trace_id, space)
 
     def expect_read(self, trace_id: str) -> None:
         """Note that a request has arrived which is likely to read an object. Another host can then confirm that read
@@ -350,9 +342,7 @@ class MetaClient:
         """The log index that covers every command acknowledged before this call. Raises Refused, Unavailable."""
         return await self._run(Index(self._known, deadline=deadline), "", DEFAULT_SPACE)
 
-    async def _run[T](
-        self, call: Call[T], trace_id: str, space: int, *, urgent: bool = True, in_group: bool = False
-    ) -> T:
+    async def _run[T](self, call: Call[T], trace_id: str, space: int, *, urgent: bool = True) -> T:
         self._expected = None
         while True:
             try:
@@ -367,9 +357,7 @@ class MetaClient:
             self._called.set()
             self._urgent += urgent
             try:
-                body = await channel.call(
-                    step.method, step.body, deadline=step.until, trace_id=trace_id, space=space, in_group=in_group
-                )
+                body = await channel.call(step.method, step.body, deadline=step.until, trace_id=trace_id, space=space)
             except TrilithError as error:
                 call.failed(error)
             else:

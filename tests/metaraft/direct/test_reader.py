@@ -231,9 +231,9 @@ async def test_after_a_reader_has_died_in_a_read_the_leader_answers_itself() -> 
 async def test_a_host_with_one_member_or_none_needs_one_round_of_calls_for_all_waiting_reads(monkeypatch, role):
     here, is_local, calls, call = set(), Channel.is_local.fget, [], client._Call.send
 
-    def noting(sent, method, *more, **options):
+    def noting(sent, method, *more):
         calls.append(method)
-        call(sent, method, *more, **options)
+        call(sent, method, *more)
 
     monkeypatch.setattr(Channel, "is_local", property(lambda channel: channel.peer in here and is_local(channel)))
     monkeypatch.setattr("metaraft.direct.reader.RETRY_S", 0.05)
