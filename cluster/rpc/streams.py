@@ -29,6 +29,9 @@ _UNSENT_BYTES_MAX = 256 * 1024
 """Bytes that the kernel buffers for a peer that does not read. The default of up to 4 MiB is too much with thousands of
 such clients, and trio's 16 KiB wake the sender too often."""
 
+_TRANSFER_UNSENT_BYTES_MAX = 2 * 1024 * 1024
+"""The same limit for a transfer. Even a slow link must carry these bytes within `timings.transfer_idle_s`."""
+
 _TCP_NOTSENT_LOWAT = 25  # from linux/tcp.h; a Python built for old systems, such as conda's, lacks the constant
 
 _RESET = struct.pack("ii", 1, 0)
@@ -91,7 +94,7 @@ class Connection:
         """
         if self.socket.family != socket.AF_UNIX:
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
-            self.socket.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, 0)  # the system's default
+            self.socket.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _TRANSFER_UNSENT_BYTES_MAX)
 
     async def receive(self) -> Buffer:
         """Receive 1 to READ_BYTES bytes; empty at the end of the stream. The buffer is valid until the next call."""
