@@ -51,7 +51,8 @@ def test_each_step_has_its_workloads_in_a_table(tmp_path: Path) -> None:
 
 @pytest.mark.probe
 def test_a_size_gets_one_copy_or_is_skipped_if_space_is_short(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: (10 * GIB, 0, 5 * GIB // 2 + 10 * MIB))
+    usage = shutil.disk_usage(tmp_path)._make((10 * GIB, 0, 5 * GIB // 2 + 10 * MIB))
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
     report, _ = scaling(tmp_path, "sizes", "--sizes=1K,6M,1G", "--multipart-above-mib=5")
     assert [(row["figure"] and row["figure"]["name"], row["note"].partition(":")[0]) for row in report["sizes"]] == [
         ("PUT", ""),
