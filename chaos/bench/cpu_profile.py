@@ -43,6 +43,7 @@ class Profiler:
     def __init__(self, folder: Path) -> None:
         self._file = folder / "perf.data"
         self._record = "perf", "record", "--event=cpu-clock", "--no-buildid", f"--output={self._file}"
+        self._pids = ""
         self._unnamed: dict[str, str] = {}
         for cause, loop in _LOOPS.items():
             output_of(*self._record, "--freq=10000", "--", sys.executable, "-I", "-S", "-c", _PRELUDE + loop)
@@ -52,23 +53,24 @@ class Profiler:
 
     @contextmanager
     def recording(self, pids: Iterable[int]) -> Iterator[None]:
-        """Sample these processes during the context."""
-        line = [*self._record, "--freq=999", f"--pid={','.join(map(str, pids))}", "--", "sh", "-c", "echo; cat"]
+        """Sample these processes during the context. `perf` records all processes, because threads come and go."""
+        self._pids = ",".join(map(str, pids))
+        line = [*self._record, "--freq=999", "--all-cpus", "--", "sh", "-c", "echo; cat"]
         with subprocess.Popen(line, stdin=PIPE, stdout=PIPE, stderr=PIPE, text=True) as perf:  # noqa: S603
             assert perf.stdout is not None
             perf.stdout.readline()  # perf samples from the start of its command until `cat` ends
             yield
             error = perf.communicate()[1]
         if perf.returncode:
-            raise Refused("ProgramFailed", f"perf failed: {error.strip()}")
+            raise Refused("ProgramFailed", f"perf ended with code {perf.returncode}: {error.strip()}")
 
     def shares(self) -> dict[str, float]:
         """The share of each cause in the last recording."""
-        return shares_of(self._samples(), self._unnamed)
+        return shares_of(self._samples(f"--pid={self._pids}"), self._unnamed)
 
-    def _samples(self) -> Counter[str]:
-        options = "--stdio", "--quiet", "--sort=dso,symbol", "--fields=sample,dso,symbol", "--field-separator=;"
-        return parse_report(output_of("perf", "report", f"--input={self._file}", *options))
+    def _samples(self, *filters: str) -> Counter[str]:
+        options = "--stdio", "--quiet", "--sort=pid,dso,symbol", "--fields=sample,dso,symbol", "--field-separator=;"
+        return parse_report(output_of("perf", "report", f"--input={self._file}", *options, *filters))
 
 
 def parse_report(report: str) -> Counter[str]:
