@@ -61,13 +61,17 @@ class Resources:
 
 @record
 class NamedChunk:
-    """A chunk's id, hash list and bytes. For a coded scheme `PendingChunks.store` adds the `fragments`."""
+    """A chunk's id, hash list and bytes. For a coded scheme `PendingChunks.store` adds the `fragments`.
+
+    Unless it is `cached`, all replicas of a large chunk are written past the page cache.
+    """
 
     chunk_id: bytes
     hashes: bytes
     buffer: Buffer
     size: int
     fragments: Sequence[Fragment] = ()
+    cached: bool = True
 
 
 class Put(NamedTuple):

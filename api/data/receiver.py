@@ -75,7 +75,8 @@ class BodyReceiver:
     """One body being received. `receive` is called once; then `close`, whatever happened.
 
     A body of more than `inline_max` bytes goes to chunks. With -1 every body does, even an empty one. With a `key`
-    the body is stored encrypted. With `compressed` its chunks are compressed where that saves enough.
+    the body is stored encrypted. With `compressed` its chunks are compressed where that saves enough. For `cached`,
+    see `NamedChunk`.
     """
 
     def __init__(
@@ -87,12 +88,14 @@ class BodyReceiver:
         algorithms: Iterable[ChecksumAlgorithm],
         key: PartKey | None = None,
         compressed: bool = False,
+        cached: bool = True,
     ) -> None:
         self._shared = shared
         self._limits = shared.config.limits
         self._pending = pending
         self._key = key
         self._compressed = compressed
+        self._cached = cached
         self._inline_max = inline_max
         self._size = 0
         self._digester = Digester(algorithms)
@@ -315,7 +318,7 @@ class BodyReceiver:
                 async with self._shared.threads:
                     chunk_id, hashes = await in_thread(name_chunk, view)
             self._refs[number] = ChunkRef(chunk_id, 0, length, frames or length)
-            upload = await self._pending.store(NamedChunk(chunk_id, hashes, buffer, len(view)))
+            upload = await self._pending.store(NamedChunk(chunk_id, hashes, buffer, len(view), cached=self._cached))
             await upload.wait_stored()
             while self._digested < digest_until:
                 await self._progress.park()

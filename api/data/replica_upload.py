@@ -65,7 +65,7 @@ class ReplicaUpload(ChunkUpload):
             trace_id=self._trace_id,
             space=self._space,
             file=chunk.buffer.file if node.on_this_host else None,
-            cached=self._cached_at in (None, node.disk_id),
+            cached=self._cached_at is None or (chunk.cached and self._cached_at == node.disk_id),
             uploads=self._uploads_per_disk,
         )
 

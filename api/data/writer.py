@@ -196,6 +196,7 @@ class Writer:
             algorithms=expected.needed(),
             key=None if attempt is None else attempt.key,
             compressed=bucket.compression.covers(is_encrypted=key is not None),
+            cached=inline,  # nobody can read a part before its whole object is complete
         )
         stored: Stored | None = None
         is_refused = False

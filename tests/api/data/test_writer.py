@@ -11,6 +11,7 @@ from blake3 import blake3
 
 from api.data.receiver import check_size
 from api.http.digests import ExpectedDigests
+from chunkd.protocol.client import ChunkClient
 from chunkd.small_puts import SmallPuts
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
@@ -409,3 +410,22 @@ async def test_daemons_learn_how_many_small_uploads_are_running(tmp_path, monkey
         async with store(5000):
             await until(lambda: len(announced) == 9)
     assert sorted(announced) == [1] * 6 + [2] * 3
+
+
+@pytest.mark.parametrize("size", [MIB - 1, MIB])
+async def test_no_replica_of_a_large_part_fills_the_page_cache(tmp_path, monkeypatch, size):
+    cached, put = [], ChunkClient.put
+
+    async def note_put(client, *arguments, **options):
+        cached.append(options["cached"])
+        await put(client, *arguments, **options)
+
+    monkeypatch.setattr(ChunkClient, "put", note_put)
+    async with running_daemons(tmp_path) as w:
+        data, expected = random_bytes(size), ExpectedDigests()
+        part = w.writer.store(packets(data), bucket=BUCKET, size=size, expected=expected, trace_id="", inline=False)
+        async with part as stored:
+            found = w.meta.keep(stored)
+            stored.committed()
+        assert await w.fetch(found) == data
+    assert cached == [size < MIB] * 3
