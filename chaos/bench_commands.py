@@ -136,16 +136,16 @@ def bench(seconds: float, against: str | None, on_hosts: bool, folder: Path, jso
 @click.command("minio")
 @click.argument("rows", nargs=-1, type=click.Choice(list(WORKLOADS)))
 @click.option("--table", "only", type=click.Choice(list(tables.TABLES)), help="Measure only this table.")
-@click.option("--rounds", type=_COUNT, help="Rounds of each row (default: 3 on three hosts, 1 on one machine).")
-@click.option("--seconds", type=_SECONDS, help="Length of a round (default: 3 on three hosts, 5 on one machine).")
+@click.option("--rounds", type=_COUNT, default=tables.Table.rounds, show_default=True, help="Rounds of each row.")
+@click.option("--seconds", type=_SECONDS, default=tables.Table.seconds, show_default=True, help="Length of a round.")
 @click.option("--perf", is_flag=True, help="Also profile Trilith with `perf`, and group its CPU time by cause.")
 @interrupted_once()
 @_benchmark
 def compare_with_minio(
     rows: tuple[str, ...],
     only: str | None,
-    rounds: int | None,
-    seconds: float | None,
+    rounds: int,
+    seconds: float,
     perf: bool,
     folder: Path,
     json_file: Path | None,
@@ -165,9 +165,7 @@ def compare_with_minio(
     report = {}
     for name, table in tables.TABLES.items():
         if only in (None, name) and (workloads := [one for one in table.workloads if one in rows or not rows]):
-            chosen = replace(
-                table, workloads=workloads, rounds=rounds or table.rounds, seconds=seconds or table.seconds
-            )
+            chosen = replace(table, workloads=workloads, rounds=rounds, seconds=seconds)
             report[name] = _print_minio_table(folder, chosen, client, profiler)
             _save(report, json_file)
 

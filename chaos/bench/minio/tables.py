@@ -18,14 +18,14 @@ class Table:
     title: str
     stores: Callable[[Path], AbstractContextManager[tuple[Store, Store]]]
     workloads: Sequence[str]
-    rounds: int
-    seconds: float
+    rounds: int = 3
+    seconds: float = 3
 
 
 _REPLICATED = [name for name, workload in WORKLOADS.items() if workload.bucket == BUCKET]
 TABLES = {
-    "hosts": Table("Three hosts with HTTPS", on_three_hosts, [*WORKLOADS], rounds=3, seconds=3),
-    "machine": Table("One machine with HTTP", on_one_machine, _REPLICATED, rounds=1, seconds=5),
+    "hosts": Table("Three hosts with HTTPS", on_three_hosts, [*WORKLOADS]),
+    "machine": Table("One machine with HTTP", on_one_machine, _REPLICATED),
 }
 
 
