@@ -222,10 +222,10 @@ def _run_host(folder: Path, shape: dict[str, Any], steps: Sequence[foreground.St
 def _change_address(folder: Path, new: str | None, peers: tuple[str, ...], *, detach: bool) -> bool:
     """Record new addresses, if there are any. Returns whether a supervisor runs, once it has restarted with them.
     Raises as `record_change`, and Unavailable (NotReady)."""
+    if new is None and not peers:
+        return False
     config, pid_file = load(folder / FILE_NAME), folder / RUN_NAME / PID_FILE
-    if not peers and (
-        new is None or (new == (own_servers(config)[0] or own_host(config)) and read_change(config) is None)
-    ):
+    if not peers and new == (own_servers(config)[0] or own_host(config)) and read_change(config) is None:
         return False
     from api.cli.local.new_address import record_change  # the supervisor would keep megabytes of modules
 
