@@ -116,8 +116,8 @@ class Authorizer:
         do it; Unavailable. Only an allowed request counts against the rate limits of its bucket."""
         check = Check(action, bucket, key, context, version, new, upload, is_folder=is_folder)
         call.context = context
-        revision = self._allow_nowait(check, call) or await self._require(check, call)
-        call.authority.add(self._meta, partial(self._require, check), revision)
+        decide_for = partial(self._require, check)
+        call.authority.add(self._meta, decide_for, await decide_for(call))
         for row in call.rows.values():
             if row.rates and call.notes.operation not in _UNLIMITED and (ticket := current_ticket.get()) is not None:
                 ticket.limit(("bucket", row.name), row.rates)
@@ -267,30 +267,6 @@ class Authorizer:
             raise
         return known
 
-    def _allow_nowait(self, check: Check, call: Call) -> int:
-        """As `_require`, if cached rules allow an action on an object and need no facts about the request or the
-        object. Otherwise this returns 0, and `_require` decides."""
-        if not check.key or check.new or check.is_folder or check.bucket.endswith(SUFFIX):
-            return 0
-        principal, known = call.principal, self._cached(check.bucket, call)
-        if known is None or not self._keyring.is_in_force(principal):
-            return 0
-        caller, rules, action, arn = principal.caller, known.rules, check.action, check.arn
-        has_conditions = caller.condition_keys or (rules.policy is not None and rules.policy.condition_keys)
-        if has_conditions or rules.needs_object(action):
-            return 0
-        if not (decision := decide(caller, action, arn, {}, rules)).allowed:
-            return 0
-        call.decide_for(principal)
-        self._admit(check, call, known)
-        call.notes.decide(action, arn, decision, allowed=True)
-        return self._meta.access_revision
-
-    def _admit(self, check: Check, call: Call, known: _Known) -> None:
-        call.admit(known.row, check.context.client)
-        if check.action == "s3:PutObject" and call.principal.name != self._keyring.root:
-            call.owners[check.bucket] = self._owner_of_new(call.principal.name, known.rules)
-
     async def _require(self, check: Check, call: Call) -> int:
         """Returns the access revision of the rules, or raises Refused."""
         if check.bucket.endswith(SUFFIX):
@@ -354,7 +330,9 @@ class Authorizer:
         principal = await self._principal(call, fresh=fresh and not on_bucket)
         if on_bucket:
             known = await self._bucket(check.bucket, call, fresh=fresh)
-            self._admit(check, call, known)
+            call.admit(known.row, check.context.client)
+            if check.action == "s3:PutObject" and principal.name != self._keyring.root:
+                call.owners[check.bucket] = self._owner_of_new(principal.name, known.rules)
         return await self._by_rules(principal.caller, check, call, known)
 
     async def _by_rules(self, caller: Caller, check: Check, call: Call, known: _Known | None) -> Decision:

@@ -125,15 +125,6 @@ class Keyring:
             self._uses.note(access_key, service, region)
         return found
 
-    def is_in_force(self, principal: Principal) -> bool:
-        """Whether it is certain that `in_force` would return the same principal from the cache."""
-        if principal.session is not None:
-            return False
-        if not principal.access_key:
-            return True
-        known = self._current_key(principal.access_key)
-        return known is not None and known.principal is principal
-
     async def in_force(
         self, principal: Principal, *, deadline: float, trace_id: str = "", fresh: bool = False
     ) -> Principal:

@@ -19,13 +19,13 @@ from tests.api.whole_cluster import running_cluster
 from tests.seeded import random_bytes
 
 CALLS_MAX = {
-    ("PUT", 4096): 326,
-    ("GET", 4096): 193,
-    ("HEAD", 4096): 192,
-    ("PUT", 65536): 622,
-    ("GET", 65536): 300,
+    ("PUT", 4096): 334,
+    ("GET", 4096): 202,
+    ("HEAD", 4096): 201,
+    ("PUT", 65536): 630,
+    ("GET", 65536): 312,
 }
-"""By method and size of the object. Each limit is 3 to 5 % above the count."""
+"""By method and size of the object. Each limit is 3 to 5 % above the usual count."""
 
 RETRY_S = 20.0
 """On the steady clock. Direct reads pause for a second after each stall of the machine."""
