@@ -2,7 +2,7 @@
 
 Rules:
 * Holders are tried in the order of expected speed. A holder is skipped if its replica is missing or corrupt, if it is
-  unreachable, or if it sends nothing for `timings.slow_replica_s`. The next holder continues at the exact offset.
+  unreachable, or if it is slow (`api.data.patience`). The next holder continues at the exact offset.
 * A replica that failed at one offset may serve another offset. So two replicas that are corrupt in different blocks
   still yield the whole chunk.
 * When all holders have failed at an offset, the list of holders is read again, once. Next the slow holders get
@@ -19,6 +19,7 @@ from typing import Literal, Protocol
 import trio
 
 from api.data.nodes import Nodes
+from api.data.patience import Patience
 from api.data.segments import Segment
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.files_ahead import FilesAhead
@@ -61,6 +62,7 @@ class ReadContext:
     trace_id: str
     on_fault: Callable[[bytes, ChunkClient, Fault, str], None]
     ahead: FilesAhead = field(default_factory=FilesAhead)
+    patience: Patience = field(default_factory=Patience)
 
     def skip(self, chunk_id: bytes, node: ChunkClient, fault: Fault, reason: str) -> str:
         """Note that a holder has failed, and return that in words."""
@@ -174,11 +176,10 @@ class ReplicaReader:
 
     async def _read_from(self, node: ChunkClient, sink: Sink, *, patient: bool) -> None:
         """Read from one holder until the range ends, the holder fails, or the client is too slow to wait for."""
+        silence_s = inf if patient else self._context.timings.slow_replica_s
         try:
-            with self._nodes.reading(node) as latency, trio.CancelScope() as patience:
-                silence_s = inf if patient else self._context.timings.slow_replica_s
+            with self._nodes.reading(node) as latency, self._context.patience.move_on_after(silence_s) as patience:
                 began = trio.current_time()
-                patience.deadline = began + silence_s
                 async with node.get(
                     self._chunk_id,
                     self.offset,
@@ -188,6 +189,7 @@ class ReplicaReader:
                     space=self._context.space,
                     buffer=self._buffer,
                     ahead=self._context.ahead,
+                    on_bytes=self._context.patience.note_bytes,
                 ) as pieces:
                     first = True
                     while self.offset < self._end:

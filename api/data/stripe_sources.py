@@ -190,7 +190,7 @@ class Sources:
         context, got, began = self._context, 0, trio.current_time()
         silence_s = inf if patient else context.timings.slow_replica_s
         try:
-            with context.nodes.reading(node), trio.move_on_after(silence_s) as patience:
+            with context.nodes.reading(node), context.patience.move_on_after(silence_s) as patience:
                 async with node.get(
                     fragment_id,
                     start,
@@ -200,6 +200,7 @@ class Sources:
                     space=context.space,
                     buffer=into,
                     ahead=context.ahead,
+                    on_bytes=context.patience.note_bytes,
                 ) as pieces:
                     async for piece in pieces:
                         got += len(piece)

@@ -46,6 +46,7 @@ from cluster.fairness import current_caller
 from cluster.identity import NodeIdentity
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, KIB
 from cluster.rpc.server import Channel, TransferPool, TransferStream
+from cluster.rpc.transfer import OnBytes
 
 __all__ = ["ChunkClient", "ChunkStat", "NodeStatus", "Pieces", "Verdict"]
 
@@ -270,12 +271,13 @@ class ChunkClient:
         buffer: memoryview | None = None,
         ahead: FilesAhead | None = None,
         background: bool = False,
+        on_bytes: OnBytes | None = None,
     ) -> AsyncGenerator[Pieces]:
         """Read a range as verified pieces; see `Pieces`.
 
         With a `buffer` of at least one block the pieces lie in it, so the last one stays valid after the context ends.
         Raises Refused (NoSuchChunk, BadRange), Corrupt (BadHeader, ChunkCorrupt, ChunkShort, ReadFailed), Unavailable.
-        The context may be left at any point.
+        The context may be left at any point. `on_bytes` counts the bytes of a transfer before they are verified.
         """
         if background:
             await self._pass_ceiling("in", length, deadline)
@@ -285,7 +287,9 @@ class ChunkClient:
             wanted = offset, offset + length
             yield Pieces(GivenBytes(data, start), self.name, chunk_id, hashes, buffer, wanted, start + len(data))
             return
-        async with self._open(chunk_id, offset, length, deadline, trace_id, space, buffer, ahead, background) as pieces:
+        async with self._open(
+            chunk_id, offset, length, deadline, trace_id, space, buffer, ahead, background, on_bytes
+        ) as pieces:
             yield pieces
 
     async def get_small(
@@ -380,6 +384,7 @@ class ChunkClient:
         own: memoryview | None,
         ahead: FilesAhead | None,
         background: bool,
+        on_bytes: OnBytes | None,
     ) -> AsyncGenerator[Pieces]:
         ahead = ahead or FilesAhead()
         async with AsyncExitStack() as transfer:
@@ -392,7 +397,7 @@ class ChunkClient:
 
             async def request_rest(start: int) -> Source:
                 ahead.is_cached = False
-                return SentBytes((await request(messages.GetRequest(chunk_id, start, end - start, False)))[0])
+                return SentBytes((await request(messages.GetRequest(chunk_id, start, end - start, False)))[0], on_bytes)
 
             known = self._hash_lists.get(chunk_id)
             as_file = READS_CACHE and length > AS_FILE_BYTES_MIN
@@ -407,7 +412,9 @@ class ChunkClient:
                 stream, found = await request(body)
                 with idempotent():
                     source = (
-                        PassedFile(await stream.receive_file(), request_rest) if found.as_file else SentBytes(stream)
+                        PassedFile(await stream.receive_file(), request_rest)
+                        if found.as_file
+                        else SentBytes(stream, on_bytes)
                     )
             unread = 0
             try:

@@ -15,7 +15,7 @@ from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, first_wrong
 from cluster.disk import Disk
 from cluster.errors import Corrupt, OutcomeUnknown, Unavailable
 from cluster.limits import BLOCK_BYTES
-from cluster.rpc.server import TransferStream
+from cluster.rpc.transfer import OnBytes, TransferStream
 
 
 class Source(Protocol):
@@ -31,13 +31,14 @@ class Source(Protocol):
 class SentBytes:
     """The daemon sends them."""
 
-    def __init__(self, stream: TransferStream) -> None:
+    def __init__(self, stream: TransferStream, on_bytes: OnBytes | None) -> None:
         self._stream = stream
+        self._on_bytes = on_bytes
 
     async def read_into(self, view: memoryview, _offset: int) -> None:
         """See Source."""
         with idempotent():
-            await self._stream.receive_raw_into(view)
+            await self._stream.receive_raw_into(view, self._on_bytes)
 
     def end(self, unread: int) -> None:
         """See Source."""

@@ -9,7 +9,7 @@ Rules: no read or write waits longer than `transfer_idle_s` without progress; af
 broken or left incomplete the connection is closed, after any other it goes back to the pool.
 """
 
-from collections.abc import AsyncGenerator, Buffer, Generator, Sequence
+from collections.abc import AsyncGenerator, Buffer, Callable, Generator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from math import inf
 
@@ -43,6 +43,9 @@ _REQUEST_IDS = 2**32
 
 UNUSED_S = 30.0
 """How long a pool keeps a connection that no transfer needs (chosen)."""
+
+type OnBytes = Callable[[int], None]
+"""Is called with the number of bytes whenever some have arrived."""
 
 
 class TransferStream:
@@ -105,7 +108,7 @@ class TransferStream:
         view = memoryview(data).cast("B")
         return (encode_header(Kind.DATA, 0, self._exchange, len(view)), view) if view else ()
 
-    async def receive_raw_into(self, view: memoryview) -> None:
+    async def receive_raw_into(self, view: memoryview, on_bytes: OnBytes | None = None) -> None:
         """Fill `view` with raw bytes. Raises the peer's error if it sent one instead."""
         view = view.cast("B") if view.format != "B" else view
         while view:
@@ -117,7 +120,7 @@ class TransferStream:
                 self._raw_left = header.body_bytes
                 continue
             part = view[: self._raw_left]
-            await self._receive(part)
+            await self._receive(part, on_bytes=on_bytes)
             self._raw_left -= len(part)
             view = view[len(part) :]
 
@@ -261,10 +264,13 @@ class TransferStream:
             await self._receive(part)
             size -= len(part)
 
-    async def _receive(self, view: memoryview, first_s: float | None = None) -> None:
+    async def _receive(self, view: memoryview, first_s: float | None = None, on_bytes: OnBytes | None = None) -> None:
         """Fill `view`. `first_s`: how long its first byte may take, if not as long as the others."""
         if view:
-            view = view[self._connection.receive_nowait(view) :]
+            size = self._connection.receive_nowait(view)
+            view = view[size:]
+            if on_bytes is not None:
+                on_bytes(size)
         if view:  # only a wait needs a scope, and costs a change of tasks
             with self._progress(first_s) as scope:
                 while view:
@@ -272,6 +278,8 @@ class TransferStream:
                     if size == 0:
                         raise trio.BrokenResourceError(f"{self.peer} closed the connection")
                     view = view[size:]
+                    if on_bytes is not None:
+                        on_bytes(size)
                     scope.deadline = min(self.deadline, trio.current_time() + self._idle_s)
 
     async def _send(self, *parts: bytes | memoryview) -> None:

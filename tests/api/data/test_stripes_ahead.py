@@ -1,5 +1,6 @@
 """Fragments are fetched together and ahead, with memory that nobody else needs."""
 
+from collections import Counter
 from contextlib import asynccontextmanager
 
 import pytest
@@ -79,6 +80,15 @@ async def test_local_fragments_are_requested_together_once_the_page_cache_has_la
         monkeypatch.setattr(Transfers, "_open", open_with_the_others)
         assert await o.content(found) == data
         assert wanted <= asked
+
+
+async def test_the_bytes_of_all_fragments_count_for_the_patience_of_the_read(tmp_path, monkeypatch):
+    counts = Counter()
+    monkeypatch.setattr("chunkd.protocol.client.READS_CACHE", False)
+    monkeypatch.setattr("api.data.patience.Patience.note_bytes", lambda self, size: counts.update({self: size}))
+    async with stored(tmp_path, CHUNK_BYTES) as (o, data, found, _):
+        assert await o.content(found) == data
+        assert list(counts.values()) == [CHUNK_BYTES]
 
 
 async def test_ranges_are_right_also_with_corrupt_and_missing_fragments(tmp_path, monkeypatch):
