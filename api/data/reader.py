@@ -133,9 +133,9 @@ class Reader:
         start: int,
         stop: int,
         trace_id: str,
-        download_from: Callable[[int], Download],
-    ) -> SmallDownload | None:
-        """Read a range by one call. None: the range needs more than that, or the call has failed."""
+        download_from: Callable[..., Download],
+    ) -> SmallDownload | Download | None:
+        """Read a range by one call, or return the download that takes over after a fault. None: it needs more calls."""
         body, space, nodes = found.version.body, found.bucket.space, self._nodes
         if stop - start > SMALL_BYTES or not isinstance(body, Parts) or len(body.parts) != 1:
             return None
@@ -162,6 +162,7 @@ class Reader:
         except TrilithError as error:
             fault = "slow" if error.code == "DeadlineExceeded" else fault_of(error)
             self._context(space, trace_id).skip(chunk_id, node, fault, error.message)
+            return download_from(start, {node.disk_id: fault})
         finally:
             loan.release()
         return None
@@ -175,24 +176,32 @@ class Reader:
         trace_id: str,
         again: FindAgain | None,
         start: int,
+        known_faults: dict[bytes, Fault] | None = None,
     ) -> Download:
         async def reopen(offset: int) -> tuple[Pages, Fetch]:
             assert again is not None
             return self._source(*await again(offset), offset, stop, trace_id)
 
-        pages, fetch = self._source(found, key, start, stop, trace_id)
+        pages, fetch = self._source(found, key, start, stop, trace_id, known_faults)
         return Download(nursery, self._buffers, pages, fetch, start, stop, None if again is None else reopen)
 
-    def _context(self, space: int, trace_id: str) -> ReadContext:
-        return ReadContext(self._nodes, self._timings, space, trace_id, partial(self._on_fault, space, trace_id))
+    def _context(self, space: int, trace_id: str, known_faults: dict[bytes, Fault] | None = None) -> ReadContext:
+        on_fault = partial(self._on_fault, space, trace_id)
+        return ReadContext(self._nodes, self._timings, space, trace_id, on_fault, known_faults or {})
 
     def _source(
-        self, found: ObjectFound, key: ObjectKey | None, start: int, stop: int, trace_id: str
+        self,
+        found: ObjectFound,
+        key: ObjectKey | None,
+        start: int,
+        stop: int,
+        trace_id: str,
+        known_faults: dict[bytes, Fault] | None = None,
     ) -> tuple[Pages, Fetch]:
         ask, space = partial(self._query, trace_id), found.bucket.space
         pages = Pages(found, start, stop, ask, trio.current_time, key)
         locations = Locations(ask, found.stripes, self._timings.renew_s)
-        context = self._context(space, trace_id)
+        context = self._context(space, trace_id, known_faults)
         return pages, partial(self._fetch, pages, locations, context)
 
     async def _fetch(

@@ -11,7 +11,7 @@ Rules:
   chunks are being deleted.
 """
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from math import inf
 from typing import Literal, Protocol
@@ -54,13 +54,18 @@ class Sink(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ReadContext:
-    """What the readers of all chunks of one request share. `on_fault` is called for each file that is skipped."""
+    """What the readers of all chunks of one request share. `on_fault` is called for each file that is skipped.
+
+    `known_faults` has the disks that failed before a read of one chunk began. They are tried last, and the same fault
+    is not passed to `on_fault` again.
+    """
 
     nodes: Nodes
     timings: Timings
     space: int
     trace_id: str
     on_fault: Callable[[bytes, ChunkClient, Fault, str], None]
+    known_faults: Mapping[bytes, Fault] = field(default_factory=dict)
     ahead: FilesAhead = field(default_factory=FilesAhead)
     patience: Patience = field(default_factory=Patience)
 
@@ -68,7 +73,8 @@ class ReadContext:
         """Note that a holder has failed, and return that in words."""
         if fault in ("slow", "unreachable"):
             self.nodes.back_off(node)
-        self.on_fault(chunk_id, node, fault, reason)
+        if self.known_faults.get(node.disk_id) != fault:
+            self.on_fault(chunk_id, node, fault, reason)
         return f"{node.name}: {fault}: {reason}"
 
 
@@ -123,7 +129,7 @@ class ReplicaReader:
         self._nodes = context.nodes
         self._read_holders = read_holders
         self._failed: dict[bytes, tuple[Fault, str]] = {}  # at the present offset
-        self._failures: dict[bytes, int] = {}  # failures of each disk, at any offset
+        self._failures = dict.fromkeys(context.known_faults, 1)  # failures of each disk, at any offset
         self._pending: memoryview | None = None
 
     @property

@@ -7,6 +7,7 @@ import trio
 from structlog.testing import capture_logs
 
 from api.data.small_download import SmallDownload
+from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, Unavailable
 from tests.api.chunk_daemons import all_returned, running_daemons
 from tests.polling import until
@@ -48,7 +49,14 @@ async def test_a_write_and_a_read_start_no_task(tmp_path):
 
 
 @pytest.mark.parametrize("fault", ["bad", "missing", "slow", "unreachable"])
-async def test_a_read_passes_over_a_faulty_replica(tmp_path, fault):
+async def test_a_read_passes_over_a_faulty_replica(tmp_path, monkeypatch, fault):
+    asked, original = [], ChunkClient.get
+
+    def get(self, *span, **options):
+        asked.append(self.name)
+        return original(self, *span, **options)
+
+    monkeypatch.setattr(ChunkClient, "get", get)
     async with with_one_object(tmp_path, slow_replica_s=0.05 if fault == "slow" else 30) as (w, found, data):
         replica = w.chunk_file(0, *found.holders)
         prefer_the_first_disk(w)
@@ -64,7 +72,20 @@ async def test_a_read_passes_over_a_faulty_replica(tmp_path, fault):
         with capture_logs() as logs:
             assert await w.fetch(found) == data
         assert next((entry["node"], entry["fault"]) for entry in logs if "fault" in entry) == ("n1", fault)
+        assert asked[0] == "n2" or fault == "unreachable"  # a daemon without a connection gets no small call
+        assert [entry["node"] for entry in logs if "fault" in entry].count("n1") == 1
         assert not w.budget.lent_bytes
+
+
+async def test_a_corrupt_replica_still_serves_its_good_blocks_and_is_logged_once(tmp_path, monkeypatch):
+    monkeypatch.setattr("api.data.reader._REPORTS_MAX", 0)
+    async with with_one_object(tmp_path, slow_replica_s=30) as (w, found, data):
+        prefer_the_first_disk(w)
+        for number, at in enumerate((SIZE - 1, 0, 0)):
+            w.flip(number, *found.holders, at)
+        with capture_logs() as logs:
+            assert await w.fetch(found) == data
+        assert [entry["node"] for entry in logs if entry["event"] == "bad_copy"] == ["n1", "n2", "n3"]
 
 
 async def test_no_byte_of_a_corrupt_block_is_returned(tmp_path):
