@@ -132,6 +132,8 @@ class Nodes:
         self._latencies = defaultdict[bytes, LatencyEstimate](
             partial(LatencyEstimate, config.limits.chunk_connections_max)
         )
+        self.first_piece_s: dict[bytes, float] = {}
+        """How long the last get from each disk has waited for its first piece."""
         self._backoff_until: dict[bytes, float] = {}
         self._detectors = defaultdict[bytes, FailureDetector](lambda: FailureDetector(trio.current_time()))
         self._slow = defaultdict[bytes, SlowDetector](SlowDetector)

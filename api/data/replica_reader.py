@@ -205,7 +205,8 @@ class ReplicaReader:
                         patience.deadline = inf
                         if first:
                             first = False
-                            latency.add(trio.current_time() - began)
+                            latency.add(took_s := trio.current_time() - began)
+                            self._nodes.first_piece_s[node.disk_id] = took_s
                         linger_s = _CROWDED_LINGER_S if latency.is_crowded else LINGER_S
                         self._received(piece)
                         # Keep the piece until the sink has it: if `patience` has just run out, the next wait is

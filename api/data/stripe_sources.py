@@ -17,6 +17,9 @@ from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable
 from cluster.limits import BLOCK_BYTES
 from metaraft.protocol.queries.stripes import ListedStripe
 
+_CONGESTED_SHARE = 1 / 8
+"""The share of `timings.slow_replica_s` that a piece may take before its holder counts as congested (chosen)."""
+
 
 class Window:
     """The verified bytes [start, stop) of k fragments, by index. A source is shorter if its payload ends earlier."""
@@ -56,6 +59,11 @@ class Sources:
     def is_promising(self, index: int) -> bool:
         """Whether a fragment has not failed, and has a holder that responds."""
         return index not in self.suspects and any(map(self._context.nodes.responds, self.stripe.holders[index]))
+
+    def seems_congested(self, index: int) -> bool:
+        """Whether the last get from a holder of a fragment took so long that more gets at a time would be slow."""
+        took_s, most_s = self._context.nodes.first_piece_s, self._context.timings.slow_replica_s * _CONGESTED_SHARE
+        return any(took_s.get(disk_id, 0.0) > most_s for disk_id in self.stripe.holders[index])
 
     def seems_cached(self, index: int) -> bool:
         """Whether a fragment has a holder on this host, whose page cache had all that the read needed so far."""
@@ -203,6 +211,8 @@ class Sources:
                     on_bytes=context.patience.note_bytes,
                 ) as pieces:
                     async for piece in pieces:
+                        if not got:
+                            context.nodes.first_piece_s[node.disk_id] = trio.current_time() - began
                         got += len(piece)
                         patience.deadline = trio.current_time() + silence_s
         except TrilithError as error:

@@ -4,6 +4,7 @@ Rules:
 * The fragments are fetched together, so a read does not wait for the network and for a disk once per fragment.
 * Fragments in the page cache of this host are left to `chunkd.protocol.files_ahead`, which saves a copy.
 * A stripe is fetched only while memory is plentiful, and only if it needs no decoding.
+* A stripe with a congested holder is not fetched. More gets gain nothing on a full link, and starve other reads.
 * The memory is given back when the client pauses, and when another task waits for memory.
 * No read depends on this. `api.data.stripe_reader` reads whatever is missing here.
 """
@@ -104,7 +105,7 @@ class StripesAhead:
                 continue
             sources = self._sources_of(stripe)
             ranges = _ranges(segment, sources.shape.slice_bytes)
-            if not all(map(sources.is_promising, ranges)):
+            if not all(map(sources.is_promising, ranges)) or any(map(sources.seems_congested, ranges)):
                 return
             if number == 0:
                 del ranges[min(ranges)]  # the read streams this fragment, so its first byte waits for no other

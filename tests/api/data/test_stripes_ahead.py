@@ -2,6 +2,7 @@
 
 from collections import Counter
 from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -89,6 +90,17 @@ async def test_the_bytes_of_all_fragments_count_for_the_patience_of_the_read(tmp
     async with stored(tmp_path, CHUNK_BYTES) as (o, data, found, _):
         assert await o.content(found) == data
         assert list(counts.values()) == [CHUNK_BYTES]
+
+
+async def test_nothing_is_fetched_ahead_until_a_congested_holder_is_quick_again(tmp_path, monkeypatch):
+    monkeypatch.setattr(stripes_ahead, "Prefetch", prefetch := Mock(wraps=stripes_ahead.Prefetch))
+    async with stored(tmp_path, TAIL) as (o, data, found, [stripe]):
+        assert await o.content(found) == data
+        assert o.disks.nodes.first_piece_s.keys() == {holders[0] for holders in stripe.holders[:4]}
+        o.disks.nodes.first_piece_s[stripe.holders[2][0]] = 100
+        for count in (1, 2):
+            assert await o.content(found) == data
+            assert prefetch.call_count == count
 
 
 async def test_ranges_are_right_also_with_corrupt_and_missing_fragments(tmp_path, monkeypatch):
