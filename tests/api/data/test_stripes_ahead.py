@@ -123,6 +123,7 @@ async def test_a_daemon_may_fail_during_a_prefetch(tmp_path, fault):
         o.disks.files[number].gate.clear()
         async with o.disks.reader.open(found, 0, TAIL, trace_id="") as pieces:
             if fault == "stops":
+                o.disks.files[number].gate.set()  # the daemon waits for its threads, but sends nothing more
                 await o.disks.stop(number)
             assert b"".join([bytes(piece) async for piece in pieces]) == data
 
