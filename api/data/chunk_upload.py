@@ -266,7 +266,7 @@ class ChunkUpload(abc.ABC):
             with scope:
                 await self._send(node, chunk, put)
                 acked = True
-        except Exception as error:  # noqa: BLE001 - a bug that one file meets must not end all requests of the process
+        except Exception as error:  # noqa: BLE001 - a bug in a single put must not end all requests of the process
             failed = True
             self._note_error(node, put, error)
         finally:
