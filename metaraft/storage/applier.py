@@ -219,13 +219,15 @@ class Applier:
 
     async def run(self) -> None:
         """Apply what is committed, until cancelled. Raises DiskFailed."""
+        lingered_to = 0  # an entry is delayed only once, however many slices come before it
         while True:
             while self.applied == self.commit:
                 self._committed = trio.Event()
                 await self._committed.wait()
-            gathered = self.commit - self.applied >= self._entries_max
-            if self._linger_s > 0 and self._hurry_to <= self.applied and not gathered:
+            gathered = self.commit - self.applied >= min(self._entries_max, LINGER_ENTRIES_MAX)
+            if self._linger_s > 0 and max(self._hurry_to, lingered_to) <= self.applied and not gathered:
                 await self._linger()
+                lingered_to = self.commit
             with failing_disk():
                 try:
                     await self._apply_slice()

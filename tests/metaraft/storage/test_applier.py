@@ -117,6 +117,20 @@ async def test_a_backlog_that_fills_a_slice_is_applied_without_delay(nursery: tr
     assert applier.applied == 2 * SLICE_ENTRIES_MAX
 
 
+async def test_a_backlog_of_entries_that_each_fill_a_slice_is_delayed_only_once(nursery, monkeypatch, mock_clock):
+    monkeypatch.setattr(LatencyEstimate, "quick", True)
+    backlog = Backlog()
+    backlog.entries = lambda start, _stop, _bytes_max: [Entry(start, 1, b"")]
+    applier = Applier(backlog, backlog, on_executed=lambda _: None, on_applied=lambda: None)
+    nursery.start_soon(applier.run)
+    applier.commit_to(100)
+    await trio.testing.wait_all_tasks_blocked()
+    assert 100 - applier.applied == LINGER_ENTRIES_MAX - 1
+    mock_clock.jump(LINGER_S)
+    await trio.testing.wait_all_tasks_blocked()
+    assert applier.applied == 100
+
+
 class Transactions:
     """A journal of `commands`, one in each entry, and a database that records the entries of each transaction."""
 
