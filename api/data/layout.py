@@ -7,6 +7,8 @@ compares zones and replicas with the hardware.
 * Its drive and file system are those that its daemon last reported (`cluster.volumes`).
 * A chunk is **crowded** if its replicas share a host or a drive although the cluster has a further one. A whole
   stripe is crowded if the loss of one host or drive destroys it, although the disks could carry it better.
+* Replicas that are on all of several hosts are not crowded, even if two share a drive. They survive the loss of that
+  drive, and no choice of zones could separate them.
 """
 
 import re
@@ -109,6 +111,8 @@ class Layout:
                 disks = [one for one in self._names if any(one in some for some in holders)]
                 groups = grouped(disks, domains.by_disk.__getitem__)
                 return shared, tuple(self._names[disk_id] for disk_id in max(groups.values(), key=len))
+            if not isinstance(scheme, Coded) and len({*map(domains.by_disk.get, holders[0])} - {None}) > 1:
+                break  # hosts come first, and are spread as far as possible
         return None
 
     def count_crowded(self, chunks: Iterable[ListedChunk]) -> int:

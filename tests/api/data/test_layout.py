@@ -26,6 +26,13 @@ def test_replicas_are_crowded_only_if_the_cluster_has_a_further_host_or_drive() 
     assert crowding(layout("a1a a2a b3b"), 1, 2, 3) is None
 
 
+def test_replicas_on_both_of_two_hosts_may_share_a_drive() -> None:
+    found = layout("a1a a2a b3b b3b b3b")
+    assert crowding(found, 1, 3, 4) is None
+    assert crowding(found, 3, 4, 5) == ("host", ("chunk-3", "chunk-4", "chunk-5"))
+    assert crowding(layout("a1a a2a b3b b3b"), 3, 4) == ("drive", ("chunk-3", "chunk-4"))
+
+
 def test_a_disk_belongs_into_the_zone_of_its_host_or_drive() -> None:
     assert [*layout("b4z a1a b2b c3c").wrong_zones(3)] == [WrongZone("chunk-1", "chunk-3", "host", "b")]
     assert [*layout("a1x a1y a2z a3w").wrong_zones(3)] == [WrongZone("chunk-2", "chunk-1", "drive", "x")]
