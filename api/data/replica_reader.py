@@ -219,7 +219,7 @@ class ReplicaReader:
                             break
                         patience.deadline = trio.current_time() + silence_s
             if patience.cancelled_caught:
-                self._skip(node, "slow", f"no byte for {self._context.timings.slow_replica_s:g} s")
+                self._skip(node, "slow", f"no whole piece for {self._context.timings.slow_replica_s:g} s")
         except TrilithError as error:
             self._skip(node, fault_of(error), error.message)
 

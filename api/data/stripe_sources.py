@@ -217,4 +217,4 @@ class Sources:
                         patience.deadline = trio.current_time() + silence_s
         except TrilithError as error:
             return got, (fault_of(error), error.message)
-        return got, None if got == length else ("slow", f"no byte for {silence_s:g} s")
+        return got, None if got == length else ("slow", f"no whole piece for {silence_s:g} s")
