@@ -1,6 +1,7 @@
 """Files and folders for clients to store, and their comparison."""
 
 import hashlib
+import os
 from pathlib import Path
 
 from tests.clients.scenarios.steps import MIB, content
@@ -18,6 +19,8 @@ def plant(folder: Path) -> Path:
         file = folder / name
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_bytes(content(size, number))
+        # Listings have whole seconds, as in S3, so a file from the second of its upload would look newer.
+        os.utime(file, (1_700_000_000, 1_700_000_000))
     return folder
 
 

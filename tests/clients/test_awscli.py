@@ -3,7 +3,6 @@
 import base64
 import hashlib
 import json
-import os
 import urllib.error
 import urllib.request
 from pathlib import Path
@@ -34,8 +33,6 @@ def old_aws(programs: Programs) -> Aws:
 def check_s3(aws: Aws) -> None:
     """Files and folders are uploaded, listed, copied, moved, downloaded unchanged, and removed."""
     name, source, target = aws.bucket("files"), plant(aws.folder / "source"), aws.folder / "target"
-    for key in TREE:  # listings have whole seconds, so a file from the second of its upload would look newer
-        os.utime(source / key, (1_700_000_000, 1_700_000_000))
     assert name in aws.s3("ls")
     assert aws.s3("sync", source, f"s3://{name}/in").count("upload: ") == len(TREE)
     assert aws.s3("sync", source, f"s3://{name}/in") == ""
