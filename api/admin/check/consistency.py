@@ -20,7 +20,6 @@ from api.admin.check.replicas import ReplicaCheck
 from api.admin.check.trace import trace, version_of
 from api.data.chunk_rows import Place
 from api.data.layout import name_order
-from api.data.space import awaited_disks
 from api.steward.repair.located import Located
 from metaraft.protocol.queries.chunks import Reference
 
@@ -111,8 +110,7 @@ async def check_consistency(admin: Admin, *, repair: bool = False, without: byte
 
     before = await admin.space()
     await check.scan(count, repair=repair, everywhere=without is None)
-    unserved = {disk.node for disk in awaited_disks(before, admin.config) if admin.nodes.node(disk.disk_id) is None}
-    report.chunks, report.silent = check.chunks, sorted(check.silent | unserved, key=name_order)
+    report.chunks, report.silent = check.chunks, sorted({*check.silent, *check.awaited.values()}, key=name_order)
     report.untold, report.told, report.made = check.unregistered - check.added, check.added, check.made
     await check.store_count(before, report.lacking, report.missing)
     await trace(admin.meta, is_missing.keys(), note)

@@ -25,6 +25,7 @@ import trio
 from api.admin.action import Admin
 from api.data.chunk_rows import QUERIED_MAX, Place, batches, read_rows
 from api.data.layout import Layout, Shared
+from api.data.space import awaited_disks
 from api.steward.repair.decoding import read_stripe
 from api.steward.repair.located import Found, Located
 from api.steward.repair.rebuild import find_quarantined, read_chunk
@@ -88,6 +89,8 @@ class ReplicaCheck:
     `unregistered` counts the needed replicas that the rows do not list. A repair has `added` such replicas to the rows,
     and `made` new ones.
 
+    `awaited` has the node of each disk that has been missing since a restore, by the disk's id.
+
     `without` is a disk id. It limits the scan to the chunks of that disk, which are searched on the other disks.
     """
 
@@ -99,6 +102,7 @@ class ReplicaCheck:
         self._without = without
         self._disks = {node.disk_id: node for node in admin.nodes.up() if node.disk_id != without}
         self._names: dict[bytes, str] = {}
+        self.awaited: dict[bytes, str] = {}
         self.layout = Layout(())
         self.silent = set(admin.nodes.not_up())
         self.chunks = 0
@@ -118,6 +122,8 @@ class ReplicaCheck:
 
     async def scan(self, visit: Callable[[Located], object], *, repair: bool, everywhere: bool) -> None:
         """Locate each chunk, repair it if `repair` is set, and pass it to `visit`. `everywhere` is as for `_find`."""
+        awaited = awaited_disks(await self._admin.space(), self._admin.config)
+        self.awaited = {disk.disk_id: disk.node for disk in awaited if self._admin.nodes.node(disk.disk_id) is None}
         self._admin.progress.start("chunks", None)
         query = ListChunks(disks=() if self._without is None else (self._without,))
         doubled: set[Place] = set()  # a search lists a stripe for each of its fragments on the disk
@@ -148,8 +154,9 @@ class ReplicaCheck:
             for one in lost:
                 if quarantined.may_have(one.chunk):
                     self.made += await self._repair.salvage(one, disks)
-        # A disk that is down is expected to return.
-        self.made += await self._repair.restore([one for one in located if one.expected().lacking], disks)
+        # A disk that is down is expected to return, unless it has been missing since a restore.
+        absent = frozenset(self.awaited)
+        self.made += await self._repair.restore([one for one in located if one.expected(absent).lacking], disks, absent)
 
     async def store_count(self, before: SpaceInfo, lacking: int, lost: int) -> None:
         """Store the number of under-replicated chunks in the metadata, where the status and the steward read it, unless

@@ -73,6 +73,8 @@ def _print(report: Report, *, is_repaired: bool) -> None:
     if report.under_replicated:
         have = plural(report.under_replicated, "chunk has", "chunks have")
         remedy = "too few disks can take them" if is_repaired else "--repair makes them"
+        if report.silent:
+            remedy = "the daemons that did not respond may have them"
         say(f"{have} fewer replicas than the bucket requires; {remedy}")
     click.echo(
         f"{plural(report.chunks, 'chunk')}: {report.missing} missing, {report.thin} with too few replicas; "

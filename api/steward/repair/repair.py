@@ -18,7 +18,7 @@ import math
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import batched
 from typing import Literal
 
@@ -207,13 +207,15 @@ class Repair:
             one.add(added.get(one.file.place, ()), made=False)
         return sum(map(len, added.values()))
 
-    async def restore(self, short: Sequence[Located], disks: Iterable[ChunkClient]) -> int:
-        """Make the files that chunks lack, as `carry_out` does. No disk counts as absent or as full."""
+    async def restore(
+        self, short: Sequence[Located], disks: Iterable[ChunkClient], absent: frozenset[bytes] = frozenset()
+    ) -> int:
+        """Make the files that chunks lack without the `absent` disks, as `carry_out` does. No disk counts as full."""
         if not short:
             return 0
         by_id = {disk.disk_id: disk for disk in disks}
         space = (await self._meta.read(GetSpace())).space
-        used = DiskSet.of(space.disks, 0, math.inf)
+        used = replace(DiskSet.of(space.disks, 0, math.inf), absent=absent)
         plans = [(one, plan_chunk(one, used, by_id.keys())) for one in short]
         return await self.carry_out([(one, plan) for one, plan in plans if plan.lacking], by_id)
 

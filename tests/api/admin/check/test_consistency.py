@@ -8,11 +8,11 @@ import trio
 
 from api.admin.check import consistency
 from api.admin.check.consistency import Affected, Report, check_consistency
-from metaraft.protocol.commands.chunks import DropHolder
-from metaraft.protocol.commands.disks import ReplaceDisk
+from metaraft.protocol.commands.chunks import Ack, AddHolders, DropHolder, StoredChunk
+from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
 from metaraft.protocol.model import Disk, Replicated
 from metaraft.protocol.queries.chunks import GetSpace, ListChunks, SpaceFound
-from tests.api.admin.local_admin import admin_of, check, files_of
+from tests.api.admin.local_admin import admin_of, check, files_of, leave_on, space_of
 from tests.api.local_operations import running_operations
 from tests.api.steward.local_steward import delete, once, replicas, rows, settled, stop_daemon, stored
 from tests.polling import until
@@ -119,6 +119,22 @@ async def test_no_replica_is_made_for_a_disk_that_is_down(tmp_path: Path) -> Non
         await stop_daemon(o, next(n for n, client in enumerate(o.disks.clients) if client.disk_id in row.holders))
         found = await check(o, repair=True, disks=3)
         assert (found.under_replicated, found.made) == (1, 0)
+        assert len(files_of(o, chunk)) == 3
+
+
+async def test_replicas_are_made_for_disks_that_are_missing_since_a_restore(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        data, meta = await stored(o, "k"), admin_of(o).meta
+        (chunk,) = rows(o)
+        for name in ("lost-1", "lost-2"):
+            disk = Disk(name.encode().ljust(16), name, name, 100)
+            await meta.commit(RegisterDisk(disk))
+            ack = Ack(disk.disk_id, (await space_of(o)).revision)
+            await meta.commit(AddHolders(Replicated(3), (StoredChunk(bytes.fromhex(chunk), len(data), (ack,)),)))
+        await leave_on(o, 0, chunk)
+        assert len(rows(o)[chunk].holders) == 3
+        found = await check(o, repair=True)
+        assert (found.made, found.whole, found.silent) == (2, True, ["lost-1", "lost-2"])
         assert len(files_of(o, chunk)) == 3
 
 
