@@ -115,7 +115,7 @@ def test_the_steward_spreads_the_replicas_after_a_disk_was_put_into_the_zone_of_
         return set.union(*by_host) - set.intersection(*by_host)
 
     # The new weight stays, so the steward sees a change of the disks even if it has missed the wrong zone.
-    hosts.run(2, "node", "set", "chunk-5", "--zone", "zone-5", "--weight", "120")
+    hosts.run(2, "node", "set", "chunk-5", "--zone", "rack-5", "--weight", "120")
     numbers = count()
 
     def write_and_count_on_host_2_twice():

@@ -10,6 +10,7 @@ from api.data.chunk_sample import read_sample
 from api.data.coding.bucket_schemes import buckets_by_scheme, schemes_in_use
 from api.data.coding.placement import not_carried
 from api.data.layout import Layout, Site
+from api.steward.host_zones import merged_disks
 from api.steward.repair.replica_plan import DiskSet
 from cluster.config import Config, address
 from cluster.ports import host_of
@@ -135,6 +136,9 @@ def zone_warnings(config: Config, disks: Iterable[Disk], changed: Disk) -> Itera
     for wrong in Layout(sites).wrong_zones(config.copies):
         if changed.node in (wrong.name, wrong.beside):
             yield wrong.describe(config.base)
+    for merged in merged_disks(after):
+        if merged.disk_id == changed.disk_id:
+            yield f"the steward takes {changed.zone} for a default, and changes it to {merged.zone}; other names stay"
     if Zones.of(after).count < ZONES_MIN <= Zones.of(before).count:
         yield (
             f"this leaves fewer than {ZONES_MIN} zones, so a write may be stored in one zone alone and be lost with it"
