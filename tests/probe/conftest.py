@@ -109,3 +109,15 @@ def roles(folder: Path) -> Iterator[Roles]:
 def http_to(roles: Roles) -> Http:
     """An HTTP client with the root key of the cluster `roles`."""
     return Http(roles.access())
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """Show the last errors in each log of a failed test, whose folder is about to be removed."""
+    report = yield
+    if report.failed:
+        for made in filter(None, map(item.funcargs.get, ("folder", "short_folder"))):
+            for log in sorted(made.parent.rglob("run/*.log*")):
+                if errors := [line for line in log.read_text(errors="replace").splitlines() if '"error"' in line]:
+                    report.sections.append((f"errors in {log}", "\n".join(errors[-3:])))
+    return report
