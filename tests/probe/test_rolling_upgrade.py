@@ -43,6 +43,9 @@ BY_COMMIT = {release.commit[:8]: release for release in RELEASES}
 RECORD_IMPORT = "\nimport os; open(f'{__path__[0]}/imported-by-{os.getpid()}', 'w').close()\n"
 """Appended to `cluster/__init__.py` of a release, to prove that a process runs that source."""
 
+DEFINE_NOWAIT = "vars(os).setdefault('RWF_NOWAIT', 0)\n"
+"""Appended too for the first release, which needs this flag. The Python of conda-forge lacks it."""
+
 HOSTS = (1, 2, 3)
 CLIENT_HOST = 4
 CLIENTS = 4
@@ -127,7 +130,7 @@ def release(request: pytest.FixtureRequest, folder: Path) -> Path:
     (source / "trilith.dist-info").mkdir()  # the first two releases read their version there
     (source / "trilith.dist-info/METADATA").write_text(f"Name: trilith\nVersion: {released.version}\n")
     with (source / "cluster/__init__.py").open("a") as module:
-        module.write(RECORD_IMPORT)
+        module.write(RECORD_IMPORT + (DEFINE_NOWAIT if released.level == 1 else ""))
     return source
 
 
@@ -193,6 +196,15 @@ def raise_level(roles: Roles, former: int) -> None:
         assert done.stdout.startswith(f"level {level}\n"), done.stdout + done.stderr
 
 
+def exchange_chunks(roles: Roles, stopped: int) -> None:
+    """While a host is down, each other API writes a chunk, and reads the other's from the daemons that are left."""
+    apis = [Http(roles.access(api=host - 1)) for host in HOSTS if host != stopped]
+    for number, api in enumerate(apis):
+        target = f"/objects/stage-{stopped}-{number}"
+        rest(api, "PUT", target, data := Random(target).randbytes(300_000))
+        assert rest(apis[number - 1], "GET", target) == data
+
+
 def exchange_rows_of_level_2(roles: Roles, stage: int) -> None:
     """Each API writes a bucket with a region and an object with an ACL, and the next API reads them."""
     apis = [Http(roles.access(api=api)) for api in range(len(HOSTS))]
@@ -251,6 +263,7 @@ def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(r
             load.wait(BETWEEN)
             for name in reversed(nodes_of(host)):  # the API first: it completes its requests
                 roles.stop(name)
+            exchange_chunks(roles, host)
             start(roles, host, CHECKOUT)
             for name in nodes_of(host):
                 roles.wait_ready(name)
