@@ -159,7 +159,7 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     request_deadline_s: float = 30.0  # small requests, from HTTP to disk
     metadata_deadline_s: float = 5.0  # one commit or read, retries included
     transfer_idle_s: float = 10.0  # a chunk transfer with no progress for this long has failed
-    slow_replica_s: float = 2.0  # a read tries the next replica after this long without data
+    slow_replica_s: float = 2.0  # a read tries the next replica after this long without a whole piece
     connect_s: float = 2.0
     reconnect_s: float = 1.0  # longest backoff between attempts to reach a lost node
     renew_s: float = 600.0  # interval in which a writer renews its uncommitted chunks

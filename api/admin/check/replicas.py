@@ -3,7 +3,7 @@
 Rules:
 * Each disk in a chunk's row must have a good replica, and the chunk must have as many replicas as its bucket requires.
   For a coded chunk, each fragment must have a disk of its own (`metaraft.protocol.redundancy`).
-* The replicas of a chunk must not share a host or a drive while the cluster has a further one (`api.data.layout`).
+* The replicas of a chunk must not be crowded on a host or a drive (`api.data.layout`).
 * The check does not read the bytes. A replica counts as corrupt if its daemon has put it in quarantine.
 * A chunk without a good replica is lost only if it cannot be read. Its corrupt replicas may together still have a valid
   copy of every block.
@@ -11,6 +11,7 @@ Rules:
   difference counts only if it persists through `RECHECKS` pauses. The row and the replicas are read again after each
   pause.
 * The report names each daemon that does not respond. The check assumes that such a daemon has its replicas.
+  A repair does not assume that of a disk that has been missing since a restore.
 * A disk may have replicas that the metadata does not list, for example after an older backup was restored. A repair
   adds these replicas to the metadata and makes missing replicas (`api.steward.repair`).
 """
@@ -154,9 +155,10 @@ class ReplicaCheck:
             for one in lost:
                 if quarantined.may_have(one.chunk):
                     self.made += await self._repair.salvage(one, disks)
-        # A disk that is down is expected to return, unless it has been missing since a restore.
         absent = frozenset(self.awaited)
-        self.made += await self._repair.restore([one for one in located if one.expected(absent).lacking], disks, absent)
+        nearly_full = frozenset(node.disk_id for node in self._admin.nodes.status() if node.nearly_full)
+        short = [one for one in located if one.expected(absent).lacking]
+        self.made += await self._repair.restore(short, disks, absent, nearly_full)
 
     async def store_count(self, before: SpaceInfo, lacking: int, lost: int) -> None:
         """Store the number of under-replicated chunks in the metadata, where the status and the steward read it, unless

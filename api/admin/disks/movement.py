@@ -138,7 +138,7 @@ def zone_warnings(config: Config, disks: Iterable[Disk], changed: Disk) -> Itera
             yield wrong.describe(config.base)
     for merged in merged_disks(after):
         if merged.disk_id == changed.disk_id:
-            yield f"the steward takes {changed.zone} for a default, and changes it to {merged.zone}; other names stay"
+            yield f"{changed.zone} is a default name, so the steward may change it to {merged.zone}; choose another"
     if Zones.of(after).count < ZONES_MIN <= Zones.of(before).count:
         yield (
             f"this leaves fewer than {ZONES_MIN} zones, so a write may be stored in one zone alone and be lost with it"

@@ -74,7 +74,7 @@ def _print(report: Report, *, is_repaired: bool) -> None:
         have = plural(report.under_replicated, "chunk has", "chunks have")
         remedy = "too few disks can take them" if is_repaired else "--repair makes them"
         if report.silent:
-            remedy = "the daemons that did not respond may have them"
+            remedy += ", unless they are on a disk that is expected to return"
         say(f"{have} fewer replicas than the bucket requires; {remedy}")
     click.echo(
         f"{plural(report.chunks, 'chunk')}: {report.missing} missing, {report.thin} with too few replicas; "

@@ -208,15 +208,19 @@ class Repair:
         return sum(map(len, added.values()))
 
     async def restore(
-        self, short: Sequence[Located], disks: Iterable[ChunkClient], absent: frozenset[bytes] = frozenset()
+        self,
+        short: Sequence[Located],
+        disks: Iterable[ChunkClient],
+        absent: frozenset[bytes] = frozenset(),
+        nearly_full: frozenset[bytes] = frozenset(),
     ) -> int:
-        """Make the files that chunks lack without the `absent` disks, as `carry_out` does. No disk counts as full."""
+        """Make the files that chunks lack, as `carry_out` does. Files on `absent` disks do not count."""
         if not short:
             return 0
         by_id = {disk.disk_id: disk for disk in disks}
         space = (await self._meta.read(GetSpace())).space
         used = replace(DiskSet.of(space.disks, 0, math.inf), absent=absent)
-        plans = [(one, plan_chunk(one, used, by_id.keys())) for one in short]
+        plans = [(one, plan_chunk(one, used, by_id.keys(), nearly_full)) for one in short]
         return await self.carry_out([(one, plan) for one, plan in plans if plan.lacking], by_id)
 
     async def carry_out(

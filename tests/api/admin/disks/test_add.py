@@ -63,7 +63,7 @@ def test_a_zone_that_costs_protection_gets_a_warning(number: int, host: int, zon
 def test_a_zone_that_the_steward_changes_gets_a_warning() -> None:
     disks = [Disk(bytes([n]), f"chunk-{n}", f"z{n}", 100, address=f"tcp:10.0.0.{n}:9010") for n in (1, 2, 3)]
     added = Disk(b"7", "chunk-7", "zone-7", 100, address="tcp:10.0.0.2:9011")
-    assert "takes zone-7 for a default, and changes it to 10.0.0.2" in [*zone_warnings(CONFIG, disks, added)][-1]
+    assert "so the steward may change it to 10.0.0.2" in [*zone_warnings(CONFIG, disks, added)][-1]
 
 
 def test_a_known_disk_keeps_its_values_and_its_name() -> None:
