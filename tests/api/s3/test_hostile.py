@@ -203,7 +203,8 @@ async def test_handlers_use_exactly_the_headers_in_the_table(tmp_path: Path, ope
 
 async def acts_as_named(s3: Composed, operation: Operation, ask: Example) -> None:
     async def with_damaged(name: str) -> int:
-        return await answered(s3, replace(ask, headers={**ask.headers, name: EFFECTIVE.get(name, "\x01")}))
+        beside = {"range": "bytes=0-0"} if name == "if-range" else {}  # RFC 9110 13.1.5 ignores it without a range
+        return await answered(s3, replace(ask, headers={**ask.headers, **beside, name: EFFECTIVE.get(name, "\x01")}))
 
     assert await answered(s3, ask) < 300, operation.name
     again = await answered(s3, ask)
