@@ -76,7 +76,7 @@ test-quick test-slow test-guarantees: test-%: setup
 # Two runs may start at once, and only one of them may install.
 test-full:
 	@flock Makefile $(MAKE) --no-print-directory --silent setup
-	@$(BIN)/python -m tests.full --workers $(WORKERS) --options="$$ARGS" $(PARTS)
+	@PYTHONHASHSEED=0 $(BIN)/python -m tests.full --workers $(WORKERS) --options="$$ARGS" $(PARTS)
 
 versions:
 	@$(MAKE) --no-print-directory test-full PARTS=versions
