@@ -133,7 +133,11 @@ class LifecycleChecker:
                 if version in left or (is_hidden and version.null and left[0].null):  # a null marker replaces it
                     continue
                 if index > 0:
-                    self._count("old versions", judge.is_due(key, versions, index), (index, versions))
+                    is_due = judge.is_due(key, versions, index)
+                    if is_hidden and not is_due:  # the command's own marker has made one more version noncurrent
+                        newer = [one for one in left if one.revision > version.revision]
+                        is_due = judge.is_due(key, [*newer, version], len(newer))
+                    self._count("old versions", is_due, (index, versions))
                 elif isinstance(version.body, DeleteMarker):
                     self._count("markers", not left and judge.is_due(key, [version], 0), versions)
                 else:

@@ -24,6 +24,12 @@ def test_nothing_expires_early_in_fresh_seeds(seeds):
 
 
 @pytest.mark.exhaustive
+def test_a_marker_makes_an_old_version_due_within_the_same_command():
+    ended = CliRunner().invoke(main, ["lifecycle", "--seeds", "688028251248-688028251248"])
+    assert ended.exit_code == 0, ended.output
+
+
+@pytest.mark.exhaustive
 def test_nothing_expires_early_in_many_fresh_seeds():
     first = int(os.environ[SIM_SEED]) + 2
     ended = CliRunner().invoke(main, ["lifecycle", "--seeds", f"{first}-{first + 39}"])
