@@ -5,7 +5,13 @@ from collections.abc import Iterable
 from metaraft.protocol.model import Coded, Part, UploadedPart, invalid_coding
 from metaraft.protocol.queries.stripes import CodingsFound, GetStripes, ListCodings, ListedStripe, StripesFound
 from metaraft.protocol.results import Failed, refused
-from metaraft.rows.lookups import RegisteredDisks, chunk_schemes, decode_stripe, listed_stripe, rows_below
+from metaraft.rows.lookups import (
+    RegisteredDisks,
+    chunk_schemes,
+    decode_stripe,
+    listed_stripe,
+    stored_codings,
+)
 from metaraft.rows.schema import CHUNK_ID_BYTES, SCHEME_BYTES, Kind, Reader, parse_scheme, scheme_bytes, stripe_key
 
 STRIPES_MAX = 200
@@ -30,15 +36,8 @@ def get_stripes(rows: Reader, space: int, query: GetStripes, _rows_max: int) -> 
 
 
 def list_codings(rows: Reader, space: int, _query: ListCodings, rows_max: int) -> CodingsFound:
-    """The schemes that have referenced stripes, or more than `rows_max` stripes."""
-    found = []
-    for in_key in chunk_schemes(rows, space, Kind.STRIPE):
-        scheme, start = parse_scheme(in_key), stripe_key(space, in_key, b"")
-        assert isinstance(scheme, Coded), "only coded schemes have stripes"
-        stripes = enumerate(rows_below(rows, start))
-        if any(number == rows_max or decode_stripe(row).count for number, (_, row) in stripes):
-            found.append(scheme)
-    return CodingsFound(tuple(found))
+    """The codings that objects may have."""
+    return CodingsFound(stored_codings(rows, space, rows_max))
 
 
 def first_stripes(

@@ -40,10 +40,12 @@ from metaraft.rows.schema import (
     chunk_key,
     disk_key,
     name_key,
+    parse_scheme,
     part_key,
     prefix,
     scheme_bytes,
     space_key,
+    stripe_key,
     successor,
 )
 
@@ -209,6 +211,18 @@ def chunk_schemes(rows: Reader, space: int, kind: Kind = Kind.CHUNK) -> list[byt
         schemes.append(row[0][len(start) : size])
         position = successor(row[0][:size])
     return schemes
+
+
+def stored_codings(rows: Reader, space: int, rows_max: int) -> tuple[Coded, ...]:
+    """The schemes that have referenced stripes, or more than `rows_max` stripes."""
+    found = []
+    for in_key in chunk_schemes(rows, space, Kind.STRIPE):
+        scheme, start = parse_scheme(in_key), stripe_key(space, in_key, b"")
+        assert isinstance(scheme, Coded), "only coded schemes have stripes"
+        stripes = enumerate(rows_below(rows, start))
+        if any(number == rows_max or decode_stripe(row).count for number, (_, row) in stripes):
+            found.append(scheme)
+    return tuple(found)
 
 
 def find_part(rows: Reader, space: int, upload_id: bytes, number: int) -> Part | None:

@@ -20,10 +20,13 @@ from metaraft.protocol.model import (
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.classes import all_classes, class_key, find_class
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.lookups import decode_bucket
+from metaraft.rows.lookups import decode_bucket, stored_codings
 from metaraft.rows.schema import Kind, prefix, successor
 from metaraft.state.conversion import convert_version
 from metaraft.state.counters import Counters
+
+_STRIPES_READ_MAX = 1000
+"""A coding with more stripes counts as in use, whether or not they are referenced (chosen)."""
 
 
 def named_class(counters: Counters, name: str) -> StorageClass | Failed | None:
@@ -71,7 +74,7 @@ def add_class(counters: Counters, space: int, command: AddClass) -> Result:
     scheme = replace(command.scheme, pool=CLASS_NAMES.index(name))
     if reason := _invalid_scheme(scheme):
         return refused("InvalidScheme", reason)
-    disks = _layout(counters, scheme, command.disk_ids)
+    disks = _layout(counters, space, scheme, command.disk_ids)
     if isinstance(disks, Failed):
         return disks
     counters.rows.insert(class_key(name), encode_row(DefinedClass(StorageClass(name, scheme, command.archive))))
@@ -83,7 +86,7 @@ def set_class_disks(counters: Counters, space: int, command: SetClassDisks) -> R
     found = find_class(counters.rows, command.name)
     if found is None:
         return _no_such_class(command.name)
-    disks = _layout(counters, found.storage_class.scheme, command.disk_ids)
+    disks = _layout(counters, space, found.storage_class.scheme, command.disk_ids)
     return disks if isinstance(disks, Failed) else _put_disks(counters, space, disks)
 
 
@@ -110,7 +113,7 @@ def _no_such_class(name: str) -> Failed:
     return refused("NoSuchClass", f"no class {name[:40]!r} was added")
 
 
-def _layout(counters: Counters, scheme: Scheme, disk_ids: tuple[bytes, ...]) -> list[Disk] | Failed:
+def _layout(counters: Counters, space: int, scheme: Scheme, disk_ids: tuple[bytes, ...]) -> list[Disk] | Failed:
     """All disks as they would be if the pool of `scheme` had these, or the refusal. Writes nothing."""
     for disk_id in disk_ids:
         if not counters.registered(disk_id):
@@ -121,6 +124,8 @@ def _layout(counters: Counters, scheme: Scheme, disk_ids: tuple[bytes, ...]) -> 
     buckets = counters.rows.scan(prefix(Kind.BUCKET), successor(prefix(Kind.BUCKET)))
     schemes = [decode_bucket(value).scheme for _, value in buckets]
     schemes += [one.storage_class.scheme for one in all_classes(counters.rows).values()]
+    if counters.state.level >= 4:  # objects keep their bucket's former coding until they are rewritten
+        schemes += [coding for coding in stored_codings(counters.rows, space, _STRIPES_READ_MAX) if not coding.pool]
     reason = shortage(scheme, after) or new_shortage(dict.fromkeys(schemes), counters.disks.values(), after)
     return after if reason is None else refused("LayoutTooSmall", reason)
 

@@ -21,7 +21,7 @@ class AddClass(Command[Done], frozen=True, tag="add_class"):
 class SetClassDisks(Command[Done], frozen=True, tag="set_class_disks"):
     """Replace the disks of a class. Those that leave it become STANDARD's.
 
-    Refused: NoSuchClass, NoSuchDisk, DiskInClass, LayoutTooSmall (a class or a bucket could not keep its scheme).
+    Refused: NoSuchClass, NoSuchDisk, DiskInClass, LayoutTooSmall (a scheme in use would lack disks).
     """
 
     name: str

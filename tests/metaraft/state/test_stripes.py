@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket, SetScheme
 from metaraft.protocol.commands.chunks import (
     AddHolders,
@@ -15,6 +16,7 @@ from metaraft.protocol.commands.chunks import (
     StoredFragment,
     SurplusReplica,
 )
+from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.model import Coded, Replicated
@@ -183,6 +185,18 @@ def test_a_coding_is_listed_while_its_stripes_may_be_referenced():
         assert metadata.ask(ListCodings()).codings == (CODED,)
         release(metadata, key)
     assert metadata.ask(ListCodings()).codings == ()
+
+
+@pytest.mark.parametrize("level", [3, 4])
+def test_from_level_4_a_class_leaves_the_disks_that_objects_with_a_former_coding_need(level):
+    metadata = cluster(level)
+    metadata.do(put_stripes("k", ["x"]))
+    metadata.do(SetScheme("b", Replicated(3)))
+    add = AddClass("GLACIER", Replicated(3), (disk_id(1), disk_id(3), disk_id(5)))
+    if level == 4:
+        assert metadata.do(add).code == "LayoutTooSmall"
+        release(metadata, "k")
+    assert isinstance(metadata.do(add), Done)
 
 
 def test_a_doubled_fragment_is_surplus_only_if_the_stripe_stays_durable():
