@@ -47,6 +47,7 @@ class SnapshotWorkload(Workload):
             for listed in (await self._meta.read(GetSnapshots(name))).snapshots:
                 if self._world.chance(0.5):
                     await self._meta.commit(RemoveSnapshot(name, listed.snapshot.label))
+        await super().finish()
 
     # ---- clients
 

@@ -6,6 +6,7 @@ from hashlib import sha256
 
 from msgspec.structs import replace
 
+from api.data.coding.bucket_schemes import buckets_by_scheme
 from api.operations.lifecycle import stored
 from api.operations.lifecycle.configuration import parse
 from chaos.sim.chunks.world import World
@@ -13,7 +14,7 @@ from chaos.sim.rewrites.content import SimulatedContent
 from cluster.errors import TrilithError
 from cluster.limits import KIB, MIB
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.classes import CLASS_NAMES
+from metaraft.protocol.classes import CLASS_NAMES, shortage
 from metaraft.protocol.commands.buckets import (
     CreateBucket,
     SetBucketEncryption,
@@ -82,7 +83,14 @@ class Workload:
         return [self._run_operator, self._run_class_operator]
 
     async def finish(self) -> None:
-        """End what would go on after the clients and the faults."""
+        """Give STANDARD all disks if it cannot carry the coding of a bucket, since files that do not fit do not move.
+
+        The API refuses such a coding, but the operators here commit it directly.
+        """
+        space = (await self._meta.read(GetSpace())).space
+        if any(shortage(scheme, space.disks) for scheme in await buckets_by_scheme(self._meta)):
+            for name in space.classes:
+                await self._meta.commit(SetClassDisks(name, ()))
 
     async def run_client(self) -> None:
         """Do one operation after the other, while the world has some left."""
