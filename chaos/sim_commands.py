@@ -131,6 +131,11 @@ def sim(
     _finish(tally, as_json=as_json)
 
 
+def _has_random_hashes() -> bool:
+    """Whether a seed could have another history in this process than in those of `side_by_side`."""
+    return os.environ.get("PYTHONHASHSEED") != "0"
+
+
 def _finish(tally: campaign.Tally, *, as_json: bool) -> None:
     _print(tally, as_json=as_json)
     sys.exit(1 if tally.broken else 0)
@@ -179,7 +184,7 @@ def chunks(seeds: str, operations: int, jobs: int, trace: bool, as_json: bool) -
     Odd seeds have coded buckets. A seed always produces the same history. Exits with 1 on a violation.
     """
     first, last = _first_and_last(seeds)
-    if os.environ.get("PYTHONHASHSEED") != "0":  # a seed needs it: see `side_by_side`
+    if _has_random_hashes():
         options = ["--operations", str(operations), *(["--trace"] if trace else [])]
         tally = campaign.side_by_side(first, last, jobs, options, say, "chunks")
     else:
@@ -196,59 +201,61 @@ def chunks(seeds: str, operations: int, jobs: int, trace: bool, as_json: bool) -
 def _simulation(name: str, simulator: Callable[..., Outcome], default_seeds: str, text: str) -> click.Command:
     """The command of a simulator that has no options of its own."""
 
-    @click.command(name, help=f"{text}Exits with 1 on a violation.")
+    @click.command(name, help=f"{text}\n\nA seed always produces the same history. Exits with 1 on a violation.")
     @click.option("--seeds", default=default_seeds, show_default=True, metavar="A-B", help="The seeds.")
     @_json
     def run(seeds: str, as_json: bool) -> None:
         first, last = _first_and_last(seeds)
-        _finish(campaign.run(range(first, last + 1), simulator, echo=say), as_json=as_json)
+        if _has_random_hashes():
+            tally = campaign.side_by_side(first, last, 1, [], say, name)
+        else:
+            tally = campaign.run(range(first, last + 1), simulator, echo=say)
+        _finish(tally, as_json=as_json)
 
     return run
 
-
-_REPEATABLE = "A seed always produces the same history. "
 
 lifecycle = _simulation(
     "lifecycle",
     simulate_lifecycle.simulate,
     "0-49",
-    f"Simulate lifecycle rules against writers, locks and wrong clocks.\n\n{_REPEATABLE}",
+    "Simulate lifecycle rules against writers, locks and wrong clocks.",
 )
 feeds = _simulation(
     "feeds",
     simulate_feeds.simulate,
     "0-49",
-    f"Simulate change feeds, their delivery and their cap, while stewards and targets fail.\n\n{_REPEATABLE}",
+    "Simulate change feeds, their delivery and their cap, while stewards and targets fail.",
 )
 garbage = _simulation(
     "garbage",
     garbage_scenarios.simulate,
     "0-49",
-    f"Simulate garbage collection with slow and absent disks, restarts, backups and late messages.\n\n{_REPEATABLE}",
+    "Simulate garbage collection with slow and absent disks, restarts, backups and late messages.",
 )
 rewrites = _simulation(
     "rewrites",
     simulate_rewrites.simulate,
     "0-19",
-    "Simulate the encryption and recoding of existing objects against writers and garbage collection.\n\n",
+    "Simulate the encryption and recoding of existing objects against writers and garbage collection.",
 )
 past = _simulation(
     "past",
     simulate_rewrites.simulate_bucket_snapshots,
     "0-19",
-    "Simulate snapshots, transactions and restores against writers, rewrites and garbage collection.\n\n",
+    "Simulate snapshots, transactions and restores against writers, rewrites and garbage collection.",
 )
 slices = _simulation(
     "slices",
     simulate_slices.simulate,
     "0-49",
-    f"Simulate how stewards divide their work and hand it over, also during an upgrade.\n\n{_REPEATABLE}",
+    "Simulate how stewards divide their work and hand it over, also during an upgrade.",
 )
 voters = _simulation(
     "voters",
     simulate_voters.simulate,
     "0-49",
-    f"Simulate the metadata under faults while members are added and removed.\n\n{_REPEATABLE}",
+    "Simulate the metadata under faults while members are added and removed.",
 )
 
 

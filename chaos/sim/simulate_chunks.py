@@ -108,16 +108,26 @@ def run_world(world: World, play: Callable[[trio.Nursery], Awaitable[None]]) -> 
         trio.run(main, clock=world.clock)
 
 
+async def _without_thread[T](function: Callable[..., T], *arguments: object, **_options: object) -> T:
+    """A thread would end at another virtual time in each run."""
+    await trio.lowlevel.checkpoint()
+    return function(*arguments)
+
+
 @contextmanager
 def _deterministic(seed: int) -> Iterator[None]:
-    """Let trio and the product draw the same numbers each time."""
+    """Let trio and the product draw the same numbers each time, and start no threads."""
     core: Any = trio._core._run
     before, state = core._ALLOW_DETERMINISTIC_SCHEDULING, random.getstate()
     core._ALLOW_DETERMINISTIC_SCHEDULING = True
     core._r.seed(seed)
     random.seed(seed)
     try:
-        yield
+        with (
+            patch("os.urandom", random.Random(f"urandom {seed}").randbytes),
+            patch("trio.to_thread.run_sync", _without_thread),
+        ):
+            yield
     finally:
         core._ALLOW_DETERMINISTIC_SCHEDULING = before
         random.setstate(state)

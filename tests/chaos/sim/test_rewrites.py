@@ -1,5 +1,6 @@
 """The simulator of rewrites: no seed changes an object or leaks space, and each planted fault is found."""
 
+import json
 import os
 
 import click
@@ -31,6 +32,14 @@ def test_no_object_changes_and_no_space_leaks_in_many_fresh_seeds():
     assert "transitions" in ended.output
     assert "SetClassDisks applied" in ended.output
     assert "chunks of resumed drafts" in ended.output
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("simulator", ["rewrites", "past"])
+def test_a_seed_gives_the_same_events_in_every_process(simulator, monkeypatch):
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
+    first, again = (CliRunner().invoke(main, [simulator, "--seeds", "3-3", "--json"]).stdout for _ in range(2))
+    assert json.loads(first)["counts"] == json.loads(again)["counts"] != {}
 
 
 @pytest.mark.long
