@@ -8,9 +8,11 @@ from api.admin.check.lost import apply_deletion, plan_deletion
 from api.cli.check import command
 from api.client.names import Name
 from api.data.coding import fragments
+from api.data.nodes import NodeState
 from cluster.limits import BLOCK_BYTES
 from metaraft.check import references
 from metaraft.protocol.check import WrongCounters
+from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_stripe
 from metaraft.rows.schema import Kind
@@ -98,6 +100,19 @@ async def test_fragments_that_have_moved_since_a_backup_are_found(tmp_path):
         assert (found.told, found.made, found.lacking) == (3, 0, 0)
         assert (await compare(c.o, repair=True)).report.equal
         await c.assert_whole()
+
+
+@pytest.mark.exhaustive
+async def test_a_repair_doubles_no_fragments_on_nearly_full_disks(tmp_path, monkeypatch):
+    async with coded(tmp_path) as c:
+        await c.put("k")
+        for number in (2, 5):  # a whole zone
+            await c.commit(ChangeDisk(c.ids[number], weight=0))
+            c.file(await c.stripe("k"), (await c.layout("k")).index([number])).unlink()
+        with monkeypatch.context() as patch:
+            patch.setattr(NodeState, "nearly_full", True)
+            assert (await compare(c.o, repair=True)).report.made == 0
+        assert (await compare(c.o, repair=True)).report.made == 4
 
 
 async def test_the_counts_of_stripes_and_fragments_are_compared(tmp_path):
