@@ -72,6 +72,7 @@ class Hosts:
                     os.kill(pid, signal.SIGKILL)
 
     def status(self, host: int) -> dict[str, object]:
+        """The status, or an object with `error` while the host's API does not respond."""
         found: dict[str, object] = json.loads(
             trilith(host, "status", str(self.folders[host]), "--json", check=False).stdout
         )
@@ -79,7 +80,7 @@ class Hosts:
 
     def wait_ok(self, host: int) -> None:
         """Wait until all is up and all replicas are made. Raises TimeoutError."""
-        block_until(lambda: self.status(host), lambda found: found["state"] == "ok", timeout_s=OK_S)
+        block_until(lambda: self.status(host), lambda found: found.get("state") == "ok", timeout_s=OK_S)
 
     def members(self, host: int) -> dict[str, str]:
         """The hosts of the voters."""

@@ -114,12 +114,12 @@ class Site(Hosts):
         wanted = {*self.addresses.values()}
 
         def view(host):
-            with suppress(ValueError):  # an API process restarts for a new public URL
-                found, config = self.status(host), load(self.folders[host] / FILE_NAME)
-                names = {one["name"] for one in found["hosts"]} | {one["zone"] for one in found["chunkds"]}
-                names |= {entry.host for entry in own_gate(config).current().active}
-                return found["reasons"], names, config.s3.public_url
-            return None
+            found, config = self.status(host), load(self.folders[host] / FILE_NAME)
+            if "error" in found:  # an API process restarts for a new public URL
+                return found
+            names = {one["name"] for one in found["hosts"]} | {one["zone"] for one in found["chunkds"]}
+            names |= {entry.host for entry in own_gate(config).current().active}
+            return found["reasons"], names, config.s3.public_url
 
         expected = [], wanted, f"https://{self.addresses[1]}:9000"
         for host in self.addresses:

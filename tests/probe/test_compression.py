@@ -82,6 +82,8 @@ def test_old_programs_never_take_frames_for_content(folder):
         trilith(roles, "bucket", "set", "default", "--coded", "2+1", "--encrypt", "--existing")
         for event in ("buckets_converted", "under_replication_counted"):  # it has queued the versions, and goes on
             block_until(partial(roles.log_entries, "steward-1", event))
+        # The command makes two changes, and only the second one queues the noise.
+        block_until(lambda: http("GET", "/buckets/default").json["rewriting"]["left"] > len(KEYS))
         assert_compressed_and_readable(http)
         progress = http("GET", "/buckets/default").json["rewriting"]
         assert (progress["left"], progress["done_bytes"]) == (len(KEYS) + 1, 0)

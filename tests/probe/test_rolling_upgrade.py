@@ -183,7 +183,8 @@ def levels(roles: Roles) -> tuple[int, int]:
 def versions(roles: Roles) -> dict[str, str]:
     """What `trilith level` says about each member, once all respond."""
     line = [sys.executable, "-P", "-m", "api.cli.main", "level", "--dir", str(roles.folder)]
-    shown = block_until(lambda: subprocess.check_output(line, text=True), lambda text: "not respond" not in text)
+    ask = partial(subprocess.run, line, capture_output=True, text=True, check=False)  # it fails during an election
+    shown = block_until(ask, lambda done: done.returncode == 0 and "not respond" not in done.stdout).stdout
     return dict(row.split(maxsplit=1) for row in shown.splitlines()[1:])
 
 

@@ -109,11 +109,13 @@ class _RecordedHeaders(Mapping[str, str]):
 
 
 @asynccontextmanager
-async def composed(root: Path, *, limits: Limits = LIMITS, is_empty: bool = False) -> AsyncGenerator[Composed]:
+async def composed(
+    root: Path, *, limits: Limits = LIMITS, is_empty: bool = False, most_s: float = 60
+) -> AsyncGenerator[Composed]:
     """The dialect over three daemons in a folder, with an empty bucket or with everything that
     `tests.api.s3.example_requests` needs."""
     with patch("api.operations.buckets.CACHE_S", 0.0):  # each change of a default encryption waits for this long
-        async with running_operations(root, limits=limits) as do, trio.open_nursery() as nursery:
+        async with running_operations(root, limits=limits, most_s=most_s) as do, trio.open_nursery() as nursery:
             answers = LongResponses("host-1")
             await nursery.start(answers.run)
             s3 = Composed(do, limits, answers)

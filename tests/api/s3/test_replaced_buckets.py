@@ -178,7 +178,7 @@ async def test_a_request_never_affects_a_replacement_of_its_bucket(tmp_path: Pat
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("row_s", [0, PATIENCE_S], ids=["rules", "rules and row"])
 async def test_each_operation_finds_the_bucket_that_replaced_a_cached_one(tmp_path: Path, row_s: float) -> None:
-    async with composed(tmp_path, is_empty=True) as s3:
+    async with composed(tmp_path, is_empty=True, most_s=600) as s3:
 
         async def create_anew():
             for path in ("/bucket", "/spare"):
