@@ -4,6 +4,7 @@ NATS also require a client's certificate. `received` reads the topic, subject or
 import asyncio
 import os
 import shutil
+import socket
 import subprocess
 import time
 from pathlib import Path
@@ -68,6 +69,7 @@ class Server:
         def ready():
             assert self.process.poll() is None, (self.folder / "log").read_text()
             try:
+                socket.create_connection(("127.0.0.1", self.port)).close()  # it may open after the plain port
                 return self.declare() is None
             except Exception as error:  # noqa: BLE001
                 time.sleep(0.5)
