@@ -80,6 +80,8 @@ class Layout:
                 {site.disk_id: f"{site.host} {site.drive or site.disk_id.hex()}" for site in self.sites}, pools
             ),
         }
+        if self._domains["host"].count == len({site.drive for site in self.sites} - {""}) == 1:
+            del self._domains["drive"]  # a disk that has not named its drive is no proof of a second one
         self._domains = {shared: one for shared, one in self._domains.items() if 1 < one.count < len(self.sites)}
 
     @classmethod

@@ -40,6 +40,15 @@ def test_a_disk_belongs_into_the_zone_of_its_host_or_drive() -> None:
         assert not [*layout(harmless).wrong_zones(3)]
 
 
+def test_a_missing_disk_is_no_second_drive() -> None:
+    missing = Site("chunk-5", b"\5", "v", "a")
+    found = Layout([*layout("a1x a1y a1z a1w").sites, missing])
+    assert not [*found.wrong_zones(3)]
+    assert crowding(found, 1, 2, 3) is None
+    found = Layout([*layout("a1x a1y a2z a3w").sites, missing])
+    assert [*found.wrong_zones(3)] == [WrongZone("chunk-2", "chunk-1", "drive", "x")]
+
+
 def test_each_file_system_counts_once() -> None:
     def disk(number: int, file_system: str, total: int = 100, free: int = 40) -> NodeStatus:
         volume = {"volume": Volume(file_system), "volume_total": 100, "volume_free": 40} if file_system else {}
