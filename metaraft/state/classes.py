@@ -124,9 +124,14 @@ def _layout(counters: Counters, space: int, scheme: Scheme, disk_ids: tuple[byte
     buckets = counters.rows.scan(prefix(Kind.BUCKET), successor(prefix(Kind.BUCKET)))
     schemes = [decode_bucket(value).scheme for _, value in buckets]
     schemes += [one.storage_class.scheme for one in all_classes(counters.rows).values()]
-    if counters.state.level >= 4:  # objects keep their bucket's former coding until they are rewritten
-        schemes += [coding for coding in stored_codings(counters.rows, space, _STRIPES_READ_MAX) if not coding.pool]
     reason = shortage(scheme, after) or new_shortage(dict.fromkeys(schemes), counters.disks.values(), after)
+    if reason is None and counters.state.level >= 4:
+        former = [coding for coding in stored_codings(counters.rows, space, _STRIPES_READ_MAX) if not coding.pool]
+        if reason := new_shortage(former, counters.disks.values(), after):
+            reason += (
+                ". Stored data still has this former coding; add disks, or try again when it is rewritten and freed,"
+                " so that `trilith status --all` does not name the coding"
+            )
     return after if reason is None else refused("LayoutTooSmall", reason)
 
 

@@ -194,7 +194,9 @@ def test_from_level_4_a_class_leaves_the_disks_that_objects_with_a_former_coding
     metadata.do(SetScheme("b", Replicated(3)))
     add = AddClass("GLACIER", Replicated(3), (disk_id(1), disk_id(3), disk_id(5)))
     if level == 4:
-        assert metadata.do(add).code == "LayoutTooSmall"
+        refusal = metadata.do(add)
+        assert refusal.code == "LayoutTooSmall"
+        assert "try again when it is rewritten and freed" in refusal.message
         release(metadata, "k")
     assert isinstance(metadata.do(add), Done)
 
