@@ -70,8 +70,7 @@ class Slapd(Server):
         return [debian("slapd", "/usr/sbin/slapd"), "-d", "0", "-f", "slapd.conf", "-h", urls]
 
     def declare(self):
-        for port in (self.port, self.plain_port):
-            socket.create_connection(("127.0.0.1", port)).close()
+        socket.create_connection(("127.0.0.1", self.plain_port)).close()
 
     def remove(self, dn):
         self._tool("modify", f"dn: {dn}\nchangetype: delete\n")
