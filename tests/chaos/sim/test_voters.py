@@ -8,7 +8,7 @@ from chaos.sim.simulate_voters import simulate
 
 
 @pytest.mark.parametrize(
-    "seeds", [pytest.param(range(4), marks=pytest.mark.exhaustive), pytest.param(range(4, 100), marks=pytest.mark.long)]
+    "seeds", [pytest.param(range(8), marks=pytest.mark.exhaustive), pytest.param(range(8, 100), marks=pytest.mark.long)]
 )
 def test_the_invariants_hold_while_members_change(seeds: range) -> None:
     counts: Counter[str] = Counter()
