@@ -45,6 +45,8 @@ def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
     own, epoch = held.get(command.holder), shares.epoch
     if own is not None and not _is_named(own, command):  # a late command, or another process of the same name
         return ShareGranted(lease_epoch, NO_SHARE)
+    if own is None and not lease_epoch and lease_of(counters).holder == command.holder:
+        return ShareGranted(0, NO_SHARE)  # a restart: requests of the former process may still be in flight
     share = Share(epoch + 1, 0) if own is None else own.share
     held[command.holder] = own = HeldShare(command.holder, share, now_ms)
     fair = share.slices if _awaits_lease_holder(counters, [*held]) else _fair_slices([*held.values()], own)

@@ -100,6 +100,16 @@ def test_a_steward_of_an_earlier_release_has_all_slices_only_below_level_4():
     assert (m.renew("new").lease_epoch, m.shares["new"].slices) == (epoch + 1, ALL_SLICES)
 
 
+def test_a_restart_during_the_raise_frees_no_slice_before_the_lease_expires():
+    m = Divided(3)
+    m.do(AcquireLease("a", 0))
+    m.do(RaiseLevel(4))
+    assert not any(m.renew(name).share.slices for name in "abab")
+    m.now_ms += STEWARD_LEASE_MS
+    m.settle("a", "b")
+    assert [m.shares[name].slices.bit_count() for name in "ab"] == [32, 32]
+
+
 def test_each_key_is_listed_for_one_steward_also_across_short_pages():
     m, queued, waiting = Divided(), [], []
     for epoch in m.settle("a", "b", "c"):
