@@ -9,7 +9,7 @@ import pytest
 
 from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, name_chunk
 from chunkd.protocol.client import ChunkClient
-from chunkd.protocol.messages import EAGER_BYTES_MAX
+from chunkd.protocol.messages import CALL_BYTES_MAX
 from chunkd.protocol.pieces import PassedFile
 from cluster.disk import Disk
 from cluster.errors import Corrupt, Refused
@@ -118,7 +118,7 @@ async def put_shared(client: ChunkClient, data: bytes, file: int | None = None) 
     return chunk_id
 
 
-@pytest.mark.parametrize("size", [EAGER_BYTES_MAX, EAGER_BYTES_MAX + 1, PIECE_BYTES, PIECE_BYTES + 1, CHUNK_BYTES])
+@pytest.mark.parametrize("size", [CALL_BYTES_MAX, CALL_BYTES_MAX + 1, PIECE_BYTES, PIECE_BYTES + 1, CHUNK_BYTES])
 @pytest.mark.exhaustive
 async def test_a_chunk_in_shared_memory_is_stored_without_being_sent(
     tmp_path: Path, sent: list[int], clock: SteadyClock, size: int
@@ -126,7 +126,7 @@ async def test_a_chunk_in_shared_memory_is_stored_without_being_sent(
     data = random_bytes(size)
     async with daemon(make_config(tmp_path)) as (client, store):
         chunk_id = await put_shared(client, data)
-        assert sum(sent) == (size if size <= EAGER_BYTES_MAX else 0)
+        assert sum(sent) == 0  # up to CALL_BYTES_MAX the bytes are in the call, which needs no transfer
         assert await get(client, chunk_id, 0, size) == data
         opened = watch_descriptors()
         for _ in range(3):
