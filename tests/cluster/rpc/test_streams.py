@@ -105,7 +105,7 @@ async def test_a_damaged_record_is_reported_after_the_bytes_before_it() -> None:
         assert view[: await near.receive_next(view)] == b"sound"
         assert near.receive_nowait(view) == 0
         assert not near.idle()
-        with pytest.raises(trio.BrokenResourceError, match="bad record mac"):
+        with pytest.raises(trio.BrokenResourceError, match=r"bad record mac|record layer failure"):  # OpenSSL varies
             await near.receive_next(view)
 
 
