@@ -20,6 +20,7 @@ from cluster.exit_codes import CommandExit
 from tests.load import load_in_threads
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.replicas import Replica, replicas_on
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
@@ -94,29 +95,32 @@ def stopped(cluster: LocalCluster, name: str) -> Iterator[None]:
 
 
 @contextmanager
-def never_ok(cluster: LocalCluster) -> Iterator[None]:
-    """Check that the cluster never reports the state `ok` while the context is open."""
-    seen: list[dict[str, Any]] = []
+def ok_only_with(site: Site, replicas: list[Replica]) -> Iterator[None]:
+    """Check that the cluster does not report the state `ok` while one of the replicas is missing."""
+    states: set[str] = set()
 
     def watch(_number: int) -> None:
         with suppress(TrilithError):
-            seen.append(cluster.status())
+            status = site.status()
+            states.add(status["state"])
+            assert status["state"] != "ok" or all(replica.exists() for replica in replicas), status
 
     with load_in_threads(watch, pause_s=0.05):
         yield
-    assert seen
-    assert [status for status in seen if status["state"] == "ok"] == []
+    assert "degraded" in states
 
 
 def test_replacing_all_disks_one_after_another_loses_nothing(site: Site) -> None:
     for name in ("chunk-1", "chunk-2", "chunk-3"):
+        replicas = replicas_on(site.disk(name))
+        assert replicas
         reason = site.remove_disk(name)
         site.wait_for("degraded")
-        with never_ok(site):
+        with ok_only_with(site, replicas):
             done = run_proposed(reason)
             assert done.returncode == 0, done
             assert f"{name} is on disk" in done.stdout
-        site.wait_for("ok")
+            site.wait_for("ok")
         checked = site.command("snapshot", "check", str(site.folder))
         assert "fewer replicas" not in checked.stderr
         assert site.print_status()[0] == 0
@@ -135,7 +139,10 @@ def test_a_disk_with_the_last_valid_replicas_is_not_replaced(site: Site) -> None
         assert "LastCopies: 3 objects" in refused.stderr
         assert os.listdir(site.disk("chunk-3")) == []
 
-        shutil.copytree(kept, site.disk("chunk-3"), dirs_exist_ok=True)
+        assert "run this again if chunk-3 does not start by itself" in refused.stderr
+        kept.rename(site.disk("chunk-3"))
+        block_until(lambda: all(one["state"] == "ok" for one in site.status()["chunkds"]), logs=site.logs)
+        site.command("process", "stop", "chunk-3", "--dir", str(site.folder))
         back = run_proposed(reason)
         assert (back.returncode, "runs again, on the disk that it had" in back.stdout) == (0, True), back
         site.check()

@@ -93,8 +93,8 @@ def _risk(report: Report, name: str, old: Disk, folder: str) -> Risk | None:
     return Risk(
         "LastCopies",
         f"{describe_loss(report)} of {name}, {old.disk_id.hex()}",
-        f"{down}Mount the old disk again, or a copy of it, and run this again to start {name}; then "
-        f"{make_copies(folder)} makes replicas of them, and the disk can be replaced. Or accept the loss with "
+        f"{down}Mount the old disk again, or a copy of it, and run this again if {name} does not start by itself; "
+        f"then {make_copies(folder)} makes replicas of them, and the disk can be replaced. Or accept the loss with "
         "--lose-chunks",
     )
 
