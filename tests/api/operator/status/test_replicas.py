@@ -7,7 +7,7 @@ from api.operator.status import replicas
 from api.operator.status.repair import SILENT_MS
 from api.steward.repair.progress import Progress
 from metaraft.protocol.commands.chunks import DropHolder
-from metaraft.protocol.commands.disks import ChangeDisk
+from metaraft.protocol.commands.disks import ChangeDisk, RemoveDisk
 from metaraft.protocol.commands.steward import ReportRepair
 from metaraft.protocol.model import RepairProgress, Replicated
 from metaraft.protocol.queries.chunks import ListChunks
@@ -160,3 +160,10 @@ async def test_a_repair_is_advised_only_while_none_runs():
         ):
             await w.commit(ReportRepair(RepairProgress(b"", step, 0, changed_ms, checked=checked, fragile=1)))
             assert sum("check --repair" in one["command"] for one in (await w.facts())["findings"]) == advised
+
+
+async def test_a_further_disk_is_advised_if_the_replicas_have_no_place():
+    async with watched(1) as w:
+        await w.cluster.stop("chunk-3")
+        await w.commit(RemoveDisk(disk_id(3)))
+        assert "--repair" not in await w.shows("degraded", 8, "too few replicas", "disk add NEW_FOLDER")
