@@ -1,10 +1,10 @@
 """The progress of the steward's repair in the status."""
 
-from api.data.space import disks_in_use
 from api.http.counters import Row
 from api.operator.schema import BacklogFacts, RepairFacts
 from api.operator.status.report import Report, Survey
 from cluster.text import plural
+from metaraft.protocol.classes import taking_disks
 from metaraft.protocol.model import RepairProgress, SpaceInfo
 
 SILENT_MS = 60_000
@@ -44,8 +44,8 @@ def report_repair(survey: Survey, space: SpaceInfo, report: Report) -> None:
 
 
 def repair_command(survey: Survey) -> tuple[str, ...]:
-    """The command that makes missing replicas; empty while the steward's own repair runs."""
-    if survey.space is not None and len(disks_in_use(survey.space)) < survey.config.copies:
+    """The command that makes missing replicas, or a place for them; empty if the steward is making them."""
+    if survey.space is not None and len(taking_disks(survey.space.disks, 0)) < survey.config.copies:
         return ("disk", "add", "NEW_FOLDER")
     progress = None if survey.space is None else survey.space.repair
     if (

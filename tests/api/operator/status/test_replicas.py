@@ -8,7 +8,7 @@ from api.operator.status.repair import SILENT_MS
 from api.steward.repair.progress import Progress
 from metaraft.protocol.commands.chunks import DropHolder
 from metaraft.protocol.commands.disks import ChangeDisk, RemoveDisk
-from metaraft.protocol.commands.steward import ReportRepair
+from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
 from metaraft.protocol.model import RepairProgress, Replicated
 from metaraft.protocol.queries.chunks import ListChunks
 from tests.api.operator.status.watched import disk_id, spread, watched
@@ -166,4 +166,11 @@ async def test_a_further_disk_is_advised_if_the_replicas_have_no_place():
     async with watched(1) as w:
         await w.cluster.stop("chunk-3")
         await w.commit(RemoveDisk(disk_id(3)))
+        assert "--repair" not in await w.shows("degraded", 8, "too few replicas", "disk add NEW_FOLDER")
+
+
+async def test_a_disk_of_weight_0_is_no_place_for_a_missing_replica():
+    async with watched(1) as w:
+        await w.commit(ChangeDisk(disk_id(3), weight=0))
+        await w.commit(CountUnderReplicated(revision=0, chunks=1, lost=0))
         assert "--repair" not in await w.shows("degraded", 8, "too few replicas", "disk add NEW_FOLDER")
