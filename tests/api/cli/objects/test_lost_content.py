@@ -81,11 +81,12 @@ def _slow_disks(monkeypatch):
 async def test_no_job_replaces_a_readable_object_by_a_lost_one(monkeypatch):
     async with with_steward(monkeypatch) as (trilith, site):
         cluster = site.cluster
-        for key, data in {"a": OLD, "b": b"equal", "c": b"then", "from/x": OLD}.items():
+        # No content twice: the last write of a second upload could restore a chunk after its loss.
+        for key, data in {"a": OLD, "b": b"equal", "c": b"then", "from/x": OLD[::-1]}.items():
             await cluster.put(f"/objects/{key}", data)
             await cluster.wait_for_copies(key, 3)
         await cluster.call("POST", "/buckets/default/snapshots", b'{"label": "good"}')
-        await lose(cluster, 3)
+        await lose(cluster, 6)
         assert await unreadable(cluster) == ["a", "from/x"]
         for key in ("a", "c", "to/x"):
             await cluster.put(f"/objects/{key}", NEW)
