@@ -7,7 +7,7 @@
 
 All numbers are big-endian. The manifest is at the end, so that LMDB can open the database in place, without space for a
 second copy. LMDB ignores what follows its pages, so the setup counts as part of the database, and earlier releases read
-the file too.
+the file too. In a mirror, log entries follow the footer (`metaraft.mirror.reader`).
 
 A file is used only after every byte was verified: the footer against its own BLAKE3, the database against the BLAKE3 in
 the manifest, each row against its checksum, and all rows against the set hash.
@@ -17,6 +17,7 @@ import os
 import struct
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -24,6 +25,7 @@ from blake3 import blake3
 
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.limits import MIB
+from metaraft.journal.records import HEADER_BYTES, decode_header
 from metaraft.protocol.iam.model import AccessKey
 from metaraft.protocol.model import DEFAULT_SPACE, Disk
 from metaraft.protocol.named_keys import NamedKey
@@ -43,6 +45,7 @@ _MAGIC = b"TRILSNAP"
 _HEAD = struct.Struct(">8sII")
 _SETUP_MAGIC = b"TRILSETU"
 _SETUP_END = struct.Struct(">I8s")
+_LMDB_META = struct.Struct("=48xI92xQ")  # the page size and the last page (mdb.c of LMDB 1.0: MDB_meta)
 _HASH_BYTES = 32
 _TEXT_BYTES_MAX = FOOTER_BYTES - _HEAD.size - _HASH_BYTES
 _PIECE_BYTES = 4 * MIB
@@ -111,9 +114,9 @@ def decode_footer(footer: bytes, name: object) -> Manifest:
 def read_manifest(file: Path) -> Manifest:
     """Read the manifest only. Raises as `decode_footer`; OSError."""
     with file.open("rb") as source:
-        size = os.fstat(source.fileno()).st_size
+        size = log_offset(source.fileno()) or os.fstat(source.fileno()).st_size
         source.seek(max(0, size - FOOTER_BYTES))
-        manifest = decode_footer(source.read(), file)
+        manifest = decode_footer(source.read(FOOTER_BYTES), file)
     if size != manifest.size + FOOTER_BYTES:
         raise _damaged(file, f"it has {size} bytes, not {manifest.size + FOOTER_BYTES}")
     if manifest.schema != SCHEMA:
@@ -121,6 +124,19 @@ def read_manifest(file: Path) -> Manifest:
     if manifest.level > LEVEL:
         raise Refused("SnapshotFormat", f"{file} is of level {manifest.level}; this program knows up to {LEVEL}")
     return manifest
+
+
+def log_offset(descriptor: int) -> int:
+    """Where the log entries of a mirror begin in a file; 0 if it has none. Raises OSError."""
+    with suppress(struct.error):
+        page_bytes, _ = _LMDB_META.unpack(os.pread(descriptor, _LMDB_META.size, 0))
+        _, last_page = _LMDB_META.unpack(os.pread(descriptor, _LMDB_META.size, page_bytes))
+        offset: int = (last_page + 1) * page_bytes + FOOTER_BYTES
+        if offset + HEADER_BYTES <= os.fstat(descriptor).st_size:
+            has_footer = os.pread(descriptor, len(_MAGIC), offset - FOOTER_BYTES) == _MAGIC
+            if has_footer or decode_header(os.pread(descriptor, HEADER_BYTES, offset)) is not None:
+                return offset
+    return 0
 
 
 def encode_setup(packed: bytes) -> bytes:

@@ -20,6 +20,9 @@ from cluster.volumes import volume_of
 HANG_S = 30.0
 """A drive that needs longer for one access hangs (chosen: a sleeping drive must have time to start)."""
 
+REMOVAL_S = 300.0
+"""Freeing the blocks of a large mirror may take this much longer than other accesses (chosen)."""
+
 BACKOFF = Backoff(5.0, 600.0)
 
 
@@ -29,12 +32,12 @@ class DriveFacts(NamedTuple):
 
 
 class Drive:
-    """The disk of the daemon `name`. `facts` is None while it cannot be read. `device` and `disk_id` are those of the
-    last successful read. `problem` is the last error."""
+    """The disk of the daemon `name`. `facts` is None while it cannot be read. `resolved`, `device` and `disk_id` are
+    those of the last successful read. `problem` is the last error."""
 
     def __init__(self, name: str, folder: Path, cluster_id: str) -> None:
         self.name = name
-        self.folder = folder
+        self.folder = self.resolved = folder
         self.device = self.disk_id = ""
         self.facts: DriveFacts | None = None
         self.problem = ""
@@ -59,12 +62,12 @@ class Drive:
         self._retry_at = trio.current_time() + max(BACKOFF.after(self.failures), wasted_s)
 
     async def read_facts(self) -> None:
-        def read() -> tuple[str, str, DriveFacts]:
+        def read() -> tuple[Path, str, str, DriveFacts]:
             facts = DriveFacts(Disk().space(self.folder)[1], mirror_folders(self.folder))
-            return device_of(self.folder), self._disk_id(), facts
+            return self.folder.resolve(), device_of(self.folder), self._disk_id(), facts
 
         try:
-            self.device, self.disk_id, self.facts = await self.call(read)
+            self.resolved, self.device, self.disk_id, self.facts = await self.call(read)
         except (OSError, Unavailable) as error:
             self.facts, self.problem = None, reason_of(error)
 
@@ -100,12 +103,12 @@ def device_of(folder: Path) -> str:
     return volume_of(folder).drive or str(folder.stat().st_dev)
 
 
-def write_at(file: Path, offset: int, data: bytes) -> None:
-    """Write durably; offset 0 creates the file. The page cache is left to the database. Blocking. Raises OSError."""
+def write_at(file: Path, offset: int, data: bytes, *, appends: bool = True) -> None:
+    """Write durably. The page cache is left to the database. Blocking. Raises OSError."""
     disk = Disk()
-    fd = disk.open(file) if offset else disk.create_new(file)
+    fd = disk.open(file)
     try:
-        if (size := disk.size(fd)) != offset:
+        if appends and (size := disk.size(fd)) != offset:
             raise OSError(f"{file} has {size} bytes, not {offset}")
         write_all(disk, fd, data, offset)
         disk.fdatasync(fd)

@@ -4,6 +4,8 @@
   its own, so a drive that hangs delays no other.
 * While a new base is written, which may take hours, both the old mirror and the new one get all entries.
 * Mirrors are removed only once this member has a current one, or is to have none.
+* If all members are on this host and it has no other drive, the first member keeps a mirror on its own drive, for
+  `metaraft.mending`. That mirror alone is removed before its renewal if the drive has no room for both.
 """
 
 import math
@@ -25,13 +27,13 @@ from cluster.log import get_logger
 from cluster.mirror_folders import MirrorFolder
 from metaraft.journal.journal import Journal
 from metaraft.mirror.database_copy import copy_database
-from metaraft.mirror.drive import Drive, device_of
+from metaraft.mirror.drive import REMOVAL_S, Drive, device_of
 from metaraft.mirror.placement import Place, choose
 from metaraft.mirror.reader import BASE, Mirror
-from metaraft.mirror.verification import verify_in_child
-from metaraft.mirror.writer import Writer, create, read_stored
+from metaraft.mirror.verification import verify, verify_in_child
+from metaraft.mirror.writer import OWN_DRIVE_ROUTINE_BYTES, Writer, create, read_stored
 from metaraft.protocol.addresses import local_slots
-from metaraft.protocol.messages import MirrorState, MirrorStatus
+from metaraft.protocol.messages import Mended, MirrorState, MirrorStatus
 from metaraft.rows.lookups import disks_of
 from metaraft.rows.pause import is_paused
 from metaraft.snapshot.snapshot_file import ROOM_FACTOR
@@ -58,8 +60,11 @@ The rows keep the results of commands, which may name what was erased, for less 
 CONTINUE_FAILURES_MAX = 3
 """After so many failures of a drive, a new base does not wait for another attempt to continue its mirror (chosen)."""
 
-REMOVAL_S = 300.0
-"""Freeing the blocks of a large mirror may take this much longer than other accesses (chosen)."""
+SPARE_SHARE = 16
+"""On the member's own drive, old entries may take this part of the free space: one sixteenth (chosen)."""
+
+THREAD_BYTES_MAX = 2 * MIB
+"""Verifying such a base takes less time than starting a process for it (chosen)."""
 
 STOP_S = 5.0
 """How long a stop waits for the drive: half of the default `shutdown_s`."""
@@ -95,7 +100,11 @@ class MirrorKeeper:
         self._store = store
         self._commit = commit
         self._has_quorum = has_quorum
-        self._device = device_of(config.path(node.directory))
+        self._folder = config.path(node.directory)
+        self._device = device_of(self._folder)
+        self._mends = False
+        self._mended: Mended | None = None
+        self._has_all_members = False
         self._index_at_start = journal.last_index
         self._stamp: object = None
         self._resolved: object = None
@@ -112,18 +121,27 @@ class MirrorKeeper:
         self._job: _Job | None = None
         self._written: set[str] = set()  # the random names of the mirrors that this process has written to
         self._useless: set[MirrorFolder] = set()  # these cannot be continued
+        self._in_the_way: MirrorFolder | None = None
         self._ahead: set[MirrorFolder] = set()
         self._scrubbing = trio.Lock()
         self._scrub_scope = trio.CancelScope()
         self._problem = ""
         self._is_stopping = False
 
+    def serve_mending(self, mended: Mended | None) -> None:
+        """For a member that starts through `metaraft.mending`: keep what that needs, and report its last work."""
+        self._mends, self._mended = True, mended
+
     @property
     def needed_index(self) -> int:
         """The log from this entry on spares a new base."""
         if self._stamp is None or self._unread:
             return 0
-        return min((writer.end.last_index for writer in self._writers), default=self._journal.last_index)
+        needed = min((writer.end.last_index for writer in self._writers), default=self._journal.last_index)
+        if self._mends and self._has_all_members and self._current is not None:
+            # A copy of the volume may read the journal long after the mirror, which then lacked the last second.
+            return min(needed, self._journal.tail_from(self._spare_bytes(self._current.drive)))
+        return needed
 
     def status(self) -> MirrorStatus:
         job, mirror = self._job, self._current
@@ -131,7 +149,7 @@ class MirrorKeeper:
         present = (one for drive in self._drives.values() for one in drive.folders)
         ahead = tuple(str(one.path) for one in present if one in self._ahead)
         if mirror is None:
-            return MirrorStatus(self._state, self._problem, building, ahead)
+            return MirrorStatus(self._state, self._problem, building, ahead, mended=self._mended)
         return MirrorStatus(
             self._state,
             self._problem,
@@ -143,6 +161,8 @@ class MirrorKeeper:
             behind_s=round(mirror.behind_s(self._commit()), 3),
             bytes_used=mirror.base_bytes + mirror.end.size,
             verified_ms=int(1000 * mirror.notes.verified_s),
+            shares_drive=self._is_shared(mirror.drive),
+            mended=self._mended,
         )
 
     async def run(self) -> None:
@@ -182,7 +202,8 @@ class MirrorKeeper:
         with failing_disk():
             membership = self._store.membership
         occasion = membership.index, trio.current_time() // RESOLVE_S
-        has_mirror = bool(self._job or self._current)  # sealing the setup loads megabytes of modules
+        # Sealing the setup loads megabytes of modules, and a mirror beside its member is lost together with the setup.
+        has_mirror = any(one and self._distance(one.drive) for one in (self._job, self._current))
 
         def read() -> tuple[object, Config, tuple[ChunkdConfig, ...], set[int]] | None:
             config, stamp = self._config, setup_stamp(self._config)
@@ -198,6 +219,7 @@ class MirrorKeeper:
             return
         self._resolved = occasion
         self._stamp, self._config, disks, self._local_slots = changed
+        self._has_all_members = membership.assignments.keys() <= self._local_slots
         # The paths are not resolved, because that reads the drives.
         self._configured = {(node.name, Path(self._config.base, node.directory)) for node in self._config.chunkd}
         for node in disks:
@@ -223,10 +245,24 @@ class MirrorKeeper:
         return self._disk_states.get(drive.disk_id, "active")
 
     def _is_allowed(self, drive: Drive) -> bool:
-        return self._config.mirror.enabled and drive.device not in ("", self._device)
+        may_share = self._mends and self._has_all_members and self._slot == min(self._local_slots)
+        return self._config.mirror.enabled and bool(drive.device) and (may_share or not self._is_shared(drive))
+
+    def _is_shared(self, drive: Drive) -> bool:
+        return drive.device == self._device
+
+    def _distance(self, drive: Drive) -> int:
+        """0 for a disk beside the member's folder, 1 for one elsewhere on the member's drive, 2 for another drive."""
+        return int(drive.resolved.parent != self._folder.parent) if self._is_shared(drive) else 2
+
+    def _spare_bytes(self, drive: Drive) -> int:
+        free_bytes = 0 if drive.facts is None else drive.facts.free_bytes
+        return min(self._config.limits.journal_segment_bytes, max(MIB, free_bytes // SPARE_SHARE))
 
     def _candidates(self) -> list[Drive]:
-        return [one for one in self._drives.values() if self._is_allowed(one) and self._disk_state(one) == "active"]
+        found = [one for one in self._drives.values() if self._is_allowed(one) and self._disk_state(one) == "active"]
+        farthest = max(map(self._distance, found), default=0)
+        return [one for one in found if self._distance(one) == farthest]
 
     def _decide(self) -> None:
         candidates, mirror, job = self._candidates(), self._current, self._job
@@ -258,10 +294,19 @@ class MirrorKeeper:
             folder = MirrorFolder.new(drive.folder, self._config.cluster_id, self._slot)
             self._job = _Job(drive, folder, trio.CancelScope())
             self._nursery.start_soon(self._build, self._job, reason or "moved")
-        elif mirror is None or reason:
+        elif mirror is not None and reason and mirror.drive in candidates and self._is_in_the_way(mirror):
+            self._in_the_way = mirror.folder
+            self._useless.add(mirror.folder)
+            self._drop(mirror)
+        elif mirror is None or reason or mirror.drive not in candidates:
             self._problem = obstacles[candidates[0]]
         else:
             self._problem = ""
+
+    def _is_in_the_way(self, mirror: Writer) -> bool:
+        """Whether only this mirror keeps its successor off the member's drive, which its entries would fill."""
+        drive, size = mirror.drive, mirror.base_bytes + mirror.end.size
+        return self._is_shared(drive) and not self._obstacle(drive, for_base=True, freed_bytes=size)
 
     def _may_continue(self, drive: Drive) -> bool:
         return drive.works and drive.failures < CONTINUE_FAILURES_MAX and any(map(self._is_interrupted, drive.folders))
@@ -274,32 +319,41 @@ class MirrorKeeper:
         wait_s = min(max(ERASED_COPIES * copy_s, ERASED_S_MIN), ERASED_S_MAX)
         if mirror.notes.erased_s is not None and abs(time.time() - mirror.notes.erased_s) >= wait_s:
             return "erased"
-        return "outgrown" if mirror.end.size > max(mirror.base_bytes, ENTRIES_BYTES_MIN) else ""
+        if self._has_all_members and not mirror.offset:
+            return "format"
+        bytes_min = self._spare_bytes(mirror.drive) if self._is_shared(mirror.drive) else ENTRIES_BYTES_MIN
+        return "outgrown" if mirror.end.size > max(mirror.base_bytes, bytes_min) else ""
 
-    def _obstacle(self, drive: Drive, *, for_base: bool) -> str:
+    def _obstacle(self, drive: Drive, *, for_base: bool, freed_bytes: int = 0) -> str:
         """Why a drive cannot take a new base, or should not keep its mirror; empty if it can."""
         if drive.facts is None or not drive.works:
             return f"{drive.name}: {drive.problem}"
         needed = self._config.limits.disk_reserve_bytes + CHUNK_BYTES + for_base * ROOM_FACTOR * self._store.used_bytes
-        return f"{drive.name} has less than {math.ceil(needed / MIB)} MiB free" * (drive.facts.free_bytes < needed)
+        if self._is_shared(drive):  # the reserve of a disk is kept for the metadata
+            needed = for_base * (CHUNK_BYTES + self._store.tree_bytes)
+        is_short = drive.facts.free_bytes + freed_bytes < needed
+        return f"{drive.name} has less than {math.ceil(needed / MIB)} MiB free" * is_short
 
     # ---- a new base, and the scrub
 
     async def _build(self, job: _Job, reason: str) -> None:
         drive, folder, scope = job
-        began, index, mirror = trio.current_time(), self._store.applied, None
-        term = self._journal.term_at(index) or 0
+        began, mirror = trio.current_time(), None
         _log.info("mirror_base_started", disk=drive.name, reason=reason)
         try:
             with scope:
-                stored = await drive.call(create, folder, self._journal.incarnation, index, term)
-                self._start(mirror := Writer(drive, folder, stored, self._journal))
-                snapshot = await copy_database(self._store, drive, folder.path / BASE, self._config.limits)
-                await verify_in_child(Mirror.of(folder), snapshot)
+                with self._store.frozen() as frozen:
+                    term = self._journal.term_at(index := frozen.stored.index) or 0
+                    stored = await drive.call(create, folder, self._journal.incarnation, index, term, frozen.size)
+                    self._start(mirror := Writer(drive, folder, stored, self._journal))
+                    snapshot = await copy_database(frozen, drive, folder.path / BASE, self._config.limits)
+                if self._is_shared(drive) and snapshot.size <= THREAD_BYTES_MAX:
+                    await drive.call(verify, Mirror.of(folder), snapshot)
+                else:
+                    await verify_in_child(Mirror.of(folder), snapshot)
                 await self._read_settings()
                 await mirror.catch_up(self._commit(), self._setup)
-                await mirror.publish(snapshot.size)
-                await trio.lowlevel.checkpoint_if_cancelled()
+                await self._publish(mirror)
                 _log.info("mirror_base_written", disk=drive.name, index=snapshot.index, bytes=snapshot.size)
                 if self._current is not None:
                     self._drop(self._current)
@@ -311,6 +365,18 @@ class MirrorKeeper:
             self._drop(mirror)
         self._job = None
         self._wake_drives()
+
+    async def _publish(self, mirror: Writer) -> None:
+        self._scrub_scope.cancel()
+        async with self._scrubbing:
+            if (old := self._current) is None or old.drive is not mirror.drive:
+                await mirror.publish()
+                return await trio.lowlevel.checkpoint_if_cancelled()
+            try:
+                await mirror.succeed(old)
+                await trio.lowlevel.checkpoint_if_cancelled()
+            finally:
+                self._drop(old)  # after a failure its folder has one of both mirrors, which is continued
 
     async def scrub(self) -> None:
         """Verify the whole mirror; a damaged one is replaced. Raises Corrupt (MirrorDamaged), Unavailable."""
@@ -342,6 +408,8 @@ class MirrorKeeper:
 
     def _start(self, mirror: Writer) -> None:
         self._written.add(mirror.folder.random)
+        if self._is_shared(mirror.drive):
+            mirror.routine_bytes_max = OWN_DRIVE_ROUTINE_BYTES
         scope = self._writers[mirror] = trio.CancelScope()
         self._nursery.start_soon(self._follow, mirror, scope)
 
@@ -437,7 +505,7 @@ class MirrorKeeper:
         return (folder.cluster_id, folder.slot) == (self._config.cluster_id, self._slot)
 
     def _is_used(self, folder: MirrorFolder) -> bool:
-        return any(one is not None and one.folder.random == folder.random for one in (self._job, self._current))
+        return any(one is not None and one.folder.random == folder.random for one in (self._job, *self._writers))
 
     def _is_interrupted(self, folder: MirrorFolder) -> bool:
         """Whether it is a mirror of this member that nobody writes, and that can perhaps be continued."""
@@ -448,7 +516,7 @@ class MirrorKeeper:
         state, is_own = self._state, self._is_own(folder)
         if self._is_used(folder):
             return False
-        if is_own and (folder.is_partial or state == "off"):
+        if is_own and (folder.is_partial or folder == self._in_the_way or state == "off"):
             return True
         if state in ("starting", "failed") or not self._has_quorum() or folder in self._ahead:
             return False

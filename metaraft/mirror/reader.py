@@ -1,17 +1,17 @@
 """Reads mirrors, and changes nothing. All functions block. `docs/internals/mirrors.md` describes the format.
 
-    base       a backup file
-    entries    a segment in the journal's format, with committed entries only; it may begin before the base ends
+    base       a backup file, followed by a segment in the journal's format, with committed entries only
+    entries    that segment, in a mirror of release 0.2; it may begin before the base ends
     setup      the settings of the host (`cluster.local.setup`)
 
-Each write to `entries` ends with a MARK, or at a clean stop with a SEAL, with the index and term of the last entry.
+Both are in one file, so that a program that copies the drive gets a pair that fits, whenever it opens the file.
+Each write of entries ends with a MARK, or at a clean stop with a SEAL, with the index and term of the last entry.
 """
 
 from collections import deque
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Self
 
@@ -19,7 +19,7 @@ from cluster.disk import Disk
 from cluster.errors import Corrupt
 from cluster.limits import MIB
 from cluster.mirror_folders import MirrorFolder, mirror_folders
-from metaraft.backup.backup_file import read_manifest
+from metaraft.backup.backup_file import log_offset, read_manifest
 from metaraft.journal.records import HEADER_BYTES, Header, Read, Record, RecordKind, decode_header
 from metaraft.raft.log import Entry
 
@@ -40,7 +40,7 @@ class _Segment(NamedTuple):
             yield record
             start = record.end
         if codec.find_proof(self.read, start, self.size) is not None:
-            raise _damaged(self.file, f"the record at byte {start} is invalid")
+            raise _damaged(self.file, f"the record at byte {start} of its entries is invalid")
 
     def late_write(self) -> int:
         """The position of one of the last writes."""
@@ -103,18 +103,25 @@ class Mirror:
         except Corrupt:
             return False
 
+    def log_place(self) -> tuple[Path, int]:
+        """The file that has the segment, and the segment's offset in it. Raises OSError."""
+        with suppress(FileNotFoundError), self.base.open("rb") as file:
+            if offset := log_offset(file.fileno()):
+                return self.base, offset
+        return (self.folder / ENTRIES if (self.folder / ENTRIES).exists() else self.base), 0
+
     @contextmanager
     def _segment(self) -> Iterator[_Segment]:
-        disk, file = Disk(), self.folder / ENTRIES
+        disk, (file, offset) = Disk(), self.log_place()
         try:
             fd = disk.open_readonly(file)
         except FileNotFoundError as error:
             raise _damaged(file, "it is missing") from error
         try:
-            header = decode_header(disk.read(fd, HEADER_BYTES, 0))
+            header = decode_header(disk.read(fd, HEADER_BYTES, offset))
             if not isinstance(header, Header) or header.cluster_id != self.cluster_id:
-                raise _damaged(file, "its header is invalid")
-            yield _Segment(file, header, partial(disk.read, fd), disk.size(fd))
+                raise _damaged(file, "the header of its entries is invalid")
+            yield _Segment(file, header, lambda length, at: disk.read(fd, length, offset + at), disk.size(fd) - offset)
         finally:
             disk.close(fd)
 

@@ -232,13 +232,29 @@ class MoveLeader(msgspec.Struct, frozen=True, array_like=True):
 type MirrorState = Literal["current", "starting", "failed", "none", "off"]
 
 
+class Mended(msgspec.Struct, frozen=True):
+    """A member has rebuilt its files at `time_ms`, for a `cause`, from these `sources`. `doubt` says which changes it
+    may lack, and is empty if it provably has all. `is_copy`: its folder was copied while it ran."""
+
+    time_ms: int
+    cause: str
+    sources: tuple[str, ...]
+    doubt: str = ""
+    is_copy: bool = False
+
+    def describe(self, member: str) -> str:
+        """What happened, as a sentence."""
+        whole = "it has all changes from before the copy" if self.is_copy else "no change was lost"
+        return f"{member} mended itself from {' and '.join(self.sources)} ({self.cause}); {self.doubt or whole}"
+
+
 class MirrorStatus(msgspec.Struct, frozen=True):
     """A member's mirror of the metadata on a data drive.
 
     In the state `none` the host has no data drive besides the member's own. `problem` says why there is no mirror, or
     why it cannot be renewed. `building` is the disk that gets a new base. `ahead` lists the folders of mirrors that
     have changes which the member has lost. The other fields describe a `current` mirror; `behind_s` is the age of the
-    oldest change that it may lack.
+    oldest change that it may lack. A mirror that `shares_drive` with its member is lost together with that drive.
     """
 
     state: MirrorState
@@ -251,6 +267,8 @@ class MirrorStatus(msgspec.Struct, frozen=True):
     behind_s: float = 0.0
     bytes_used: int = 0
     verified_ms: int = 0
+    shares_drive: bool = False
+    mended: Mended | None = None
 
     def fault(self, member: str) -> str:
         """What is wrong, as a sentence; empty if nothing is."""

@@ -16,7 +16,7 @@ class Drives:
 
     def __init__(self, patch):
         self.faults: dict[str, OSError | threading.Event] = {}
-        self.only = ""  # the name of the files that have the faults
+        self.only = ""  # the part of a mirror that has the faults: "base" or "entries"
         self.hanging = 0
         self.writes = 0
         for module in (drive, keeper):
@@ -27,16 +27,17 @@ class Drives:
         patch.setattr(keeper, "INTERVAL_S", 0.1)
         patch.setattr(keeper, "READ_FACTS_S", 0.5)
 
-    def _write_at(self, file: Path, offset, data):
-        fault = self.faults.get(file.parents[2].name) if self.only in ("", file.name) else None
+    def _write_at(self, file: Path, offset, data, appends=True):
+        part = "entries" if offset else "base"
+        fault = self.faults.get(file.parents[2].name) if self.only in ("", part) else None
         if isinstance(fault, OSError):
-            WRITE_AT(file, offset, data[: len(data) // 2])
+            WRITE_AT(file, offset, data[: len(data) // 2], appends=appends)
             raise fault
         if fault is not None:
             self.hanging += 1
             fault.wait()
         self.writes += 1
-        WRITE_AT(file, offset, data)
+        WRITE_AT(file, offset, data, appends=appends)
 
     def heal(self):
         while self.faults:

@@ -146,7 +146,7 @@ async def test_a_stop_right_after_the_start_leaves_a_mirror():
 async def test_a_torn_end_is_cut_off_and_damage_before_it_is_reported():
     async with host_with(1) as host:
         mirror = await host.mirrored()
-        file, good = mirror.folder / "entries", list(mirror.entries())
+        file, good = mirror.base, list(mirror.entries())
         size = file.stat().st_size
         await host.mirrored()
         await host.members.stop(1)
@@ -159,7 +159,7 @@ async def test_a_torn_end_is_cut_off_and_damage_before_it_is_reported():
         flip(file, size + 50)
         entries = mirror.entries()
         assert [next(entries) for _ in good] == good
-        with pytest.raises(Corrupt, match=f"byte {size}"):
+        with pytest.raises(Corrupt, match=f"byte {size - mirror.log_place()[1]}"):
             next(entries)
         await host.members.start(1)
         await host.mirrored(instead_of=mirror.folder)
@@ -169,7 +169,7 @@ async def test_a_torn_end_is_cut_off_and_damage_before_it_is_reported():
 async def test_the_scrub_has_a_damaged_mirror_replaced(name):
     async with host_with(1) as host:
         mirror = await host.mirrored()
-        flip(mirror.folder / name, HEADER_BYTES + 1)
+        flip(mirror.base, (name == "entries") * mirror.log_place()[1] + HEADER_BYTES + 1)
         change_settings(host.config, {"timings.chunk_scrub_s": 0.001}, write=True)
         assert name in (await host.status(lambda one: one.state == "failed")).problem
         change_settings(host.config, {"timings.chunk_scrub_s": None}, write=True)
@@ -195,7 +195,21 @@ async def test_a_cut_of_the_log_needs_no_new_base_but_entries_that_outgrow_it_do
         await host.restart()
         assert await host.mirrored() == mirror
         monkeypatch.setattr(keeper, "ENTRIES_BYTES_MIN", 0)
-        await host.mirrored(instead_of=mirror.folder)
+        await until(lambda: mirror.base.stat().st_size < 200 * KIB)
+        assert await host.mirrored() == mirror
+
+
+async def test_a_mirror_with_a_file_of_entries_is_read_and_renewed_under_its_name():
+    async with host_with(1) as host:
+        rows = replayed(mirror := await host.mirrored())
+        await host.members.stop(1)
+        content, (_, offset) = mirror.base.read_bytes(), mirror.log_place()
+        mirror.base.write_bytes(content[:offset])
+        (entries := mirror.folder / "entries").write_bytes(content[offset:])
+        assert replayed(mirror) == rows
+        await host.members.start(1)
+        await until(lambda: not entries.exists())
+        assert await host.mirrored() == mirror
 
 
 async def test_a_new_base_follows_an_erasure_also_after_a_restart(monkeypatch):
@@ -207,11 +221,11 @@ async def test_a_new_base_follows_an_erasure_also_after_a_restart(monkeypatch):
         await host.restart()
         assert await host.mirrored() == mirror
         monkeypatch.setattr(keeper, "ERASED_S_MAX", 0.0)
-        renewed = await host.mirrored(instead_of=mirror.folder)
-        assert b"unwanted" not in (renewed.folder / "entries").read_bytes()
+        await until(lambda: b"unwanted" not in mirror.base.read_bytes()[mirror.log_place()[1] :])
+        assert await host.mirrored() == mirror
 
 
-@pytest.mark.parametrize("step", ["copy_database", "verify_in_child", "Writer.publish"])
+@pytest.mark.parametrize("step", ["copy_database", "verify_in_child", "Writer.succeed"])
 async def test_the_old_mirror_stays_current_until_the_new_one_is_whole(step, monkeypatch):
     reached = trio.Event()
 
@@ -250,10 +264,10 @@ async def test_the_mirror_moves_when_its_disk(cause, drives, monkeypatch):
                 edit_config(host.config.base, lambda document: document["chunkd"].pop(0))
             case "is adopted":
                 host.label(1, "another")
-        before = (mirror.folder / "entries").read_bytes()
+        before = mirror.base.read_bytes()
         await host.mirrored(2)
         if cause == "is adopted":
-            assert (mirror.folder / "entries").read_bytes() == before
+            assert mirror.base.read_bytes() == before
         else:
             await until(lambda: not mirror_folders(host.disk(1)))
 
