@@ -1,5 +1,5 @@
 """A cluster on three hosts is upgraded from each earlier release, one host after the other, and its feature level is
-raised, while clients use it.
+raised if this version has a higher one, while clients use it.
 
 The hosts are groups of processes with loopback TCP between them, or (as root) network namespaces, with one more for the
 clients. Clients retry as S3 clients do behind a load balancer, with each attempt at the next API.
@@ -189,7 +189,10 @@ def versions(roles: Roles) -> dict[str, str]:
 
 
 def raise_level(roles: Roles, former: int) -> None:
-    """The last step of an upgrade: `trilith level --raise`, once the status says that it is possible."""
+    """The last step of an upgrade: `trilith level --raise`, once the status says that it is possible.
+
+    If `former` is already the highest level, the status must offer no other.
+    """
     block_until(lambda: levels(roles), lambda found: found == (former, LEVEL))  # needs a report of each member
     line = [sys.executable, "-P", "-m", "api.cli.main", "level", "--raise", "--dir", str(roles.folder)]
     for level in range(former + 1, LEVEL + 1):
@@ -234,6 +237,18 @@ def exchange_rows_of_level_3(roles: Roles, stage: int) -> None:
         assert s3(next_api, "GET", f"/{alias}/k") == data
 
 
+def exchange_rows_of_level_4(roles: Roles, stage: int) -> None:
+    """Each API writes a compressed object, whose chunk goes into a pack, and the next API reads it."""
+    apis = [Http(roles.access(api=api)) for api in range(len(HOSTS))]
+    for number, api in enumerate(apis):
+        bucket, next_api = f"/buckets/compressed-{stage}-{number}", apis[(number + 1) % len(apis)]
+        rest(api, "PUT", bucket, again=409)
+        rest(api, "PUT", f"{bucket}/compression", b'{"compress": true}')
+        rest(api, "PUT", f"{bucket}/objects/k", data := 5000 * bucket.encode())
+        assert rest(next_api, "GET", f"{bucket}/objects/k") == data
+        assert json.loads(rest(next_api, "GET", bucket))["compressed_bytes"] < len(data)
+
+
 def rest(api: Http, method: str, target: str, body: bytes | None = None, *, again: int = 200) -> bytes:
     """Like `s3`, for the REST API."""
     response = block_until(lambda: api(method, target, body), lambda response: response.status != 503)
@@ -273,6 +288,8 @@ def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(r
                 exchange_rows_of_level_2(roles, host)
             if former_level >= 3:
                 exchange_rows_of_level_3(roles, host)
+            if former_level >= 4:
+                exchange_rows_of_level_4(roles, host)
             if host == 1:
                 older = f"{BY_COMMIT[release.name].version}  older than {__version__}"
                 assert versions(roles) == {"meta-1": __version__, "meta-2": older, "meta-3": older}

@@ -15,9 +15,11 @@ from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.public import CERTIFICATE, KEY, renew
 from cluster.ports import free_ports
 from cluster.process import read_pid
+from tests.patience import be_patient
 from tests.polling import block_until
 from tests.probe.conftest import Http
 from tests.seeded import random_bytes
+from tests.stored import volumes
 
 pytestmark = pytest.mark.probe
 
@@ -69,6 +71,15 @@ def test_a_healthy_server_has_its_buckets_and_keeps_them_under_a_new_password(fo
         assert http.s3("GET", "/closed/k").body == content
         assert (http.s3("HEAD", "/photos").status, http("GET", "/open", key=False).status) == (404, 403)
         assert Http(Access(read_endpoints(folder).object, "shop", "first-secret")).s3("GET", "/").status == 403
+
+
+@pytest.mark.guarantee
+def test_the_single_folder_of_an_earlier_release_opens_with_all_contents(folder):
+    (volume,) = volumes.unpack_volume(1, folder)
+    be_patient(volume)
+    with server(volume, password=volumes.ROOT[1]):
+        block_until((volume / ENDPOINTS_FILE).exists)
+        volumes.verify_volume(1, read_endpoints(volume).object)
 
 
 def test_targets_follow_their_variables(folder):

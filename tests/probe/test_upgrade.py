@@ -65,7 +65,7 @@ def test_the_cluster_of_each_release_opens_at_its_level_with_all_content(number:
         if number > 1:
             contents = read_contents(str(folder), level)
             for job in (job for call, found in contents.items() if call.endswith("/jobs") for job in found["jobs"]):
-                assert job["counts"].pop("weaker") == 0  # added with level 4
+                assert level >= 4 or job["counts"].pop("weaker") == 0  # added with level 4
             assert contents == recorded_contents(number)
 
 
@@ -84,7 +84,7 @@ def test_the_cluster_of_each_release_is_recovered_from_one_member(number: int, f
         cluster.down()
 
 
-@pytest.mark.parametrize("number", range(1, len(RELEASES) + 1))
+@pytest.mark.parametrize("number", [number for number, release in enumerate(RELEASES, 1) if release.level < 4])
 def test_each_release_can_return_to_its_disks_until_the_level_is_raised_and_packs_begin(number, folder):
     extract_source(RELEASES[number - 1].commit, source := folder.with_name("release"))
     cluster, stored = stored_cluster(f"cluster-{number}", folder), dict(make.OBJECTS)
@@ -117,6 +117,36 @@ def test_each_release_can_return_to_its_disks_until_the_level_is_raised_and_pack
     with without_steward(cluster):
         for (bucket, key), data in stored.items():
             assert Http(cluster.access())("GET", f"/buckets/{bucket}/objects/{quote(key)}").body == data
+
+
+def test_the_cluster_of_level_4_is_recovered_from_its_mirror_and_its_packs(folder: Path) -> None:
+    unpack("cluster-4", old := folder.with_name("old"))
+    shutil.rmtree(old / "meta-1")
+    disks = [disk.rename(folder.with_name(disk.name)) for disk in sorted(old.glob("chunk-?"))]
+    assert all(any(disk.glob("packs/*.pack")) for disk in disks)
+    options = [f"--cluster-key-file={old}/cluster.key", *(f"--disk={disk}" for disk in disks)]
+    check_return_of_cluster_4(folder, "recover", str(folder), "--yes", *options)
+
+
+def test_the_full_backup_of_level_4_is_restored(folder: Path) -> None:
+    unpack("full-backup-of-cluster-4", backup := folder.with_name("backup"))
+    keys = f"--cluster-key-file={backup}/cluster.key", f"--credentials-file={backup}/credentials.json"
+    check_return_of_cluster_4(folder, "backup", "restore", str(backup), str(folder), "--members=1", "--apis=1", *keys)
+
+
+def check_return_of_cluster_4(folder: Path, *command: str) -> None:
+    """The command starts a cluster in `folder` that has the recorded contents, and the keys of its users."""
+    cluster = LocalCluster(folder)
+    try:
+        done = cluster.command(*command, "--port=0", "--admin-port=0", check=False)
+        assert done.returncode == CommandExit.OK, done.stdout + done.stderr
+        assert cluster.status()["level"] == 4
+        assert bodies(read_contents(str(folder), 4)).items() >= bodies(recorded_contents(4)).items()
+        compressed = Http(cluster.access())("GET", "/buckets/compressed").json
+        assert compressed["compressed_bytes"] < compressed["bytes"] // 10
+        check_rights(cluster)
+    finally:
+        cluster.command("down", str(folder), check=False)
 
 
 def recorded_contents(number: int) -> dict:

@@ -40,6 +40,11 @@ _RESOURCES_OF_LEVEL_3 = {
     "operator": ("/edges", "/kms", "/notifications/notifying", "/users/ann/quota"),
 }
 
+_RESOURCES_OF_LEVEL_4 = {
+    "object": ("/buckets/compressed/compression", "/buckets/compressed/inventories", "/buckets/reports/limits"),
+    "operator": ("/users/ann/limits",),
+}
+
 _OF_THE_JOB = ("renaming", "renamed")
 """Buckets with hundreds of objects, which the test of the job reads."""
 
@@ -56,7 +61,18 @@ def read_contents(folder: str, level: int = 2) -> dict[str, Any]:
     _read_entities(calls, client(folder, "iam"))
     if level >= 3:
         _read_level_3(calls, s3, folder)
-    return json.loads(json.dumps(calls.responses, default=lambda time: time.timestamp()))
+    if level >= 4:
+        _read_resources(calls, folder, _RESOURCES_OF_LEVEL_4)
+    return calls.as_json()
+
+
+def read_by_s3(s3: Any, iam: Any) -> dict[str, Any]:
+    """The part of the contents that these two botocore clients can read from any cluster."""
+    calls = _Calls()
+    for bucket in calls(s3.list_buckets)["Buckets"]:
+        _read_bucket(calls, s3, bucket["Name"])
+    _read_entities(calls, iam)
+    return calls.as_json()
 
 
 class _Calls:
@@ -74,6 +90,14 @@ class _Calls:
             response["Body"] = hashlib.sha256(response["Body"].read()).hexdigest()
         self.responses[" ".join([method.__name__, *arguments.values()])] = response
         return response
+
+    def as_json(self) -> dict[str, Any]:
+        return json.loads(json.dumps(self.responses, default=lambda time: time.timestamp()))
+
+
+def _read_resources(calls: _Calls, folder: str, resources: dict[str, tuple[str, ...]]) -> None:
+    for port, targets in resources.items():
+        calls.responses |= {f"GET {target}": Cluster(folder, port).json("GET", target) for target in targets}
 
 
 def _read_bucket(calls: _Calls, s3: Any, bucket: str) -> None:
@@ -94,8 +118,7 @@ def _read_versions(calls: _Calls, s3: Any, bucket: str) -> None:
 
 def _read_level_3(calls: _Calls, s3: Any, folder: str) -> None:
     """The settings that `make_3` writes, and the bucket `preserved` at a snapshot and at a moment of its history."""
-    for port, targets in _RESOURCES_OF_LEVEL_3.items():
-        calls.responses |= {f"GET {target}": Cluster(folder, port).json("GET", target) for target in targets}
+    _read_resources(calls, folder, _RESOURCES_OF_LEVEL_3)
     calls(s3.get_bucket_replication, Bucket="replicating")
     calls(client(folder, "iam").list_instance_profiles)
     rest = Cluster(folder).json

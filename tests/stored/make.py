@@ -22,7 +22,7 @@ that has `fill-2`. In a checkout of bb3c8c7, with this folder in place of its `t
     .venv/bin/trilith up /tmp/old --detach
     .venv/bin/python -m tests.stored.contents /tmp/old > tests/stored/contents-2.json
 
-`make_3.py` made `cluster-3.tar.xz`. `set_hashes.py` says how the set hashes of all clusters were recorded.
+`make_3.py` and `make_4.py` made the later ones. `set_hashes.py` says how the set hashes of all clusters were recorded.
 
 The keys in them are used only by these clusters. The constants below describe what the functions write.
 """
@@ -171,8 +171,13 @@ def client(folder: str, service: str, key: tuple[str, ...] = ()) -> Any:
     """A botocore client of a running cluster. `key` is the root key by default, and may include a session token."""
     root = json.loads(Path(folder, "credentials.json").read_text())
     endpoint = json.loads(Path(folder, "endpoints.json").read_text())["object"]
+    return client_at(endpoint, service, key or (root["access_key"], root["secret_key"]))
+
+
+def client_at(endpoint: str, service: str, key: tuple[str, ...]) -> Any:
+    """A botocore client of the object port at this URL."""
     session = botocore.session.Session()
-    session.set_credentials(*(key or (root["access_key"], root["secret_key"])))
+    session.set_credentials(*key)
     return session.create_client(
         service, "us-east-1", endpoint_url=endpoint, config=Config(s3={"addressing_style": "path"})
     )

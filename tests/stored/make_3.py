@@ -75,7 +75,7 @@ def webhook() -> Iterator[tuple[str, list[str]]]:
             server.shutdown()
 
 
-class _Filling:
+class Filling:
     """Writes the additions of level 3."""
 
     def __init__(self, cluster: LocalCluster) -> None:
@@ -239,7 +239,7 @@ def main(folder: Path) -> None:
     be_patient(folder)
     with cluster:
         make.fill_2(str(folder))
-        filling = _Filling(cluster)
+        filling = Filling(cluster)
         filling.encryption()
         filling.locks()
         filling.classes()

@@ -30,6 +30,13 @@ _LIFECYCLE = {"Rules": [{"ID": "Recorded", "Status": "Enabled", "Filter": {}, "E
 _REPLICATION = {"Rules": [{"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::far"}}]}
 _PUT = {"op": "put", "bucket": "bucket", "key": "k", "base64": "AA=="}
 _CLONE = {"kind": "clone", "into": "clone", "at": "n"}
+_INVENTORY = {
+    "Id": "n",
+    "IsEnabled": True,
+    "Destination": {"S3BucketDestination": {"Bucket": "arn:aws:s3:::default", "Format": "CSV"}},
+    "Schedule": {"Frequency": "Weekly"},
+    "IncludedObjectVersions": "All",
+}
 
 _HEALTH = [
     *(
@@ -62,6 +69,16 @@ _BUCKET_SETTINGS = [
     Step("PUT /buckets/b/website", 200, body={"index": "start.html"}),
     Step("GET /buckets/b/website", 200, "start.html"),
     Step("DELETE /buckets/b/website", 200, '"website":null'),
+    Step("PUT /buckets/b/compression", 200, body={"compress": True}),
+    Step("GET /buckets/b/compression", 200, '"compress":true'),
+    Step("PUT /buckets/b/limits", 200, body={"requests_per_s": 7777}),
+    Step("GET /buckets/b/limits", 200, '"requests_per_s":7777'),
+    Step("PUT /buckets/b/inventories/n", 204, body=_INVENTORY),
+    Step("GET /buckets/b/inventories/n", 200, "Weekly"),
+    Step("GET /buckets/b/inventories", 200, "Weekly"),
+    Step("POST /buckets/b/inventories/n/reports", 202),
+    Step("DELETE /buckets/b/inventories/n", 204),
+    Step("GET /buckets/b/search", 200, '"key":"k"', query="?match=k"),
 ]
 
 _SNAPSHOTS_AND_JOBS = [
@@ -95,10 +112,15 @@ _LOCKS_AND_REPLICATION = [
     Step("PUT /buckets/b/replication", 204, body=_REPLICATION),
     Step("GET /buckets/b/replication", 200, '"target":"far"'),
     Step("GET /buckets/b/replication/failures", 200, '"failures":[]'),
+    Step("POST /buckets/b/replication/check", 204),
+    Step("POST /buckets/b/replication/verification", 204, body={"target": "far"}),
+    Step("GET /buckets/b/replication/verification", 200, '"differences"'),
+    Step("DELETE /buckets/b/replication/verification", 204),
     Step("DELETE /buckets/b/replication", 204),
 ]
 
 _OBJECT_PORT = [
+    Step("GET /buckets/b/plan", 204),
     Step("PUT /buckets/b", 201),
     Step("GET /buckets", 200, '"buckets":[{"name":"bucket"'),
     Step("GET /buckets/b", 200, '"name":"bucket"'),
@@ -166,6 +188,8 @@ _OPERATOR_API = [
     Step("POST /users", 201, body={"name": "u"}),
     Step("PUT /users/u/quota", 200, body={"objects_max": 77}),
     Step("GET /users/u/quota", 200, '"objects_max":77'),
+    Step("PUT /users/u/limits", 200, body={"requests_per_s": 7777}),
+    Step("GET /users/u/limits", 200, '"requests_per_s":7777'),
     Step("DELETE /users/u", 204),
     Step("POST /classes", 201, body={"name": "GLACIER", "copies": 2}),
     Step("PUT /classes/GLACIER", 204, body={"disks": []}),
@@ -189,6 +213,17 @@ _OPERATOR_API = [
     Step("POST /targets/n/replay", 200, '"buckets"', {"since": "2020-01-01T00:00:00Z"}),
     Step("DELETE /notifications/default", 200, '"rules":[]', query="?id=n"),
     Step("DELETE /targets/n", 204),
+    Step("GET /backups/schedules", 200, '"schedules":[]'),
+    Step("POST /checks", 400, "$.repair", {"repair": 7}),  # a check needs a cluster of real processes
+    Step("POST /declaration/plan", 200, '"changes":[', {"bucket": {"default": {"quota": "7GiB"}}}),
+    Step("POST /declaration", 200, '"changes":[', {"bucket": {"default": {"quota": "7GiB"}}}),
+    Step("GET /declaration", 200, "7GiB"),
+    Step("GET /disks", 200, '"name":"chunk-1"'),
+    Step("POST /disks/chunk-1/set", 200, "weight 50", {"weight": 50, "plan": True}),
+    Step("POST /disks/chunk-1/drain", 200, "CannotDrain", {"plan": True}),
+    Step("POST /disks/chunk-1/remove", 200, "NotDrained", {"plan": True}),
+    Step("GET /hosts", 200, '"hosts":['),
+    Step("GET /trace", 200, '"requests":['),
     Step("GET /openapi.json", 200, '"/status"'),
 ]
 
@@ -217,6 +252,8 @@ _CONSOLE = [
     Step("POST /console/zip", 200, "application/zip", b"{ticket}"),
     Step("GET /console/api/endpoint", 200, '"region"'),
     Step("GET /console/api/credentials", 403, "from an issuer"),
+    Step("GET /console/api/ldap", 200, '"offered":false'),
+    Step("POST /console/api/ldap", 403, "no LDAP directory", {"name": "n", "password": "n"}),
     Step("GET /console/api/issuers", 200, '"issuers":[]'),
     Step("POST /console/api/issuers/begin", 400, "client_id", {"issuer": "n", "page": "http://test/console/"}),
     Step("POST /console/api/issuers/finish", 400, "not begun", {"attempt": "n", "code": "n", "state": "n"}),

@@ -1,0 +1,66 @@
+"""The volumes that `trilith server` of 0.2.0 left after SIGTERM, and a check of their contents. `make_4.py` made them.
+
+The archives have all files unchanged, so `cluster.toml` of four folders has absolute paths below `/tmp/four/volume-4`.
+Each folder was a file system of its own.
+"""
+
+import json
+from pathlib import Path
+from random import Random
+from typing import Any
+from urllib.parse import urlsplit
+
+import pytest
+import requests
+from botocore.exceptions import ClientError
+
+from tests.stored import unpack
+from tests.stored.contents import read_by_s3
+from tests.stored.make import client_at
+
+ROOT = ("shop", "the-secret-of-shop")
+VARIABLES = {"MINIO_ROOT_USER": ROOT[0], "MINIO_ROOT_PASSWORD": ROOT[1]}
+
+READER = ("READERSKEY", "the-secret-of-reader")
+"""A key of the IAM user `reader`, whose policy allows only reading the objects of `photos`."""
+
+DOMAIN = "s3.shop.example"
+"""The value of `s3.domains`, which `trilith settings set` stored."""
+
+_BLOCK = Random(4).randbytes(1001)
+OBJECTS = {"inline": b"inline", "packed": 20 * _BLOCK, "file": 1100 * _BLOCK, "encrypted": 5 * _BLOCK}
+"""The bucket `photos`. The key `k` of the bucket `versions` has the first three as its versions."""
+
+NAMES = {1: "volume-4-one-folder", 4: "volume-4-four-folders"}
+"""The names of the archive and of its contents file, by the number of folders."""
+
+
+def unpack_volume(count: int, parent: Path) -> list[Path]:
+    """Unpack the volume of `count` folders into `parent`, and return the folders `d1`, `d2`, ..."""
+    unpack(NAMES[count], parent)
+    return [parent / f"d{number}" for number in range(1, count + 1)]
+
+
+def read_volume(endpoint: str, root: tuple[str, str] = ROOT) -> dict[str, Any]:
+    """All buckets, versions and IAM entities, in the form of the contents file."""
+    return read_by_s3(client_at(endpoint, "s3", root), client_at(endpoint, "iam", root))
+
+
+def verify_volume(count: int, endpoint: str, root: tuple[str, str] = ROOT) -> None:
+    """Assert that the server at the URL `endpoint` has exactly the contents of that volume. Changes nothing."""
+    recorded = json.loads(Path(__file__).with_name(f"{NAMES[count]}.json").read_text())
+    found = read_volume(endpoint, root)
+    for call in recorded | found:
+        assert found.get(call) == recorded.get(call), f"{call}: {found.get(call)}, but recorded {recorded.get(call)}"
+    reader = client_at(endpoint, "s3", READER)
+    for key, data in OBJECTS.items():
+        assert reader.get_object(Bucket="photos", Key=key)["Body"].read() == data, key
+    with pytest.raises(ClientError, match="AccessDenied"):
+        reader.get_object(Bucket="versions", Key="k")
+    assert serves_domain(endpoint), f"s3.domains lacks {DOMAIN}"
+
+
+def serves_domain(endpoint: str) -> bool:
+    """Whether the server takes the name of the public bucket `open` from a Host header below `DOMAIN`."""
+    host = f"open.{DOMAIN}:{urlsplit(endpoint).port}"
+    return requests.get(f"{endpoint}/k", headers={"host": host}, timeout=60).content == b"public"
