@@ -17,7 +17,7 @@ class Pollers:
 
     def __init__(self, config: Config, own: ChunkdConfig) -> None:
         self._config = config
-        self._folders = {"": config.base, own.name: str(config.path(own.directory))}
+        self._folders = {"": config.home, own.name: str(config.path(own.directory))}
         self._folders |= {member.name: str(config.path(member.directory)) for member in config.member}
         self._polled_at: dict[Peer, float] = {}
         self._workers: dict[Peer, tuple[float, bytes]] = {}

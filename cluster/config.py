@@ -9,6 +9,7 @@ nodes use; by default it is that of `listen`.
 
 import ipaddress
 import json
+import os
 import re
 import tomllib
 from pathlib import Path
@@ -23,6 +24,7 @@ from cluster.limits import RENAMED, UNIX_PATH_BYTES_MAX, Limits, Timings, invali
 from cluster.oidc import OidcConfig, invalid_oidc
 from cluster.outside_proxy import OutboundConfig
 from cluster.text import decode_text, parse_seconds, parse_size
+from cluster.work_folder import HOME_LINK, OWN_FILES, RUN_NAME, home_of, is_work_folder
 
 FORMAT = 1
 """Version of the file's format; files of other versions are refused."""
@@ -235,7 +237,23 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
     def path(self, text: str) -> Path:
         """A path from the file as an absolute path."""
-        return Path(self.base, text).resolve()
+        return self.place(text).resolve()
+
+    def place(self, text: str) -> Path:
+        """As `path`, but links stay, so no drive is read. A work folder has only the settings, keys and sockets."""
+        own = Path(self.base, text)
+        if not is_work_folder(self.base) or text.partition("/")[0] in (*OWN_FILES, "tls", RUN_NAME, self.run):
+            return own
+        return own if os.path.isabs(text) or os.path.isfile(own) else Path(self.base, HOME_LINK, text)
+
+    @property
+    def home(self) -> str:
+        """The cluster's folder on a drive, for messages and large files. `base` may be a work folder."""
+        return home_of(self.base)
+
+    def log_file(self, name: str) -> Path:
+        """The file with a node's log and other output."""
+        return Path(self.home, self.run, f"{name}.log")
 
     @property
     def first_incarnations(self) -> dict[int, str]:
@@ -247,9 +265,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         return tuple(
             msgspec.structs.replace(
                 each,
-                ca_file=each.ca_file and str(Path(self.base, each.ca_file)),
-                token_file=each.token_file and str(Path(self.base, each.token_file)),
-                client_secret_file=each.client_secret_file and str(Path(self.base, each.client_secret_file)),
+                ca_file=each.ca_file and str(self.place(each.ca_file)),
+                token_file=each.token_file and str(self.place(each.token_file)),
+                client_secret_file=each.client_secret_file and str(self.place(each.client_secret_file)),
             )
             for each in self.oidc
         )
@@ -274,7 +292,8 @@ def address(text: str, base: str = "") -> Address:
     scheme, _, rest = text.partition(":")
     if scheme == "unix" and rest:
         path = str(Path(base, rest)) if base else rest
-        size = len(path.encode())
+        # If the cluster's folder has a long path, the sockets in `run` go to a work folder.
+        size = len((rest if rest.startswith(f"{RUN_NAME}/") else path).encode())
         if size > UNIX_PATH_BYTES_MAX:
             raise Refused(
                 "BadAddress", f"socket path {path!r} has {size} bytes; at most {UNIX_PATH_BYTES_MAX} are possible"

@@ -15,6 +15,7 @@ import shlex
 import ssl
 import string
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -198,7 +199,7 @@ def tls_identity(folder: Path, cluster_id: str, name: str) -> NodeIdentity:
     """The identity from `NAME.pem`, `NAME.key` and `ca.pem` in a folder. Raises Refused (BadKeys)."""
     key = folder / f"{name}.key"
     try:
-        if key.stat().st_mode & 0o077:
+        if _is_exposed(key, 0o077):
             raise Refused("BadKeys", f"{key} can be read by others; its mode must be 0600")
         server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # checks the name
@@ -347,10 +348,22 @@ def write_credentials(path: Path, credentials: Credentials) -> None:
     write_file(path, msgspec.json.format(msgspec.json.encode(credentials), indent=2) + b"\n", 0o600)
 
 
+def _is_exposed(file: Path, bits: int) -> bool:
+    """Whether a file has any of these permissions, on a file system where its owner could remove them. A share may
+    have fixed modes. Raises OSError."""
+    if not file.stat().st_mode & bits or os.statvfs(file).f_flag & os.ST_RDONLY:
+        return False
+    import tempfile  # each process would keep it in memory
+
+    with suppress(OSError), tempfile.NamedTemporaryFile(dir=file.parent) as trial:
+        return not os.stat(trial.name).st_mode & bits
+    return True
+
+
 def read_credentials(path: Path) -> Credentials:
     """Read the root key. Raises Refused (NoKeys), whose message never has a part of the file."""
     try:
-        if path.stat().st_mode & 0o077:
+        if _is_exposed(path, 0o077):
             raise Refused("NoKeys", f"{path} can be read by others; its mode must be 0600")
         found = decode_json(path.read_bytes(), Credentials)
     except OSError as error:
@@ -368,7 +381,7 @@ def read_token(path: Path) -> str:
     """Read a token, such as that for the metrics. Raises Refused (BadToken), whose message never has a part of the
     file, and FileNotFoundError."""
     try:
-        if path.stat().st_mode & 0o007:  # the group may be that of a scraper
+        if _is_exposed(path, 0o007):  # the group may be that of a scraper
             raise Refused("BadToken", f"{path} can be read by all users; its mode must be 0600 or 0640")
         token = decode_text(path.read_bytes()).strip()
     except FileNotFoundError:
@@ -427,7 +440,7 @@ def read_cluster_key(path: Path) -> bytes:
 def read_cluster_keys(path: Path) -> ClusterKeys:
     """Read the cluster keys. Raises Refused (NoClusterKey), whose message never has a part of the file."""
     try:
-        if path.stat().st_mode & 0o077:
+        if _is_exposed(path, 0o077):
             raise Refused("NoClusterKey", f"{path} can be read by others; its mode must be 0600")
         return ClusterKeys.decode(decode_text(path.read_bytes()))
     except FileNotFoundError as error:

@@ -17,6 +17,7 @@ from typing import Any
 
 from cluster.config import Address, ApiConfig, TcpAddress
 from cluster.errors import Refused
+from cluster.limits import UNIX_PATH_BYTES_MAX
 
 _EPHEMERAL_FILE = Path("/proc/sys/net/ipv4/ip_local_port_range")
 _LISTEN = "0A"  # TCP_LISTEN in /proc/net/tcp
@@ -211,7 +212,7 @@ def is_taken(place: Address) -> bool:
         error = _bind_error(place.host, place.port)
         return error is not None and error.errno == errno.EADDRINUSE
     with socket.socket(socket.AF_UNIX) as probe:
-        return probe.connect_ex(place.path) == 0
+        return len(place.path.encode()) <= UNIX_PATH_BYTES_MAX and probe.connect_ex(place.path) == 0
 
 
 def _bind_error(host: str, port: int) -> OSError | None:

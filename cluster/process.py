@@ -4,8 +4,8 @@ A child gets SIGTERM when the process that started it dies (prctl(2), PR_SET_PDE
 leaves nothing running.
 
 A pid file has one number, as `kill $(cat FILE)` and init scripts expect. The file NAME.since beside it has
-`pid start-time`. The start time (proc(5), stat field 22) distinguishes the process from a later process with the same
-pid.
+`pid start-time folder`. The start time (proc(5), stat field 22) distinguishes the process from a later process with the
+same pid. The identity of the folder distinguishes the file from a copy.
 """
 
 import contextlib
@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from cluster.log import configure
+from cluster.work_folder import identity_of
 
 if TYPE_CHECKING:  # most importers are commands, which use click
     from argparse import ArgumentParser, Namespace
@@ -103,24 +104,37 @@ def start_time(pid: int) -> int | None:
 
 def write_pid(file: Path, pid: int) -> None:
     """Write the pid file of a running process, atomically. It needs no sync: no process survives a power loss."""
-    for noted, text in ((_since(file), f"{pid} {start_time(pid) or 0}"), (file, f"{pid}")):
+    for noted, text in ((_since(file), f"{pid} {start_time(pid) or 0} {identity_of(file.parent)}"), (file, f"{pid}")):
         temporary = noted.with_name(f"{noted.name}.tmp")
         temporary.write_text(f"{text}\n")
         temporary.replace(noted)
 
 
 def read_pid(file: Path) -> int | None:
-    """The pid in a pid file, if that process is still alive."""
+    """The pid in a pid file, if that process is still alive and the file is no copy."""
     try:
         noted = file.read_text()
         if " " not in noted:  # a supervisor of an older release, which may still run, writes both into the pid file
             pid, noted = noted.strip(), _since(file).read_text()
             if noted.split()[:1] != [pid]:  # it is being written
                 return None
-        number, since = map(int, noted.split())
+        words = noted.split()
+        number, since = map(int, words[:2])
+        if start_time(number) != since:
+            return None
+        is_own = words[2] == identity_of(file.parent) if words[2:] else not _uses_other_folder(number, file)
     except (FileNotFoundError, ValueError):
         return None
-    return number if start_time(number) == since else None
+    return number if is_own else None
+
+
+def _uses_other_folder(pid: int, file: Path) -> bool:
+    """Whether a process of an older release has its log open in another folder than that of this pid file."""
+    for descriptor in Path(f"/proc/{pid}/fd").glob("*"):
+        with contextlib.suppress(OSError):
+            if (log := descriptor.readlink()).name == f"{file.stem}.log":
+                return not log.parent.samefile(file.parent)
+    return False
 
 
 def remove_pid(file: Path) -> None:

@@ -47,6 +47,20 @@ def volume_of(folder: Path) -> Volume:
     return Volume()
 
 
+def depth_of(folder: Path) -> int:
+    """How many folders lie between the root of a file system and this one: 0 for a whole drive, also in a container.
+    Blocking. Raises OSError."""
+    with suppress(KeyError):  # a chroot does not list its own mount
+        root, point = _mounts()[_mount_id(folder)].split(" ")[3:5]
+        return len(Path(root).parts) - 1 + len(folder.resolve().parts) - len(Path(point).parts)
+    return len(folder.parts) - 1
+
+
+def is_mount_point(folder: Path) -> bool:
+    """Unlike `os.path.ismount`, this knows bind mounts. Blocking. Raises OSError."""
+    return _mount_id(folder) != _mount_id(folder / "..")
+
+
 def volume_of_mount(line: str, sysfs: Path) -> Volume:
     """The volume in a line of mountinfo, named within this machine.
 

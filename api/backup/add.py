@@ -73,7 +73,7 @@ def add_run(
     With `read`, the chunks that the destination has are verified, and damaged ones are sent again. Raises as
     `record_run`, `open_destination`, `Lock`, `save` and `Destination`.
     """
-    opened = partial(open_destination, text, Path(config.base), config, key_file, progress)
+    opened = partial(open_destination, text, Path(config.home), config, key_file, progress)
     with connect(config) as cluster:
         if not scheduled:  # a typing error is no failed backup
             _require_place(cluster, text)

@@ -47,7 +47,7 @@ class Filled(msgspec.Struct):
 
 def fill_from(config: Config, text: str, key_file: Path | None = None, progress: Meter | None = None) -> Filled:
     """Raises Unavailable (TooFewDisks) if no disk takes a chunk, and as `open_destination`, `Lock` and the metadata."""
-    with open_destination(text, Path(config.base), config, key_file, progress) as destination:
+    with open_destination(text, Path(config.home), config, key_file, progress) as destination:
         if not destination.runs({}):
             destination.choose(None)  # raises the reason
         with Lock(destination.store, exclusive=False).held(if_writable=True), connect(config) as cluster:

@@ -16,6 +16,7 @@ from api.client.ports import find_operator
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
 from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
+from cluster.local.hosts import refuse_copy
 from cluster.text import parse_seconds, parse_size
 from cluster.typed_files import name_of, read_bytes
 
@@ -69,8 +70,10 @@ def object_or_prefix(name: str, version: str | None, *, recursive: bool) -> Name
 
 
 def config_of(directory: str | None) -> Config:
-    """The configuration in the folder that --dir names. Raises Refused (BadConfig)."""
-    return load(existing_directory(directory) / FILE_NAME)
+    """The configuration in the folder that --dir names. Raises Refused (BadConfig, CopiedFolder)."""
+    config = load(existing_directory(directory) / FILE_NAME)
+    refuse_copy(config)
+    return config
 
 
 class Size(click.ParamType[int]):

@@ -21,6 +21,7 @@ import shlex
 import ssl
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -33,6 +34,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.typed_files import UnusableFile, read_text
+from cluster.work_folder import home_of, is_work_folder, live_folder, own_names
 
 DEFAULT_DIRECTORY = "./data"
 
@@ -88,7 +90,28 @@ def directory_of(option: str | None) -> Path:
 
 def existing_directory(option: str | None) -> Path:
     """As `directory_of`, for a command that needs a cluster. If nothing names one, this is the only cluster that the
-    user has started. Raises Refused: WhichCluster if there are several, NeedsShell if there is a profile."""
+    user has started. If the cluster runs from a work folder, this is that folder, and the command ends only when the
+    drives have its changes. Raises Refused: WhichCluster if there are several, NeedsShell if there is a profile."""
+    folder = live_folder(_chosen_directory(option))
+    if is_work_folder(folder) and (context := click.get_current_context(silent=True)) is not None:
+        context.call_on_close(partial(_store_changes, folder, _versions(folder)))
+    return folder
+
+
+def _versions(folder: Path) -> list[tuple[int, int] | None]:
+    from cluster.identity import file_version  # not needed with --endpoint
+
+    return [file_version(folder / name) for name in own_names(folder)]
+
+
+def _store_changes(folder: Path, before: object) -> None:
+    if _versions(folder) != before and folder.exists():
+        from cluster.local.supervisor import wait_until_stored  # slow to import, and seldom needed
+
+        wait_until_stored(folder)
+
+
+def _chosen_directory(option: str | None) -> Path:
     folder = directory_of(option)
     if option or _has_folder():
         return folder
@@ -134,7 +157,7 @@ def find(directory: str | None, endpoint: str | None, *, operator: bool = False)
         endpoints = read_endpoints(folder)
     except Unavailable as error:
         if error.code == "NotRunning" and (advice := _advice_while_supervised(folder)):
-            raise Unavailable(error.code, f"no cluster is ready in {folder}; {advice}") from None
+            raise Unavailable(error.code, f"no cluster is ready in {home_of(str(folder))}; {advice}") from None
         raise
     endpoint = endpoints.operator if operator else endpoints.object
     config = load(folder / FILE_NAME)
@@ -188,7 +211,7 @@ def _of_profile(name: str, *, operator: bool) -> Access:
 
 def how_to_start(folder: Path) -> str:
     """What to do if the API of the cluster in `folder` does not respond."""
-    return _advice_while_supervised(folder) or f"`trilith up {shlex.quote(str(folder))}` starts it"
+    return _advice_while_supervised(folder) or f"`trilith up {shlex.quote(home_of(str(folder)))}` starts it"
 
 
 def _advice_while_supervised(folder: Path) -> str | None:
@@ -200,7 +223,7 @@ def _advice_while_supervised(folder: Path) -> str | None:
 
     with suppress(OSError, Refused):
         if read_pid(folder / RUN_NAME / PID_FILE) is not None:
-            config, quoted = load(folder / FILE_NAME), shlex.quote(str(folder))
+            config, quoted = load(folder / FILE_NAME), shlex.quote(home_of(str(folder)))
             for api in config.api:
                 if (config.path(config.run) / f"{api.name}{STOPPED_SUFFIX}").exists():
                     return f"{api.name} was stopped, and `trilith process start {api.name} --dir {quoted}` starts it"

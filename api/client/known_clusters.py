@@ -6,6 +6,7 @@ is ignored, and a link counts only while its folder has a cluster.
 
 import hashlib
 import os
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
@@ -13,15 +14,16 @@ from api.client.resume_state import state_folder
 from cluster.config import FILE_NAME
 
 
-def remember(folder: Path) -> None:
-    """Add a folder, and forget those that are gone. An account without a home, such as a service's, keeps none."""
+def remember(folder: Path, same: Collection[Path] = ()) -> None:
+    """Add a folder, and forget those that are gone or have the `same` cluster. An account without a home, such as a
+    service's, keeps none."""
     if not (os.environ.get("XDG_STATE_HOME") or os.environ.get("HOME")):
         return
     with suppress(OSError):
         links, folder = state_folder() / "clusters", folder.resolve()
         links.mkdir(mode=0o700, parents=True, exist_ok=True)
         for link in links.iterdir():
-            if not (link / FILE_NAME).exists():
+            if link.readlink() in same or not (link / FILE_NAME).exists():
                 link.unlink(missing_ok=True)
         (links / hashlib.sha256(os.fsencode(folder)).hexdigest()[:32]).symlink_to(folder)
 

@@ -2,7 +2,7 @@
 
 | `/minio/health/` | 200 if |
 |---|---|
-| `live` | this process runs |
+| `live` | this process runs, and the supervisor has not given up the metadata or all disks |
 | `cluster` | there is a quorum of members, and by their last status enough disks can take a write |
 | `ready` | the same, and this process has reached the cluster since its start |
 | `cluster/read` | this process reaches a quorum of members and a disk, so it can serve reads and deletes |
@@ -14,6 +14,7 @@ The certificate of the cluster's authority for clients (`cluster.local.public`) 
 (`api.http.ports`) are served in the same way.
 """
 
+import os
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -36,6 +37,7 @@ from api.server.port import ObjectPort
 from api.server.request_log import RequestLog
 from cluster.config import Config
 from cluster.errors import TrilithError
+from cluster.local.endpoints import FAILED_FILE
 from cluster.local.public import AUTHORITY, AUTHORITY_PATH, has_authority
 from metaraft.protocol.model import Scheme, SpaceInfo
 
@@ -85,6 +87,7 @@ class Health:
 
     def __init__(self, nodes: Nodes, process: Process, scheme: Scheme, starting: Path) -> None:
         self._starting: Path | None = starting
+        self._failed = starting.with_name(FAILED_FILE)
         self._nodes = nodes
         self._process = process
         self._scheme = scheme
@@ -97,6 +100,8 @@ class Health:
         if self._starting is not None and self._starting.exists():
             return "the start is still setting up the cluster"
         self._starting = None
+        if os.path.exists(self._failed):  # noqa: ASYNC240 - the kernel has the folder cached
+            return "the metadata or all disks have failed; see `trilith status`"
         if check == "live":
             return None
         if check == "ready" and not self._process.bucket_made.is_set():

@@ -7,15 +7,19 @@ from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from api.host_sync.envelope import KEY_FILE
 from api.host_sync.sharing import APPLIED_FILE
 from chunkd.store.layout import FolderFormat, read_format
 from cluster.config import FILE_NAME, Config, Identity, load
 from cluster.disk import lock_folder, sync_directory
 from cluster.errors import Refused
+from cluster.local.hosts import has_moved
 from cluster.local.restored import ASIDE, RESTORED_FILE
 from cluster.local.setup import Setup, pack_setup, unpack_setup
 from cluster.local.supervisor import END_SUFFIX, RUN_NAME, STOP_SUFFIX
+from cluster.work_folder import COPY_FILE
 from metaraft.journal.segments import SUFFIX
 from metaraft.members.folders import lock_journal, set_aside
 from metaraft.mirror.reader import find_mirrors
@@ -27,7 +31,7 @@ _USUAL = Identity()
 _OWN_FILES = (
     *(f"{RUN_NAME}/*{STOP_SUFFIX}*", f"{RUN_NAME}/*{END_SUFFIX}"),  # the new nodes have the same names
     *(_USUAL.tls, _USUAL.cluster_key, _USUAL.credentials, f"{_USUAL.credentials}.accepted"),
-    *(KEY_FILE, APPLIED_FILE, MEMBERS_FILE, RESTORED_FILE, "*.replacing", FILE_NAME),
+    *(KEY_FILE, APPLIED_FILE, MEMBERS_FILE, RESTORED_FILE, "*.replacing", COPY_FILE, FILE_NAME),
 )
 
 
@@ -59,7 +63,7 @@ def find_disks(folder: Path, given: Iterable[Path]) -> Remains:
     """The given disks, and those of a cluster's folder. Raises Refused (NoDisk, BadFormat, SameDisk)."""
     found = Remains(folder, None, {disk.resolve(): read_format(disk) for disk in given})
     with suppress(Refused):
-        found.config = load(folder / FILE_NAME)
+        found.config = _without_former_paths(load(folder / FILE_NAME))
     if (config := found.config) is None:
         others = [file.parent for file in sorted(folder.glob("*/format"))]
     else:
@@ -75,6 +79,14 @@ def find_disks(folder: Path, given: Iterable[Path]) -> Remains:
         if first.setdefault(format_.disk_id, disk) != disk:
             raise Refused("SameDisk", f"{disk} and {first[format_.disk_id]} are copies of one disk; give one of them")
     return found
+
+
+def _without_former_paths(config: Config) -> Config:
+    """The paths in the copy of a server's folder lead to the original, which a recovery must not touch."""
+    if not has_moved(config):
+        return config
+    members = tuple(replace(node, directory=node.name) for node in config.member)
+    return replace(config, member=members, chunkd=tuple(replace(node, directory=node.name) for node in config.chunkd))
 
 
 def find_sources(found: Remains, member_dirs: Sequence[Path] = (), backups: Iterable[Path] = ()) -> list[Source]:

@@ -38,7 +38,7 @@ async def start_new_members(config: Config, meta: MetaClient) -> None:
 def _is_missing_here(config: Config, name: str, listen: str) -> bool:
     """Blocking. A file like `NAME.replacing` shows that a command on this host has taken care of the member."""
     host = host_of(address(listen, config.base))
-    return bool(host) and is_this_host(host) and not any(Path(config.base).glob(f"{name}.*"))
+    return bool(host) and is_this_host(host) and not any(Path(config.home).glob(f"{name}.*"))
 
 
 async def _create(config: Config, name: str, incarnation: str) -> None:

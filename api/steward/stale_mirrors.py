@@ -42,7 +42,7 @@ async def remove_once(config: Config, meta: MetaClient, nodes: Nodes) -> None:
         if not local_slots(config, meta.membership):
             for node in local_nodes_only(reloaded(config)).chunkd:
                 with suppress(TrilithError, OSError):  # the status shows such a disk
-                    own_disk_id(disk := Path(config.base, node.directory), config.cluster_id)
+                    own_disk_id(disk := config.place(node.directory), config.cluster_id)
                     found += mirror_folders(disk)
         return found
 

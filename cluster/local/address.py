@@ -44,7 +44,7 @@ def own_servers(config: Config) -> tuple[str, list[Server]]:
             hosts.setdefault(host, []).append(node)
 
     def has_run(node: Server) -> bool:
-        return config.path(f"{config.run}/{node.name}.log").exists()
+        return config.log_file(node.name).exists()
 
     def is_kept_here(node: Server) -> bool:
         return (isinstance(node, ChunkdConfig) and has_run(node)) or os.path.exists(config.path(node.directory))
@@ -83,7 +83,7 @@ def address_advice(config: Config) -> str:
         return ""
     return (
         f"this host does not have the address {lost}; if its address has changed, run "
-        f"`{program()} up {shlex.quote(config.base)} --detach --address {likely_address(lost)}`"
+        f"`{program()} up {shlex.quote(config.home)} --detach --address {likely_address(lost)}`"
     )
 
 

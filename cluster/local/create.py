@@ -8,6 +8,8 @@ A member's journal is created only here or for a successor (`metaraft.members.fo
 never votes.
 """
 
+import errno
+import mmap
 import os
 import secrets
 import shutil
@@ -61,7 +63,7 @@ STEWARD_NAME = "steward-1"
 FOUNDING_LEVEL = 4
 """Feature level of a new cluster: the highest that this program knows."""
 
-_DRAFT_NAME = f".{FILE_NAME}.draft"
+DRAFT_NAME = f".{FILE_NAME}.draft"
 _COPIES = 3
 _SOCKET_NAME_BYTES = 32  # for the longest node name and the suffix
 
@@ -120,7 +122,7 @@ def create(directory: Path, shape: Shape, origin: Origin | None = None, *, forks
     if not shape.address and (shape.copies or 0) > shape.chunkds:
         raise Refused("BadConfig", f"--copies {shape.copies} needs as many disks, and the cluster has {shape.chunkds}")
     directory.mkdir(parents=True, exist_ok=True)
-    draft = directory / _DRAFT_NAME
+    draft = directory / DRAFT_NAME
     _clear_interrupted(draft)
     _refuse_remains(directory, shape, origin)
     config = _with_old_settings(_plan(directory, shape, origin), shape, origin)
@@ -130,6 +132,8 @@ def create(directory: Path, shape: Shape, origin: Origin | None = None, *, forks
     reason = invalid(config)
     if reason is not None:
         raise Refused("BadConfig", reason)
+    for folder in shape.member_dir or (directory,):
+        require_shared_maps(Path(folder))
     write_file(draft, dump(config).encode())
     try:
         if origin is not None:
@@ -151,6 +155,25 @@ def require_utf8_path(directory: Path) -> None:
         str(directory).encode()
     except UnicodeEncodeError:
         raise Refused("BadFolder", f"the path {os.fsencode(directory)!r} is not UTF-8; name another folder") from None
+
+
+def require_shared_maps(folder: Path) -> None:
+    """Raises Refused (BadFolder) if LMDB cannot map a database in this folder. If the folder has a configuration, this
+    writes nothing."""
+    existing = next(one for one in (folder, *folder.parents) if os.path.exists(one))
+    try:
+        is_new = not (folder / FILE_NAME).exists()
+        with tempfile.TemporaryFile(dir=existing) if is_new else (folder / FILE_NAME).open("rb") as file:
+            if is_new:
+                file.truncate(1)
+            mmap.mmap(file.fileno(), 1, access=mmap.ACCESS_READ).close()
+    except (OSError, ValueError) as error:
+        if getattr(error, "errno", None) == errno.ENODEV:
+            raise Refused(
+                "BadFolder",
+                f"the file system of {folder} has no shared mmap, which the metadata needs. Mount mergerfs with "
+                "`cache.files=partial`, virtiofs with `cache=auto`, and other FUSE file systems without `direct_io`",
+            ) from None
 
 
 def refuse_minio_data(folders: Iterable[Path | str]) -> None:

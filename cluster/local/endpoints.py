@@ -1,18 +1,26 @@
-"""`endpoints.json`: the URLs of a folder's cluster. The file exists from the end of its start until it stops."""
+"""`endpoints.json`: the URLs of a folder's cluster. The file exists from the end of its start until it stops.
+
+It names the identity of its folder, so that commands on a copy do not reach the original.
+"""
 
 import shlex
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
 from cluster.disk import write_file
 from cluster.errors import Refused, Unavailable
+from cluster.work_folder import identity_of, is_supervised, live_folder
 
 ENDPOINTS_FILE = "endpoints.json"
 
 STARTING_FILE = "starting"
 """In the folder of the roles' pid files. The health checks fail while it exists, because a start is creating
 buckets."""
+
+FAILED_FILE = "failed"
+"""In the same folder. All health checks fail while it exists, because the host cannot serve without an operator."""
 
 
 class Missing(msgspec.Struct, frozen=True):
@@ -34,14 +42,26 @@ class Endpoints(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 def write_endpoints(directory: Path, endpoints: Endpoints) -> None:
     """Publish the cluster's URLs."""
-    write_file(directory / ENDPOINTS_FILE, msgspec.json.format(msgspec.json.encode(endpoints)) + b"\n")
+    values = msgspec.to_builtins(endpoints) | {"folder": identity_of(directory)}
+    write_file(directory / ENDPOINTS_FILE, msgspec.json.format(msgspec.json.encode(values)) + b"\n")
+
+
+def is_copy(directory: Path) -> bool:
+    """Whether the folder has the endpoints of another one. Older releases name no folder, so there the lock decides."""
+    with suppress(OSError, ValueError, msgspec.DecodeError):
+        values = msgspec.json.decode((directory / ENDPOINTS_FILE).read_bytes(), type=dict[str, object])
+        return values.get("folder") != identity_of(directory) and not is_supervised(directory)
+    return False
 
 
 def read_endpoints(directory: Path, *, needs_api: bool = True) -> Endpoints:
     """The URLs of the cluster in `directory`. Raises Unavailable (NotRunning, NoApiHere), Refused (BadEndpoints)."""
+    directory = live_folder(directory)
     file = directory / ENDPOINTS_FILE
     try:
         found = msgspec.json.decode(file.read_bytes(), type=Endpoints)
+        if is_copy(directory):
+            raise FileNotFoundError(file)
     except FileNotFoundError:
         raise Unavailable(
             "NotRunning",

@@ -6,6 +6,8 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
+from cluster.work_folder import home_of
+
 
 def program() -> str:
     """`trilith` as a shell finds it: by name if it is in PATH, else by its path."""
@@ -14,32 +16,32 @@ def program() -> str:
 
 def replace_disk(node: str, folder: str) -> str:
     """The command that takes a chunk daemon's new disk into use."""
-    return f"`{program()} disk replace {node} --dir {shlex.quote(folder)}`"
+    return f"`{program()} disk replace {node} --dir {shlex.quote(home_of(folder))}`"
 
 
 def stop_process(node: str, folder: str) -> str:
     """The command that stops a process of this host."""
-    return f"`{program()} process stop {node} --dir {shlex.quote(folder)}`"
+    return f"`{program()} process stop {node} --dir {shlex.quote(home_of(folder))}`"
 
 
 def replace_host(host: str, folder: str) -> str:
     """The command that invites a new host in place of a lost one."""
-    return f"`{program()} host replace {shlex.quote(host)} --dir {shlex.quote(folder)}`"
+    return f"`{program()} host replace {shlex.quote(host)} --dir {shlex.quote(home_of(folder))}`"
 
 
 def set_zone(node: str, zone: str, folder: str) -> str:
     """The command that puts a disk into another zone."""
-    return f"`{program()} disk set {node} --zone {shlex.quote(zone)} --dir {shlex.quote(folder)}`"
+    return f"`{program()} disk set {node} --zone {shlex.quote(zone)} --dir {shlex.quote(home_of(folder))}`"
 
 
 def check(folder: str, *options: str) -> str:
     """The command that compares objects, replicas and disks."""
-    return f"`{' '.join((program(), 'check', shlex.quote(folder), *options))}`"
+    return f"`{' '.join((program(), 'check', shlex.quote(home_of(folder)), *options))}`"
 
 
 def status(folder: str) -> str:
     """The command that shows the state of the cluster."""
-    return f"`{program()} status {shlex.quote(folder)}`"
+    return f"`{program()} status {shlex.quote(home_of(folder))}`"
 
 
 def make_copies(folder: str) -> str:
@@ -53,7 +55,7 @@ def recover(
     """The command that makes a cluster from what is left of one."""
     words = [word for disk in disks for word in ("--disk", disk)]
     words += [word for one in member_dirs for word in ("--member-dir", one)]
-    return f"`{program()} recover {shlex.join((folder, *words, *options))}`"
+    return f"`{program()} recover {shlex.join((home_of(folder), *words, *options))}`"
 
 
 def other_cluster(host: str) -> str:

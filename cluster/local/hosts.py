@@ -7,6 +7,7 @@ their key. A member that has moved keeps its new address in its folder.
 
 import contextlib
 import ipaddress
+import os
 import socket
 from pathlib import Path
 
@@ -14,8 +15,9 @@ import msgspec
 
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, StewardConfig, UnixAddress, address
 from cluster.disk import write_file
-from cluster.errors import UNDECODABLE
-from cluster.ports import host_of, with_host
+from cluster.errors import UNDECODABLE, Refused
+from cluster.local.endpoints import is_copy
+from cluster.ports import host_of, is_taken, with_host
 
 _ANYWHERE = "localhost"
 """The default value of `host`, which means that no host is set."""
@@ -83,6 +85,25 @@ def local_nodes_only(config: Config) -> Config:
         api=tuple(node for node in config.api if runs(node)),
         steward=tuple(node for node in config.steward if runs(node)),
     )
+
+
+def refuse_copy(config: Config) -> None:
+    """Raises Refused (CopiedFolder) if the folder is a copy whose addresses lead to the running original."""
+    if is_copy(Path(config.base)):
+        local = local_nodes_only(config)
+        if any(is_taken(address(node.listen, config.base)) for nodes in (local.member, local.chunkd) for node in nodes):
+            message = f"{config.base} is a copy of a cluster that runs at the same addresses; stop that one first"
+            raise Refused("CopiedFolder", message)
+
+
+def has_moved(config: Config) -> bool:
+    """Whether the folder is one of a server's, and its disk is not where the configuration says. Then the paths in the
+    configuration may lead to the drives of the original."""
+    for node in config.chunkd:
+        own, configured = Path(config.base, node.name), Path(config.base, node.directory)
+        if config.s3.like_minio and configured.name == node.name and os.path.exists(own / "format"):
+            return not (os.path.exists(configured) and own.samefile(configured))
+    return False
 
 
 def own_host(config: Config) -> str:

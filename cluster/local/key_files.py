@@ -18,6 +18,7 @@ from cluster.disk import write_file
 from cluster.errors import Refused, Unavailable
 from cluster.identity import Credentials, file_version, read_credentials, write_credentials
 from cluster.local.sections import locked_for_change
+from cluster.local.supervisor import wait_until_stored
 from cluster.process import read_pid, start_time
 
 OVERLAP_S = 2 * 3600
@@ -86,11 +87,13 @@ def note_loaded(config: Config, name: str, used: Versions) -> None:
 
 
 def wait_until_loaded(config: Config) -> None:
-    """Wait until all API processes of this host use the present files. Raises Unavailable (KeysNotLoaded)."""
+    """Wait until all API processes of this host use the present files, and the drives have them. Raises Unavailable
+    (KeysNotLoaded, NotStored)."""
+    wait_until_stored(Path(config.base))
     deadline = time.monotonic() + LOAD_S
     while late := apis_with_other_keys(config):
         if time.monotonic() > deadline:
-            logs = ", ".join(str(config.path(config.run) / f"{name}.log") for name in late)
+            logs = ", ".join(str(config.log_file(name)) for name in late)
             message = (
                 f"{', '.join(late)} did not read the new keys within {LOAD_S:.0f} s; see {logs}, then run this again"
             )

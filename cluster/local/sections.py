@@ -5,7 +5,7 @@ Every change goes through `edit_config`, and returns and raises as that function
 
 import os
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from copy import deepcopy
 from pathlib import Path
 from typing import Any
@@ -43,7 +43,8 @@ def edit_config(folder: str, change: Callable[[Document], None], source: Path | 
                 raise Refused("BadConfig", f"{file} is written in a way that cannot be changed automatically")
             mode = file.stat().st_mode & (0o700 if config.ldap.bind_password else 0o777)
             write_file(file, after, mode)
-            file.chmod(mode)  # the umask may have removed bits
+            with suppress(PermissionError):  # a share with fixed modes
+                file.chmod(mode)  # the umask may have removed bits
     return config
 
 

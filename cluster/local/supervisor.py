@@ -21,30 +21,34 @@ Rules:
 * The lock file shows that a supervisor runs. The children end with their supervisor, and the next supervisor waits for
   those that are still ending.
 * A full disk or a closed terminal does not end the supervisor. Output that cannot be written is dropped.
+* The roles write their logs to pipes (`log_pipe`), so a drive that hangs stops no request.
 """
 
 import contextlib
+import errno
 import fcntl
 import math
 import os
 import signal
 import subprocess
 import sys
+import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import trio
 
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, NodeConfig, load, role_of
-from cluster.errors import Refused
+from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import NOT_RESTARTED, RoleExit
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints
 from cluster.local.exits import End, describe_exit, is_ready, readable, wait_for_exit
 from cluster.local.forks import as_fork, prepare_forks
 from cluster.local.hosts import local_nodes_only
-from cluster.local.role_logs import last_reason, set_aside
+from cluster.local.log_pipe import LogPipe
 from cluster.log import get_logger
 from cluster.ports import reachable
 from cluster.process import (
@@ -54,15 +58,12 @@ from cluster.process import (
     read_pid,
     remove_pid,
     send_signal,
+    start_time,
     write_pid,
 )
+from cluster.work_folder import LOCK_FILE, home_of, is_work_folder, live_folder
+from cluster.work_folder import RUN_NAME as RUN_NAME  # noqa: PLC0414 - exported
 
-RUN_NAME = "run"
-"""The folder beside the configuration with the supervisor's lock, pid file, log and request files. It is not
-configurable, because a change would hide a running supervisor. By default the roles' sockets, pid files and logs are
-there too."""
-
-LOCK_FILE = "supervisor.lock"
 PID_FILE = "supervisor.pid"
 LOG_FILE = "supervisor.log"
 START_SUFFIX = ".start"
@@ -70,10 +71,13 @@ END_SUFFIX = ".end"
 STOP_SUFFIX = ".stop"
 STOPPED_SUFFIX = ".stopped"
 READY_SUFFIX = ".ready"
+STORE_SUFFIX, STORED = ".store", "stored"
+"""The request of `wait_until_stored`, and its content after a success. Any other content is the cause of a failure."""
 _STABLE_S = 5.0  # after running this long, the backoff is reset, as after readiness
 _EXITS_MAX = 3  # from so many exits on, a process counts as failed whenever it is not ready (chosen)
-_LOG_BYTES_MAX = 64 * 1024 * 1024  # a larger log is rotated, so each process has at most two logs of this size
-_LOG_CHECK_S = 30.0
+_LOCK_TRIES = 10  # `is_supervised` holds the lock for a moment
+_STORE_S = 60.0
+_KILLED_S = 2.0  # a process that waits for a drive outlasts SIGKILL
 _MOUNT_CHECK_S = 2.0
 _SHUTDOWN_ORDER = (("api", "api.steward"), ("metaraft",), ("chunkd",))  # clients before their servers
 
@@ -91,7 +95,10 @@ class Child:
 
     node: NodeConfig
     command: list[str]
+    log: LogPipe = field(default_factory=LogPipe)
+    waiting: trio.CancelScope = field(default_factory=trio.CancelScope)  # for the end of its process
     restarts: int = 0
+    failed_starts: int = 0  # since it was last ready
     given_up: int | None = None  # the exit code after which it is not restarted
     failure: str = ""  # why it is not expected to become ready
     process: subprocess.Popen[bytes] | None = None
@@ -116,21 +123,65 @@ def locked(run: Path) -> Iterator[None]:
     For the main thread. Raises Refused (AlreadyRunning).
     """
     run.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with open(run / LOCK_FILE, "a") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            holder = f"a supervisor (process {read_pid(run / PID_FILE)})"
-            raise Refused("AlreadyRunning", f"{holder} already runs the cluster in {run.parent}") from None
-        # A killed supervisor may have left this file. A client that sees the new pid file must not see old endpoints.
-        (run.parent / ENDPOINTS_FILE).unlink(missing_ok=True)
-        before = signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # a request may arrive before the handler is installed
-        try:
-            write_pid(run / PID_FILE, os.getpid())
-            yield
-        finally:
+    with open(take_lock(run), "rb"), announced(run):
+        yield
+
+
+def take_lock(run: Path, *, creates: bool = True) -> int:
+    """Lock a folder until the returned descriptor is closed. Without `creates` nothing is written, so that works on a
+    read-only or frozen drive. Raises Refused (AlreadyRunning, CannotLock), OSError."""
+    lock = os.open(run / LOCK_FILE, os.O_CLOEXEC | (os.O_RDWR | os.O_CREAT if creates else os.O_RDONLY), 0o666)
+    try:
+        for _ in range(_LOCK_TRIES):
+            with contextlib.suppress(BlockingIOError):
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                return os.dup(lock)
+            time.sleep(0.02)
+    except OSError as error:
+        if error.errno == errno.EBADF and not creates:  # NFS locks only files that are open for writing
+            return take_lock(run)
+        advice = "mount it with local locks (NFS: `local_lock=all`; SMB: `nobrl`)"
+        raise Refused("CannotLock", f"the file system of {run} cannot lock ({error.strerror}): {advice}") from error
+    finally:
+        os.close(lock)
+    raise already_running(run.parent)
+
+
+def already_running(folder: Path) -> Refused:
+    pid = read_pid(live_folder(folder) / RUN_NAME / PID_FILE)
+    holder = f"a supervisor (process {pid})" if pid else "another supervisor"
+    return Refused("AlreadyRunning", f"{holder} already runs the cluster in {home_of(str(folder))}")
+
+
+@contextlib.contextmanager
+def announced(run: Path) -> Iterator[None]:
+    """Have the supervisor's pid file in a folder that this process has locked. For the main thread."""
+    # A killed supervisor may have left this file. A client that sees the new pid file must not see old endpoints.
+    (run.parent / ENDPOINTS_FILE).unlink(missing_ok=True)
+    before = signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # a request may arrive before the handler is installed
+    try:
+        write_pid(run / PID_FILE, os.getpid())
+        yield
+    finally:
+        with contextlib.suppress(OSError):  # the drive has failed
             remove_pid(run / PID_FILE)
-            signal.signal(signal.SIGUSR1, before)
+        signal.signal(signal.SIGUSR1, before)
+
+
+def wait_until_stored(folder: Path) -> None:
+    """Wait until the drives have the present files of a work folder. Does nothing for any other folder. Raises
+    Unavailable (NotStored)."""
+    if not is_work_folder(folder):
+        return
+    request, cause = folder / RUN_NAME / f"{os.getpid()}{STORE_SUFFIX}", ""
+    deadline = time.monotonic() + _STORE_S * _ask(request.parent, request.name)
+    with contextlib.suppress(FileNotFoundError):
+        while not (cause := request.read_text()) and time.monotonic() < deadline:
+            time.sleep(0.01)
+        request.unlink()
+    if cause != STORED:
+        cause = cause or "the supervisor does not respond"
+        raise Unavailable("NotStored", f"the change is on no drive yet, so a stop may undo it: {cause}")
 
 
 def ask_to_start(run: Path, name: str) -> bool:
@@ -176,6 +227,8 @@ class Supervisor:
         self._ports = ports
         self._end_with_parent = end_with_parent()
         self._ending = False
+        self.changed = trio.Event()
+        """Set by each request, and when a process is ready or ends. The one task that waits for it replaces it."""
         self._looking = defaultdict[str, trio.CapacityLimiter](lambda: trio.CapacityLimiter(1))  # a drive may hang
         self.children = [Child(node, self._command(node)) for node in config.nodes]
 
@@ -220,7 +273,7 @@ class Supervisor:
         for child in self.children if prepare_forks() else ():
             with contextlib.suppress(OSError):  # `running` tries again, and reports the error
                 if read_pid(self._pid_file(child.name)) is None:
-                    child.forked = self._start(child.command, self.log_file(child.name), forks=True)
+                    child.forked = self._start(child, forks=True)
                     child.process = child.forked[0]
 
     @contextlib.asynccontextmanager
@@ -229,7 +282,6 @@ class Supervisor:
         self._run.mkdir(mode=0o700, parents=True, exist_ok=True)
         async with trio.open_nursery() as nursery:
             await nursery.start(self._serve_requests, nursery)
-            nursery.start_soon(self._rotate_logs)
             for child in self.children:
                 nursery.start_soon(self._supervise, child)
             try:
@@ -253,7 +305,8 @@ class Supervisor:
 
     async def _supervise(self, child: Child) -> None:
         try:
-            await self._keep_running(child)
+            async with child.log.written_to(partial(self.log_file, child.name)):
+                await self._keep_running(child)
         finally:
             child.ended.set()
 
@@ -299,6 +352,7 @@ class Supervisor:
                 continue
             if child.was_ready or trio.current_time() - started >= _STABLE_S:
                 backoff = timings.restart_backoff_min_s
+            child.failed_starts += not child.was_ready
             if child.restarts >= _EXITS_MAX:
                 child.failure = self._with_reason(child, f"keeps exiting, and last {describe_exit(end)}")
             self._report(f"{child.name} {describe_exit(end)}; restarting it in {backoff:.1f} s")
@@ -319,7 +373,7 @@ class Supervisor:
     async def _has_data(self, node: NodeConfig) -> bool | None:
         """Whether a node's folder has data that no command is still creating. None: it has no folder, or that hangs."""
         if isinstance(node, ChunkdConfig | MemberConfig):
-            folder = Path(self._config.base, node.directory)
+            folder = self._config.place(node.directory)
             data = folder / ("format" if isinstance(node, ChunkdConfig) else "journal")
             with trio.move_on_after(_MOUNT_CHECK_S):
                 return await trio.to_thread.run_sync(
@@ -330,7 +384,7 @@ class Supervisor:
         return None
 
     def _with_reason(self, child: Child, what: str) -> str:
-        why = last_reason(self.log_file(child.name))
+        why = child.log.last_reason()
         return f"{child.name} {what}{': ' + why if why else ''}; see {self.log_file(child.name)}"
 
     async def _serve_requests(self, nursery: trio.Nursery, *, task_status: trio.TaskStatus[None]) -> None:
@@ -338,6 +392,7 @@ class Supervisor:
             self._fulfil_requests(nursery)  # requests that arrived before the handler was installed
             task_status.started()
             async for _ in asked:
+                self.changed.set()
                 if not self._ending:
                     self._fulfil_requests(nursery)
 
@@ -414,12 +469,12 @@ class Supervisor:
 
     async def _run_once(self, child: Child) -> End:
         """Start a child and wait until it ends."""
-        log_file, pid_file = self.log_file(child.name), self._pid_file(child.name)
+        pid_file = self._pid_file(child.name)
         child.was_ready = False
         if not child.stopping.is_set():
             child.wanted = trio.Event()
         try:
-            child.process, ready = child.forked or self._start(child.command, log_file)
+            child.process, ready = child.forked or self._start(child)
             child.forked = None
         except OSError as error:  # out of processes, memory or files: may work later
             await trio.lowlevel.checkpoint()
@@ -430,9 +485,11 @@ class Supervisor:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._wait_until_ready, child, ready)
-                code = await wait_for_exit(child.process)
+                with trio.CancelScope() as child.waiting:
+                    await wait_for_exit(child.process)
                 nursery.cancel_scope.cancel()
-            return code
+            await child.log.flush()
+            return child.process.returncode
         finally:
             child.was_ready |= is_ready(ready)
             os.close(ready)
@@ -444,30 +501,31 @@ class Supervisor:
         """Record that a child is ready, which fulfils earlier requests to start it."""
         await readable(ready)
         if is_ready(ready):
-            child.was_ready, child.failure = True, ""
+            child.was_ready, child.failure, child.failed_starts = True, "", 0
+            self.changed.set()
             self._mark(child, READY_SUFFIX, there=True)
             if not child.stopping.is_set() and not child.paused:
                 child.wanted = trio.Event()
 
-    def _start(self, command: list[str], log_file: Path, *, forks: bool = False) -> tuple[subprocess.Popen[bytes], int]:
+    def _start(self, child: Child, *, forks: bool = False) -> tuple[subprocess.Popen[bytes], int]:
         """Start a process; returns it, and the pipe to which it writes when it is ready. Raises OSError."""
+        command = child.command
         ready, ready_writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         first_step = as_fork(command, ready_writer) if forks else self._end_with_parent
         # Start the child in the main thread, because it ends with the thread that forks it. Give it its own process
         # group, so that only the supervisor gets Ctrl-C from the terminal.
         try:
-            with open(log_file, "ab") as log:
-                process = subprocess.Popen(  # noqa: S603 - our own modules
-                    command,
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=log,
-                    cwd=self._config.base,
-                    env={**os.environ, READY_VARIABLE: str(ready_writer)},
-                    pass_fds=(ready_writer,),
-                    process_group=0,
-                    preexec_fn=first_step,  # noqa: PLW1509 - beside other threads it only calls prctl
-                )
+            process = subprocess.Popen(  # noqa: S603 - our own modules
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=child.log.open(),
+                stderr=subprocess.STDOUT,
+                cwd=self._config.base,
+                env={**os.environ, READY_VARIABLE: str(ready_writer)},
+                pass_fds=(ready_writer,),
+                process_group=0,
+                preexec_fn=first_step,  # noqa: PLW1509 - beside other threads it only calls prctl
+            )
         except OSError:
             os.close(ready)
             raise
@@ -485,19 +543,19 @@ class Supervisor:
             return
         self._report(f"{child.name} did not end within {self._config.timings.shutdown_s:.0f} s and is killed")
         process.kill()
-        await wait_for_exit(process)
+        with trio.move_on_after(_KILLED_S):
+            await wait_for_exit(process)
 
-    async def _rotate_logs(self) -> None:
-        while True:
-            own = Path(self._config.base, RUN_NAME, LOG_FILE)
-            for file in (own, *(self.log_file(child.name) for child in self.children)):
-                with self._errors_reported(f"rotating the log {file}"):
-                    await trio.to_thread.run_sync(set_aside, file, _LOG_BYTES_MAX)
-            await trio.sleep(_LOG_CHECK_S)
+    def abandon_stuck(self) -> None:
+        """Count a process as ended if all that is left of it is a thread that waits for a drive."""
+        for child in self.children:
+            if child.process and start_time(child.process.pid) is None and child.process.poll() is None:
+                child.process.returncode = -signal.SIGKILL
+                child.waiting.cancel()
 
     def log_file(self, name: str) -> Path:
         """The file with a node's log and other output."""
-        return self._run / f"{name}.log"
+        return self._config.log_file(name)
 
     def _pid_file(self, name: str) -> Path:
         return self._run / f"{name}.pid"
@@ -508,6 +566,7 @@ class Supervisor:
             file.touch() if there else file.unlink(missing_ok=True)
 
     def _report(self, text: str) -> None:
+        self.changed.set()
         self._log_event(text)
         with contextlib.suppress(OSError):  # the terminal was closed
             self._say_to_person(text)

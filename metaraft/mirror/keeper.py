@@ -221,9 +221,9 @@ class MirrorKeeper:
         self._stamp, self._config, disks, self._local_slots = changed
         self._has_all_members = membership.assignments.keys() <= self._local_slots
         # The paths are not resolved, because that reads the drives.
-        self._configured = {(node.name, Path(self._config.base, node.directory)) for node in self._config.chunkd}
+        self._configured = {(node.name, self._config.place(node.directory)) for node in self._config.chunkd}
         for node in disks:
-            if (folder := Path(self._config.base, node.directory)) not in self._drives:
+            if (folder := self._config.place(node.directory)) not in self._drives:
                 drive = self._drives[folder] = Drive(node.name, folder, self._config.cluster_id)
                 self._unread.add(drive)
                 self._nursery.start_soon(self._tend, drive)

@@ -109,7 +109,7 @@ def check(
     if as_json:
         print_json(report)
     else:
-        _print(report, config.base)
+        _print(report, config.home)
     if not report.complete:
         sys.exit(CommandExit.UNAVAILABLE)
     if not report.equal or (report.damaged and not repair and not report.deleted):

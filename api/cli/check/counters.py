@@ -4,6 +4,7 @@ import fcntl
 import subprocess
 import sys
 from contextlib import ExitStack
+from pathlib import Path
 
 import msgspec
 
@@ -31,7 +32,7 @@ def compare_counters(config: Config) -> WrongCounters | None:
 @reporting_errors()
 def _print_comparison(directory: str) -> None:
     config = config_of(directory)
-    file = config.path(config.run) / "check.snapshot"
+    file = Path(config.home, config.run, "check.snapshot")
     with meter() as progress, ExitStack() as opened:
         # Checks take turns at one name, so the next check replaces what a killed one has left.
         with file.with_suffix(".lock").open("a") as lock:

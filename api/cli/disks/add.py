@@ -209,7 +209,7 @@ def add_daemon(
         config, node = add_node(config, node, in_use)
     if info is None:
         joins = "it joins when the cluster starts" if may_register else "start it, if no supervisor runs here"
-        click.echo(f"{node.name} was added to {config.base}/{FILE_NAME}; {joins}")
+        click.echo(f"{node.name} was added to {config.home}/{FILE_NAME}; {joins}")
         if not may_register:
             ask_to_start(Path(config.base, RUN_NAME), node.name)
             click.echo(
@@ -219,7 +219,7 @@ def add_daemon(
             )
         return
     if read_pid(pid_file(config, node)) is None and not ask_to_start(Path(config.base, RUN_NAME), node.name):
-        program = f"`python -P -m chunkd --config {config.base}/{FILE_NAME} --node {node.name}`"
+        program = f"`python -P -m chunkd --config {config.home}/{FILE_NAME} --node {node.name}`"
         say(f"no supervisor runs here; start {program}")
     _register(config, node, node.weight)
 
@@ -333,7 +333,7 @@ def _register(config: Config, node: ChunkdConfig, weight: int | None) -> None:
     except Unavailable as error:
         if error.code != "NotStarted":
             raise
-        reason = last_reason(config.path(config.run) / f"{node.name}.log")
+        reason = last_reason(config.log_file(node.name))
         raise Unavailable(error.code, f"{error.message}{': ' + reason if reason else ''}") from None
     click.echo(f"{node.name} is part of the cluster, with disk {disk_id.hex()}")
 

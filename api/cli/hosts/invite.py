@@ -169,7 +169,7 @@ def _make_token(config: Config, host: str, hosts: int, expires: int) -> tuple[To
     token = Token(host, port, fingerprint(certificate), secret, int(time.time()) + expires)
     each = "the new host" if hosts == 1 else f"each of the {hosts} new hosts"
     say(f"Run this on {each}, within {human_seconds(expires)}:")
-    click.echo(f"{program()} join {encode_token(token)} {shlex.quote(config.base)}")
+    click.echo(f"{program()} join {encode_token(token)} {shlex.quote(config.home)}")
     return token, make_context(certificate, key)
 
 

@@ -8,7 +8,7 @@ import math
 import os
 import shlex
 import signal
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,8 @@ import trio
 from msgspec.structs import replace
 
 from api.cli.local import readiness
+from api.cli.local.folders.care import Care
+from api.cli.local.folders.folder_set import FolderSet
 from api.cli.output import say
 from api.client.endpoint import local
 from api.client.http import Client, decode
@@ -28,8 +30,10 @@ from cluster.local.create import ensure_private_folder
 from cluster.local.endpoints import ENDPOINTS_FILE, STARTING_FILE, Endpoints, Missing, write_endpoints
 from cluster.local.hints import program
 from cluster.local.hosts import AddressChange, pending_change
-from cluster.local.supervisor import Supervisor
+from cluster.local.log_pipe import LogPipe
+from cluster.local.supervisor import LOG_FILE, RUN_NAME, Supervisor
 from cluster.local.systemd import notify
+from cluster.log import configure, redirect
 from cluster.ports import is_loopback, join_listen, listens_on_all_addresses, parse_listen
 
 READY_S = 120.0  # a start that takes longer prints a message, and continues
@@ -106,23 +110,25 @@ async def run(
     supervisor: Supervisor,
     whole: Config,
     config: Config,
-    folder: Path,
+    folders: FolderSet,
     change: AddressChange | None,
     steps: Sequence[Step],
 ) -> bool:
     """Run this host's nodes, which `config` has, until SIGINT, SIGTERM or SIGHUP, and publish a `change`. Returns True
-    if they have ended to start with another address. Raises Unavailable (StartFailed) if they cannot start."""
+    if they have ended to start with another address or from a work folder. Raises Unavailable (StartFailed,
+    CannotServe)."""
     own, again = _HostAddress(whole, change), False
     wanted = [number for number in _SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]
     failure: TrilithError | None = None
+    must_move = False
     with trio.open_signal_receiver(*wanted) as signals:
-        async with trio.open_nursery() as draining, supervisor.running():
+        async with _own_log(config), trio.open_nursery() as draining, supervisor.running():
             async with trio.open_nursery() as nursery:
 
                 async def announce() -> None:
                     nonlocal failure
                     try:
-                        await _announce(supervisor, config, folder, own, [*steps])
+                        await _announce(supervisor, config, own, [*steps])
                     except (TrilithError, OSError) as error:
                         failure = error if isinstance(error, TrilithError) else Unavailable("StartFailed", str(error))
                         nursery.cancel_scope.cancel()
@@ -133,14 +139,25 @@ async def run(
                     again = True
                     nursery.cancel_scope.cancel()
 
-                for task in (announce, restart, own.publish):
+                async def care() -> None:
+                    nonlocal again, failure, must_move
+                    try:
+                        await Care(folders, supervisor, whole).run()
+                        again = must_move = True
+                    except TrilithError as error:
+                        failure = error
+                    nursery.cancel_scope.cancel()
+
+                for task in (announce, restart, care, own.publish):
                     nursery.start_soon(task)
                 async for _ in signals:
                     again = False
                     break
                 nursery.cancel_scope.cancel()
-            (folder / ENDPOINTS_FILE).unlink(missing_ok=True)
-            say("restarting with the address" if again else "stopping")
+            with contextlib.suppress(OSError):  # the drive has failed
+                (folders.base / ENDPOINTS_FILE).unlink()
+            reason = "with the sockets off the drive" if must_move else "with the address"
+            say(f"restarting {reason}" if again else "stopping")
             if not again:
                 notify("STOPPING=1")
 
@@ -158,12 +175,23 @@ async def run(
     return again
 
 
+@contextlib.asynccontextmanager
+async def _own_log(config: Config) -> AsyncIterator[None]:
+    pipe = LogPipe()
+    async with pipe.written_to(lambda: Path(config.home, RUN_NAME, LOG_FILE)):
+        with open(pipe.open(), "w", closefd=False) as file:  # noqa: ASYNC230 - it is open already
+            configure("supervisor", "supervisor")
+            redirect(file)
+            yield
+
+
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-async def _announce(supervisor: Supervisor, config: Config, folder: Path, own: _HostAddress, steps: list[Step]) -> None:
+async def _announce(supervisor: Supervisor, config: Config, own: _HostAddress, steps: list[Step]) -> None:
     """Report the outcome of the start. If something is missing, report each change until the host is ready."""
-    logs, late_at, contact_until = config.path(config.run), trio.current_time() + READY_S, math.inf
+    starting = config.path(config.run) / STARTING_FILE
+    logs, late_at, contact_until = Path(config.home, config.run), trio.current_time() + READY_S, math.inf
 
     async def take_steps(found: Missing | None) -> None:
         while steps and (found is None or (found.serves and not found.cluster)):
@@ -171,7 +199,7 @@ async def _announce(supervisor: Supervisor, config: Config, folder: Path, own: _
 
     if steps:
         with contextlib.suppress(OSError):  # a host with a full disk must start too
-            (logs / STARTING_FILE).touch()
+            starting.touch()
     while True:
         if config.api and {api.name for api in config.api} <= supervisor.given_up:
             raise Unavailable("StartFailed", f"no API process can run; see above, and the logs in {logs}")
@@ -186,15 +214,15 @@ async def _announce(supervisor: Supervisor, config: Config, folder: Path, own: _
             notify(f"STATUS={found}")
         await trio.sleep(_POLL_S)
     await take_steps(found)
-    (logs / STARTING_FILE).unlink(missing_ok=True)
-    _report(replace(supervisor.endpoints, missing=found), config, folder)
+    starting.unlink(missing_ok=True)
+    _report(supervisor, found, config)
     while found is not None:
         await trio.sleep(_RECHECK_S)
         latest, _ = await _examine(supervisor, config, own.left_out)
         if not isinstance(latest := own.added_to(latest), str) and latest != found:
             await take_steps(found := latest)
             with contextlib.suppress(OSError):  # a full disk or a closed terminal must not end a running cluster
-                _report(replace(supervisor.endpoints, missing=found), config, folder)
+                _report(supervisor, found, config)
 
 
 async def _examine(
@@ -221,10 +249,10 @@ async def _examine(
     return found, readiness.may_find_more(facts, own)
 
 
-def _report(endpoints: Endpoints, config: Config, folder: Path) -> None:
+def _report(supervisor: Supervisor, found: Missing | None, config: Config) -> None:
     """Write the endpoints file, notify systemd, and print the outcome."""
-    write_endpoints(folder, endpoints)
-    found = endpoints.missing
+    write_endpoints(Path(config.base), endpoints := replace(supervisor.endpoints, missing=found))
+    supervisor.changed.set()
     # `systemctl start` waits for this, and a script may start the next host only afterwards.
     if readiness.exit_code(found) is not CommandExit.UNAVAILABLE:
         notify("READY=1")
@@ -233,7 +261,8 @@ def _report(endpoints: Endpoints, config: Config, folder: Path) -> None:
         say(readiness.describe(found))
     elif config.api:
         objects, operator = objects_shown(config, endpoints.object), operator_shown(config, endpoints.operator)
-        logs = config.path(config.run)
+        home = Path(config.home)
+        folder, logs = home.relative_to(Path.cwd()) if home.parent == Path.cwd() else home, home / config.run
         say(welcome(folder, logs, objects, operator, endpoints.operator, has_bucket=not config.s3.like_minio))
     else:
         say(f"This host's nodes run: {', '.join(node.name for node in config.nodes)}")

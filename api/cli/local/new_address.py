@@ -46,7 +46,7 @@ def record_change(config: Config, new: str | None, peers: tuple[str, ...]) -> bo
         raise Refused(
             "ShapeFixed",
             "this cluster runs on one machine, and needs no address. To let other hosts join, start it without this "
-            f"option, and run `{program()} host add --address {new or 'ADDRESS'} --dir {shlex.quote(config.base)}`",
+            f"option, and run `{program()} host add --address {new or 'ADDRESS'} --dir {shlex.quote(config.home)}`",
         )
     if config.founding_level < RESIZE_LEVEL and not own_gate(config).current().revision:
         raise Refused("LevelTooLow", f"addresses can change from feature level {RESIZE_LEVEL} on (`trilith level`)")

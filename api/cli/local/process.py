@@ -138,7 +138,7 @@ def _start(config: Config, name: str) -> None:
     if not ask_to_start(Path(config.base, RUN_NAME), name):
         raise _not_supervised(config)
     if not wait_until(_file(config, name, READY_SUFFIX).exists, _START_S):
-        log = _file(config, name, ".log")
+        log = config.log_file(name)
         raise Unavailable("NotReady", f"{name} is not ready after {_START_S:.0f} s: {last_error(log) or f'see {log}'}")
 
 

@@ -19,7 +19,7 @@ from api.client.http import Client, decode
 from api.client.ports import find_remote_operator
 from api.client.progress import shown
 from api.operator.schema import BacklogFacts, ChunkdFacts, Finding, MemberFacts, RepairFacts, StatusFacts, WorkerFacts
-from cluster.config import FILE_NAME, Address, ChunkdConfig, MemberConfig, address, load
+from cluster.config import FILE_NAME, Address, ChunkdConfig, Config, MemberConfig, address, load
 from cluster.errors import Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.local.address import address_advice
@@ -93,23 +93,23 @@ def processes(folder: Path) -> Iterator[dict[str, Any]]:
     with its last error."""
     config = local_nodes_only(load(folder / FILE_NAME))
     run = config.path(config.run)
-    yield _process("supervisor", folder / RUN_NAME / PID_FILE, run, None)
+    yield _process("supervisor", folder / RUN_NAME / PID_FILE, config, None)
     for node in config.nodes:
         place = address(node.listen, config.base) if isinstance(node, MemberConfig | ChunkdConfig) else None
-        yield _process(node.name, run / f"{node.name}.pid", run, place)
+        yield _process(node.name, run / f"{node.name}.pid", config, place)
 
 
-def _process(name: str, pid_file: Path, run: Path, place: Address | None) -> dict[str, Any]:
+def _process(name: str, pid_file: Path, config: Config, place: Address | None) -> dict[str, Any]:
     """The state of one process. `place` is an address on which only this node listens, if it has one."""
     pid = read_pid(pid_file)
     if pid is not None:
         state, why = "running", ""
-    elif (run / f"{name}{STOPPED_SUFFIX}").exists():
+    elif pid_file.with_suffix(STOPPED_SUFFIX).exists():
         state, why = "stopped", f"on request; `trilith process start {name}` starts it"
     elif place is not None and is_taken(place):
         state, why = "running", "not under `trilith up`"
     else:
-        state, why = "not running", last_error(run / f"{name}.log")
+        state, why = "not running", last_error(config.log_file(name))
     return {"name": name, "pid": pid, "state": state, "reason": why}
 
 

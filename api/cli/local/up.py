@@ -7,11 +7,12 @@ import shlex
 import signal
 import subprocess
 import sys
+import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 import click
 import msgspec
@@ -29,28 +30,38 @@ from api.cli.local.first_start import (
     root_key_option,
     take_public_access,
 )
+from api.cli.local.folders.folder_set import FolderSet
 from api.cli.options import copies_option, directory_argument, shape_of, shape_options
 from api.cli.output import say
 from api.client import known_clusters
 from api.client.endpoint import directory_of
 from cluster.config import FILE_NAME, Config, load
-from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.disk import free_bytes
+from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from cluster.exit_codes import CommandExit
 from cluster.identity import file_version, read_credentials
-from cluster.limits import Timings
+from cluster.limits import MIB, Timings
 from cluster.local.address import address_advice, apply_change, own_servers
 from cluster.local.api_processes import set_apis
 from cluster.local.create import STEWARD_NAME, Shape, create, refuse_minio_data
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, read_endpoints
 from cluster.local.hints import program
-from cluster.local.hosts import is_open_to_hosts, local_nodes_only, own_host, pending_change, read_change
+from cluster.local.hosts import (
+    has_moved,
+    is_open_to_hosts,
+    local_nodes_only,
+    own_host,
+    pending_change,
+    read_change,
+    refuse_copy,
+)
 from cluster.local.public import advice_for, has_authority
 from cluster.local.restored import refuse_unfinished_recovery
-from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, Supervisor, locked
+from cluster.local.supervisor import PID_FILE, RUN_NAME, Supervisor, already_running, locked
 from cluster.local.systemd import unit
-from cluster.log import configure, redirect
 from cluster.ports import is_loopback, join_listen, parse_listen, require_reachable_name, reserved_ports
 from cluster.process import leaves, opened_process, read_pid, send_signal
+from cluster.work_folder import is_supervised, is_work_folder, live_folder
 
 address_option = click.option("--address", help="Where other hosts reach this one, if they are to join.")
 
@@ -172,7 +183,7 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], apply_file: 
         _refuse_if_running(folder)
     refuse_unfinished_recovery(folder)
     if (folder / FILE_NAME).exists():
-        if _change_address(folder, shape.pop("address"), peers, detach=detach):
+        if _change_address(live_folder(folder), shape.pop("address"), peers, detach=detach):
             if apply_file:
                 apply_at_start(apply_file, load(folder / FILE_NAME), read_endpoints(folder))
             sys.exit(_report_start(folder))
@@ -185,25 +196,54 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], apply_file: 
 
 def run_in_foreground(folder: Path, shape: dict[str, Any], steps: Sequence[foreground.Step] = ()) -> None:
     """Run this host until a signal. `shape` has the options of `trilith up`."""
-    with locked(folder / RUN_NAME), _supervisor_log(folder):
-        is_first = True
-        while _run_host(folder, shape, steps, forks=is_first):
+    with FolderSet([folder.resolve()], is_server=False, check=_check_folder) as folders:
+        folders.open(lambda: create(folder, new_shape(shape), forks=True))
+        run_on_folders(folders, shape, steps)
+
+
+def run_on_folders(folders: FolderSet, shape: dict[str, Any], steps: Sequence[foreground.Step]) -> None:
+    """As `run_in_foreground`, on folders that are open."""
+    is_first = True
+    try:
+        while _run_host(folders, shape, steps, forks=is_first):
             is_first = False
-            (folder / RUN_NAME / PID_FILE).touch()  # its time tells when the processes have read their settings
+            folders.refresh()
+            if not is_work_folder(folders.base) and not folders.can_run_in_place():
+                folders.use_work_folder()
+            (folders.base / RUN_NAME / PID_FILE).touch()  # its time tells when the processes have read their settings
+    finally:
+        with contextlib.suppress(OSError, TrilithError):
+            folders.refresh()
     say("stopped")
 
 
-def _run_host(folder: Path, shape: dict[str, Any], steps: Sequence[foreground.Step], *, forks: bool) -> bool:
+def _check_folder(folder: Path) -> None:
+    """Raises Refused (RecoveryUnderWay, CopiedFolder, UnsafeFolder) if `up` must not run in the folder."""
+    refuse_unfinished_recovery(folder)
+    with suppress_refused("BadConfig"):
+        refuse_copy(config := load(folder / FILE_NAME))
+        if has_moved(config):
+            message = f"{folder} is a folder of a server that was moved or copied; give all of them to `trilith server`"
+            raise Refused("CopiedFolder", message)
+    run = folder / RUN_NAME
+    with contextlib.suppress(OSError):
+        if os.geteuid() == 0 != run.stat().st_uid and not is_supervised(folder):
+            with tempfile.TemporaryFile(dir=run) as trial:  # a share may give all files to one user
+                if os.fstat(trial.fileno()).st_uid == 0:  # the owner could not read the new files
+                    raise Refused("UnsafeFolder", f"{run} is not a folder of this user")
+
+
+def _run_host(folders: FolderSet, shape: dict[str, Any], steps: Sequence[foreground.Step], *, forks: bool) -> bool:
     """Run the processes of this host. Returns whether they are to start again."""
-    change = None
-    if (folder / FILE_NAME).exists() and (change := pending_change(stored := load(folder / FILE_NAME))):
+    folder = folders.base
+    if change := pending_change(stored := load(folder / FILE_NAME)):
         apply_change(stored, change)
     whole = _config(folder, shape)
     config = local_nodes_only(whole)
     if advice := address_advice(whole):
         say(advice)
     foreground.check_startable(whole, config)
-    known_clusters.remember(folder)
+    known_clusters.remember(folders.home, [one.path for one in folders.folders])
     if not config.member and not config.chunkd and not advice:
         say("no member and no chunk daemon has an address of this host; if one was just added, start this again")
     _say_advice(whole)
@@ -214,7 +254,7 @@ def _run_host(folder: Path, shape: dict[str, Any], steps: Sequence[foreground.St
         if forks:
             supervisor.fork_children()
         try:
-            return trio.run(foreground.run, supervisor, whole, config, folder, change, steps)
+            return trio.run(foreground.run, supervisor, whole, config, folders, change, steps)
         except* (OSError, TrilithError) as errors:
             raise next(leaves(errors)) from errors
 
@@ -291,23 +331,12 @@ def _without_steward(config: Config) -> str:
     )
 
 
-@contextlib.contextmanager
-def _supervisor_log(folder: Path) -> Iterator[None]:
-    with (folder / RUN_NAME / LOG_FILE).open("a", buffering=1) as file:
-        configure("supervisor", "supervisor")
-        redirect(file)
-        yield
-
-
 def _config(folder: Path, shape: dict[str, Any]) -> Config:
-    """Load the configuration, or create it at the first start.
+    """Load the configuration.
 
     Ports, listen addresses and the number of API processes may differ at each start, and chunk daemons may be added.
     The rest of the shape is fixed.
     """
-    refuse_unfinished_recovery(folder)
-    if not (folder / FILE_NAME).exists():
-        return create(folder, new_shape(shape), forks=True)
     config = _with_chunkds(load(folder / FILE_NAME), shape.get("chunkds"))
     _check_first_start(config, shape)
     if shape.get("member_dir"):
@@ -364,11 +393,9 @@ def _with_chunkds(config: Config, count: int | None) -> Config:
 def _refuse_if_running(folder: Path) -> None:
     """Raises Refused (AlreadyRunning) if the cluster runs. The message names the command that adds a chunk daemon to a
     running cluster."""
-    try:
-        with locked(folder / RUN_NAME):
-            pass
-    except Refused as error:
-        raise Refused(error.code, f"{error.message}; `trilith disk add` adds a chunk daemon while it runs") from None
+    if is_supervised(live_folder(folder)):
+        error = already_running(folder)
+        raise Refused(error.code, f"{error.message}; `trilith disk add` adds a chunk daemon while it runs")
 
 
 def _listen(configured: str, host: str | None, port: int | None) -> str:
@@ -404,10 +431,9 @@ def start_detached(folder: Path, shape: dict[str, Any]) -> None:
     Raises CalledProcessError with the supervisor's output if the supervisor exits. Also raises Refused (AlreadyRunning)
     and Unavailable (NotReady).
     """
-    with locked(folder / RUN_NAME):  # refuse now, before the output file of a running supervisor is overwritten
-        pass
-    output = folder / RUN_NAME / "supervisor.out"
-    with output.open("wb") as sink:
+    if is_supervised(live_folder(folder)):  # refuse now, before the output file of a running supervisor is overwritten
+        raise already_running(folder)
+    with _output_file(folder) as sink:
         process = subprocess.Popen(  # noqa: S603 - ourselves
             supervisor_command(folder, shape),
             stdin=subprocess.DEVNULL,
@@ -415,27 +441,35 @@ def start_detached(folder: Path, shape: dict[str, Any]) -> None:
             stderr=sink,
             start_new_session=True,
         )
-    deadline = time.monotonic() + foreground.READY_S
-    try:
-        while time.monotonic() < deadline:
-            if process.poll() is not None:
-                raise subprocess.CalledProcessError(
-                    process.returncode, "up", output.read_text(errors="replace").strip()
-                )
-            if read_pid(folder / RUN_NAME / PID_FILE) == process.pid and (folder / ENDPOINTS_FILE).exists():
-                return
-            time.sleep(0.05)
-    except KeyboardInterrupt:
-        process.terminate()
-        process.wait()
-        raise
-    text = output.read_text(errors="replace").strip()
+        deadline = time.monotonic() + foreground.READY_S
+        try:
+            while time.monotonic() < deadline and process.poll() is None:
+                live = live_folder(folder)
+                if read_pid(live / RUN_NAME / PID_FILE) == process.pid and (live / ENDPOINTS_FILE).exists():
+                    return
+                time.sleep(0.05)
+        except KeyboardInterrupt:
+            process.terminate()
+            process.wait()
+            raise
+        text = os.pread(sink.fileno(), MIB, 0).decode(errors="replace").strip()
+    if process.returncode is not None:
+        raise subprocess.CalledProcessError(process.returncode, "up", text)
     raise Unavailable(
         "NotReady",
         f"the cluster is not ready after {foreground.READY_S:.0f} s and still starting; "
         f"`trilith down {folder}` ends it; "
         f"logs are in {folder / RUN_NAME}{': ' + text if text else ''}",
     )
+
+
+def _output_file(folder: Path) -> IO[bytes]:
+    """The file for the messages of a detached supervisor. On a full or read-only drive it is a temporary one."""
+    with contextlib.suppress(OSError):
+        (run := folder / RUN_NAME).mkdir(mode=0o700, parents=True, exist_ok=True)
+        if free_bytes(run) >= MIB:
+            return (run / "supervisor.out").open("w+b")
+    return tempfile.TemporaryFile()
 
 
 def _print_outcome(folder: Path, endpoints: Endpoints) -> None:
@@ -481,7 +515,7 @@ def down(directory: str | None) -> None:
 
 def stop_cluster(folder: Path) -> None:
     """End the supervisor of a folder, if one runs, and wait for it. Raises Unavailable (StillRunning)."""
-    with opened_process(folder / RUN_NAME / PID_FILE) as handle:
+    with opened_process(live_folder(folder) / RUN_NAME / PID_FILE) as handle:
         if handle is None:
             say(f"no cluster runs in {folder}")
             return

@@ -221,6 +221,6 @@ def _opened(text: str, directory: str | None, key_file: Path | None) -> Iterator
     elif is_remote(text) and key_file is None:
         with suppress(TrilithError):  # `open_destination` asks for the key
             config = config_of(None)
-    scratch = Path(tempfile.gettempdir() if config is None else config.base)
+    scratch = Path(tempfile.gettempdir() if config is None else config.home)
     with meter() as progress, open_destination(text, scratch, config, key_file, progress) as destination:
         yield destination

@@ -141,7 +141,7 @@ def _known(config: Config, membership: Membership, name: str) -> MemberConfig:
 
 def _unfinished(config: Config, membership: Membership) -> str | None:
     """The member whose addition on this host was interrupted."""
-    for note in sorted(Path(config.base).glob(f"meta-*{PLAN_SUFFIX}")):
+    for note in sorted(Path(config.home).glob(f"meta-*{PLAN_SUFFIX}")):
         slot = added_slot(note.stem)
         if slot is not None and slot not in (*membership.counted, *membership.removed):
             return note.stem

@@ -1,6 +1,6 @@
 """`trilith server`: translates the arguments and variables of `minio server`, and then runs as `trilith up` does.
 
-The first folder is the cluster's folder. Each folder has one disk, and the first three have a member each.
+Each folder has one disk, the configuration and the keys. At the creation, the first three get a member each.
 """
 
 import os
@@ -15,10 +15,11 @@ from typing import Any
 import click
 
 from api.cli.declarations.at_start import apply_at_start, apply_option
-from api.cli.local.up import run_in_foreground
+from api.cli.local.folders.folder_set import FolderSet
+from api.cli.local.up import run_on_folders
 from api.cli.minio_server import settings
 from api.cli.minio_server.buckets import default_buckets, make_bucket
-from api.cli.minio_server.folders import check_same_disks, check_usable, expand, foreign_folders
+from api.cli.minio_server.folders import check_usable, expand, foreign_folders
 from api.cli.minio_server.targets import given_targets, store_targets
 from api.cli.minio_server.variables import Variables
 from api.cli.options import apis_option, copies_option, shape_of
@@ -26,14 +27,13 @@ from api.cli.output import say
 from api.client.endpoint import directory_of, local
 from api.client.http import Client
 from cluster.config import FILE_NAME, Config, load
+from cluster.errors import Refused
 from cluster.identity import Credentials, read_credentials
 from cluster.limits import MIB
-from cluster.local.create import create, refuse_minio_data
+from cluster.local.create import DRAFT_NAME, create
 from cluster.local.endpoints import Endpoints
 from cluster.local.hosts import is_open_to_hosts
-from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.settings import change_settings
-from cluster.local.supervisor import RUN_NAME, locked
 from cluster.ports import is_loopback, parse_listen
 
 _BITNAMI = Path("/bitnami/minio")
@@ -44,7 +44,9 @@ _SMALL_RESERVE = {"limits.free_bytes_min": 64 * MIB, "limits.free_percent_min": 
 
 
 @click.command()
-@click.argument("words", metavar="[FOLDER]...", nargs=-1, type=click.Path(readable=False))
+@click.argument(
+    "words", metavar="[FOLDER]...", nargs=-1, shell_complete=click.Path().shell_complete
+)  # a drive may hang
 @click.option("--address", metavar="[HOST]:PORT", help="The object port (default :9000, on all addresses).")
 @click.option(
     "--console-address",
@@ -76,29 +78,29 @@ def server(
     MINIO_ROOT_USER=shop MINIO_ROOT_PASSWORD=long-secret trilith server ./data
     trilith server '/mnt/drive{1...4}' --console-address :9001
 
-    Each FOLDER is one disk, so a single folder keeps one copy of each object. Other commands take the first folder as
-    --dir. The start names each MINIO_ variable that it does not use.
+    Each FOLDER is one disk, so a single folder keeps one copy of each object. Other commands take any of the folders
+    as --dir. The start names each MINIO_ variable that it does not use.
     """
     _exit_at_sigterm()
     variables = Variables(os.environ)
-    folders = expand(words or variables.text("VOLUMES", "DATA_DIR").split() or [_default_folder()])
+    paths = expand(words or variables.text("VOLUMES", "DATA_DIR").split() or [_default_folder()])
     listeners = _listeners(variables, address, console_address)
     key, values = settings.given_root_key(variables), settings.given_settings(variables)
     buckets, certificate = default_buckets(variables), settings.find_certificate(certs_dir)
     targets = given_targets(variables)
     if variables.unused:
         say(f"these variables are not used: {', '.join(variables.unused)}")
-    refuse_minio_data(folders)
-    check_usable(folders)
-    refuse_unfinished_recovery(folders[0])
-    with locked(folders[0] / RUN_NAME):
-        config = _open(folders, shape | {"port": listeners["port"], "root_key": key or settings.WELL_KNOWN_KEY})
-        config = settings.store_certificate(_follow_variables(config, key, values), certificate)
-    empty, others = foreign_folders(config, folders)
-    _warn(config, [one for one in others if certs_dir is None or one != certs_dir.resolve()])
-    applying = [partial(apply_at_start, apply_file)] if apply_file else []
-    steps = [partial(_make_buckets, buckets, empty), partial(store_targets, targets), *applying]
-    run_in_foreground(folders[0], shape | _behind_public_ports(config, listeners), steps)
+    with FolderSet(paths, is_server=True, check=check_usable) as folders:
+        first = shape | {"port": listeners["port"], "root_key": key or settings.WELL_KNOWN_KEY}
+        folders.open(partial(_create, folders, first))
+        config = _follow_variables(load(folders.base / FILE_NAME), key, values)
+        config = settings.store_certificate(config, certificate)
+        folders.refresh(trusts_base=True)
+        empty, others = foreign_folders(config, [one.path for one in folders.own if not one.problem])
+        _warn(config, [one for one in others if certs_dir is None or one != certs_dir.resolve()])
+        applying = [partial(apply_at_start, apply_file)] if apply_file else []
+        steps = [partial(_make_buckets, buckets, empty), partial(store_targets, targets), *applying]
+        run_on_folders(folders, shape | _behind_public_ports(config, listeners), steps)
 
 
 def _exit_at_sigterm() -> None:
@@ -135,18 +137,19 @@ def _behind_public_ports(config: Config, listeners: dict[str, Any]) -> dict[str,
     return found
 
 
-def _open(folders: Sequence[Path], given: dict[str, Any]) -> Config:
-    """Load the cluster, or create it. The addresses are not stored, so `trilith up` serves it on loopback only."""
-    first = folders[0]
-    if (first / FILE_NAME).exists():
-        check_same_disks(config := load(first / FILE_NAME), folders)
-        return config
+def _create(found: FolderSet, given: dict[str, Any]) -> None:
+    """Create the cluster. The addresses are not stored, so `trilith up` serves it on loopback only."""
+    folders = [one.path for one in found.folders]
+    if any(one.look.nodes for one in found.folders) and not (folders[0] / DRAFT_NAME).exists():
+        advice = f"Mount all drives, and give all folders. If that file is lost, run {found.recovery()}"
+        raise Refused("FolderNotEmpty", f"the folders have data of a cluster, but none has its {FILE_NAME}. {advice}")
     if len(folders) == 1:
-        config = create(first, shape_of(given, members=1, chunkds=1, apis=1), forks=True)
-        return change_settings(config, _SMALL_RESERVE, write=True)
+        config = create(folders[0], shape_of(given, members=1, chunkds=1, apis=1), forks=True)
+        change_settings(config, _SMALL_RESERVE, write=True)
+        return
     disks = tuple(str(folder / f"chunk-{number}") for number, folder in enumerate(folders, 1))
     spread = given | {"disks": disks, "member_dir": tuple(map(str, folders))}
-    return create(first, shape_of(spread, members=3 if len(folders) >= 3 else 1, chunkds=len(disks)), forks=True)
+    create(folders[0], shape_of(spread, members=3 if len(folders) >= 3 else 1, chunkds=len(disks)), forks=True)
 
 
 def _follow_variables(config: Config, key: Credentials | None, values: dict[str, Any]) -> Config:

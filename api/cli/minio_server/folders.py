@@ -6,11 +6,15 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from pathlib import Path
 
+from api.cli.local.folders.folder import Access
+from api.cli.local.folders.folder_set import HANG_S
 from api.operations.names import invalid_bucket
-from cluster.config import FILE_NAME, Config
-from cluster.errors import Refused
+from cluster.config import FILE_NAME, Config, load
+from cluster.errors import Refused, suppress_refused
 from cluster.limits import HOST_DISKS_MAX
-from cluster.local.restored import ASIDE
+from cluster.local.create import refuse_minio_data, require_shared_maps
+from cluster.local.hosts import is_open_to_hosts, refuse_copy
+from cluster.local.restored import ASIDE, refuse_unfinished_recovery
 from cluster.local.supervisor import RUN_NAME
 
 _RANGE = re.compile(r"\{([0-9]{1,9})\.\.\.([0-9]{1,9})\}")
@@ -20,13 +24,20 @@ _OWN = re.compile(rf"(meta|chunk)-[0-9]+(\..*)?|{ASIDE}-.*|{RUN_NAME}|lost\+foun
 def expand(words: Iterable[str]) -> list[Path]:
     """The absolute folders that words such as `/data{1...4}` name. Raises Refused (BadFolder)."""
     names = islice(chain.from_iterable(map(_expand, words)), HOST_DISKS_MAX + 1)
-    folders = [Path(name).resolve() for name in names]
+    folders = [*map(_resolved, names)]
     if len(folders) > HOST_DISKS_MAX:
         raise Refused("BadFolder", f"a host has at most {HOST_DISKS_MAX} folders")
     for folder in folders:
         if sum(map(folder.is_relative_to, folders)) > 1:
             raise Refused("BadFolder", f"{folder} is given twice, or is inside another of the folders")
     return folders
+
+
+def _resolved(name: str) -> Path:
+    """The path without links; with them if its drive hangs."""
+    found = [Path(os.path.abspath(name))]
+    Access().start(lambda: found.append(Path(name).resolve())).wait(HANG_S)
+    return found[-1]
 
 
 def _expand(word: str) -> Iterator[str]:
@@ -43,34 +54,21 @@ def _expand(word: str) -> Iterator[str]:
         yield word
 
 
-def check_usable(folders: Sequence[Path]) -> None:
-    """Raises Refused (BadFolder) if this user cannot write to a folder, or if the cluster is not in the first one."""
-    for folder in folders:
-        existing = next(one for one in (folder, *folder.parents) if os.path.exists(one))
-        if not os.access(existing, os.W_OK | os.X_OK):
-            raise Refused(
-                "BadFolder",
-                f"user {os.getuid()} cannot write to {existing}: give {folder} to that user, or run as its owner "
-                f'(in a compose file: user: "{existing.stat().st_uid}")',
-            )
-        if folder != folders[0] and (folder / FILE_NAME).exists():
-            raise Refused("BadFolder", f"{folder} has the {FILE_NAME} of a cluster, so it must be the first folder")
-
-
-def check_same_disks(config: Config, folders: Sequence[Path]) -> None:
-    """Raises Refused (ShapeFixed) if a further folder has no disk of the cluster."""
-    disks = [config.path(node.directory) for node in config.chunkd]
-    for folder in folders[1:]:
-        if not any(disk.is_relative_to(folder) for disk in disks):
-            raise Refused(
-                "ShapeFixed", f"{folder} is no disk of this host: start without it, and `trilith disk add` it"
-            )
+def check_usable(folder: Path) -> None:
+    """Raises Refused (FolderNotEmpty, RecoveryUnderWay, BadFolder) for a folder on which no server may start."""
+    refuse_minio_data([folder])
+    refuse_unfinished_recovery(folder)
+    with suppress_refused("BadConfig"):
+        if is_open_to_hosts(config := load(folder / FILE_NAME)):
+            refuse_copy(config)
+    if (folder / FILE_NAME).exists() and any(folder.glob("meta-*/store")):
+        require_shared_maps(folder)
 
 
 def foreign_folders(config: Config, folders: Sequence[Path]) -> tuple[list[Path], list[Path]]:
     """The subfolders that the cluster has not made: the empty ones that can become buckets, and all others."""
     nodes = [node.directory for nodes in (config.member, config.chunkd) for node in nodes]
-    own = [*map(config.path, (config.run, config.identity.tls, *nodes))]
+    own = [(folder / name).resolve() for folder in folders for name in (config.run, config.identity.tls, *nodes)]
     empty, others = [], []
     for folder in folders:
         if folder in own:  # `trilith disk add` takes a whole folder
@@ -80,6 +78,6 @@ def foreign_folders(config: Config, folders: Sequence[Path]) -> tuple[list[Path]
                 continue
             if invalid_bucket(one.name) is None and os.access(one, os.R_OK) and not any(one.iterdir()):
                 empty.append(one)
-            elif one != config.path(config.audit.directory):
+            elif one != folder / config.audit.directory:
                 others.append(one)
     return empty, others

@@ -66,14 +66,17 @@ def scrape_config(directory: str | None) -> None:
         say(f"{token} is valid only on hosts that have this file; delete it and run this again for a token for all")
     tls = config.path(config.identity.tls)
     is_public = config.s3.public_operator and not is_loopback(parse_listen(targets[0])[0])
-    authority = ("    tls_config:", f"      ca_file: {json.dumps(str(tls / AUTHORITY))}")
+    authority = (
+        "    tls_config:",
+        f"      ca_file: {json.dumps(str(Path(config.home, config.identity.tls, AUTHORITY)))}",
+    )
     lines = (
         "scrape_configs:",
         "  - job_name: trilith",
         f"    scheme: {'https' if is_public else running.scheme}",
         *(authority if is_public and has_authority(tls) else ()),
         "    authorization:",
-        f"      credentials_file: {json.dumps(str(token))}",
+        f"      credentials_file: {json.dumps(str(Path(config.home, config.metrics.token_file)))}",
         "    static_configs:",
         f"      - targets: {json.dumps(targets)}",
     )

@@ -169,7 +169,7 @@ def _pass_keys_to_backups(config: Config) -> None:
     for record in () if is_paused else found.records:  # a practice must not write to the real cluster's backups
         if any(run and run.full for run in (record.good, record.running, record.failed)):
             try:
-                with open_destination(record.destination, Path(config.base), config) as destination:
+                with open_destination(record.destination, Path(config.home), config) as destination:
                     if not any(destination.store.files("packs")):
                         destination.choose(None)  # raises if the folder is on another host
                     destination.write_former_keys()

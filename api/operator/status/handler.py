@@ -34,6 +34,7 @@ from api.operator.status import (
     edges,
     encryption,
     feeds,
+    folders,
     garbage,
     host_sync,
     hosts,
@@ -65,6 +66,7 @@ from metaraft.protocol.client import MetaClient
 
 OF_NODES = {
     "hosts": hosts.read,
+    "folders": folders.read,
     "members": members.read,
     "disks": disks.read,
     "packs": packs.read,
@@ -215,9 +217,9 @@ class Status:
             capacity=capacity_of(nodes),
             copies=config.copies,
         )
-        facts.hosts = hosts.host_facts(facts, config.base, partial(capacity_of, nodes))
+        facts.hosts = hosts.host_facts(facts, config.home, partial(capacity_of, nodes))
         for host in facts.hosts:
-            host.folder = config.base if len(facts.hosts) == 1 else memory.folders.get((host.name, ""), "")
+            host.folder = config.home if len(facts.hosts) == 1 else memory.folders.get((host.name, ""), "")
         calls = MetaCalls(meta, until=trio.current_time() + METADATA_SHARE * config.timings.metadata_deadline_s)
         return Survey(
             config,

@@ -147,7 +147,7 @@ class Report:
         is_here = host is None or len(facts.hosts) == 1 or host == own != ""
         has_place = bool(words) or host is not None
         host = own if host is None else host
-        base = self._survey.config.base if is_here else folders.get((host, ""), "")
+        base = self._survey.config.home if is_here else folders.get((host, ""), "")
         command = shlex.join((*words, "--dir", base) if base else words)
         if not base and words[:1] == ("up",):  # `up` would create a cluster in any other folder; a shell refuses this
             command += " --dir <FOLDER>"

@@ -28,7 +28,7 @@ def started(monkeypatch, tmp_path):
     monkeypatch.setattr(create, "prepare_forks", lambda: False)
     monkeypatch.setattr(command, "_exit_at_sigterm", lambda: None)
     for module in (command, up):
-        monkeypatch.setattr(module, "run_in_foreground", lambda _folder, shape, *_: options.update(shape))
+        monkeypatch.setattr(module, "run_on_folders", lambda _folder, shape, *_: options.update(shape))
     return options
 
 
@@ -62,7 +62,7 @@ def test_each_folder_is_a_disk(folders, shape):
     for nodes in (made.member, made.chunkd):
         assert [made.path(node.directory).parent.name for node in nodes] == ["d1", "d2", "d3", "d4"][: len(nodes)]
     assert "trilith disk add" in run(f"server {folders} new", code=1)
-    assert "must be the first" in run(f"server new {folders}", code=1)
+    assert "trilith disk add" in run(f"server new {folders}", code=1)
 
 
 @pytest.mark.parametrize(

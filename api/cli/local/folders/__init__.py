@@ -1,0 +1,1 @@
+"""The folders on which a host runs: what is in them, the copies of its small files, and replaced drives."""

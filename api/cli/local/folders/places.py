@@ -1,0 +1,113 @@
+"""Decides in which of the given folders each member and each disk of a server is. Pure.
+
+* A node is where its data is, whatever the paths and the order of the folders.
+* A node whose data is nowhere goes with the other nodes of its former folder. Without those it gets its former folder,
+  or else a spare one. If there is none, the node is missing: its former path may belong to the original of a copy.
+* A folder that `trilith disk add` has taken need not be given, until the given folders have moved.
+* An empty folder is a new drive only if it is mounted like the former one. An empty mount point is not.
+"""
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from cluster.config import ChunkdConfig, MemberConfig
+
+type Server = MemberConfig | ChunkdConfig
+
+MISSING = "missing"
+"""The configured folder of a missing node is `missing/NAME`, which does not exist."""
+
+
+class Mount(msgspec.Struct, frozen=True):
+    """How a folder is mounted (`cluster.volumes`)."""
+
+    depth: int
+    is_point: bool
+
+    def is_like(self, former: "Mount") -> bool:
+        return self.depth <= former.depth and self.is_point >= former.is_point
+
+
+class Place(msgspec.Struct, frozen=True):
+    """A node's data was last at the path `inner` in the given `folder`."""
+
+    folder: str
+    inner: str
+    mount: Mount | None = None
+
+
+class Contents(NamedTuple):
+    """A given folder. `nodes` has the inner path of each node in it. It has no `mount` if it cannot be read. It
+    `is_empty` if it has no files of other programs."""
+
+    nodes: Mapping[str, str] = {}
+    mount: Mount | None = None
+    is_empty: bool = True
+    hangs: bool = False
+
+
+class Placement(NamedTuple):
+    """`directories` has the configured folders that must change. The server may write to the `own` folders. No node
+    belongs into the `spare` ones."""
+
+    places: dict[str, Place]
+    directories: dict[str, str]
+    own: set[str]
+    spare: list[str]
+
+
+def place(nodes: Sequence[Server], recorded: Mapping[str, Place], given: Mapping[str, Contents]) -> Placement:
+    """`recorded` has the places of the last call."""
+    former = _former_places(nodes, recorded, given)
+    places: dict[str, Place] = {}
+    for name in (node.name for node in nodes):
+        holders = [folder for folder in given if name in given[folder].nodes]
+        if holders:
+            folder = former[name].folder if name in former and former[name].folder in holders else holders[0]
+            places[name] = Place(folder, given[folder].nodes[name], given[folder].mount)
+    successors = {former[name].folder: one.folder for name, one in places.items() if name in former}
+    if any(old != new for old, new in successors.items()):
+        outside = (node for node in nodes if node.name not in former and Path(node.directory).is_absolute())
+        former |= {node.name: Place(node.directory, ".") for node in outside}
+    own, peers = {one.folder for one in places.values()}, [one.mount for one in places.values()]
+    lost = {name: one for name, one in former.items() if name not in places}
+    blank = [folder for folder in given if not given[folder].nodes]
+    successors = {one.folder: one.folder for one in lost.values() if one.folder in blank} | successors
+    spare = [folder for folder in given if folder not in own and folder not in successors.values()]
+    for name, old in lost.items():
+        if old.folder not in successors and (free := [one for one in spare if one in blank and given[one].is_empty]):
+            spare.remove(successors.setdefault(old.folder, free[0]))
+        places[name] = Place(folder := successors.get(old.folder, old.folder), old.inner, old.mount)
+        if old.folder in successors and (mount := given[folder].mount) is not None:
+            models = [old.mount] if old.mount else peers
+            if all(one is None or mount.is_like(one) for one in models):
+                own.add(folder)
+    directories = {}
+    for node in (node for node in nodes if node.name in places):
+        one = places[node.name]
+        if (node.name in lost and lost[node.name].folder not in successors) or given[one.folder].hangs:
+            wanted = f"{MISSING}/{node.name}"
+        else:
+            wanted = one.inner if len(given) == 1 and node.directory == one.inner else str(Path(one.folder, one.inner))
+        if wanted != node.directory:
+            directories[node.name] = wanted
+    return Placement(places, directories, own, spare)
+
+
+def _former_places(
+    nodes: Sequence[Server], recorded: Mapping[str, Place], given: Mapping[str, Contents]
+) -> dict[str, Place]:
+    """The places of the nodes that were in given folders. The configuration wins where it differs from the record."""
+    disks = {node.name: Path(node.directory) for node in nodes if isinstance(node, ChunkdConfig)}
+    folders = [*given, *(str(one.parent) for name, one in disks.items() if one.is_absolute() and one.name == name)]
+    found = {}
+    for node in nodes:
+        path, old = Path(node.directory), recorded.get(node.name)
+        if old and (node.directory == f"{MISSING}/{node.name}" or old.folder / path == Path(old.folder, old.inner)):
+            found[node.name] = old
+        elif folder := next(filter(path.is_relative_to, folders), None):
+            found[node.name] = Place(folder, str(path.relative_to(folder)))
+    return found

@@ -1,0 +1,72 @@
+"""Creates and removes a work folder, and the links that lead to it (`cluster.work_folder`). All functions block."""
+
+import fcntl
+import os
+import shutil
+import tempfile
+import time
+from collections.abc import Collection, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from cluster.disk import free_bytes
+from cluster.errors import Refused
+from cluster.limits import MIB
+from cluster.local.supervisor import locked
+from cluster.work_folder import RUN_NAME, is_private, is_supervised, roots
+
+_ABANDONED_S = 600.0
+
+
+@contextmanager
+def work_folder(identities: Collection[str]) -> Iterator[Path]:
+    """A locked work folder for the folders with these identities. That of a killed supervisor is used again, because
+    its pid files name the processes that may be left. Raises Refused (AlreadyRunning, NoWorkFolder)."""
+    root = _root()
+    left = next((link.resolve() for link in map(root.joinpath, identities) if link.exists()), None)
+    for other in root.iterdir():  # killed supervisors have left their keys there
+        with suppress(OSError):
+            is_old = not other.is_symlink() and time.time() - other.stat().st_mtime > _ABANDONED_S
+            if is_old and other != left and not is_supervised(other):
+                _remove(other)
+    work = left or Path(tempfile.mkdtemp(prefix="", dir=root))
+    with ExitStack() as stack:
+        stack.callback(os.close, held := os.open(root, os.O_RDONLY | os.O_CLOEXEC))
+        fcntl.flock(held, fcntl.LOCK_SH)  # systemd-tmpfiles then leaves the folder alone (tmpfiles.d(5))
+        stack.enter_context(locked(work / RUN_NAME))
+        stack.callback(_remove, work)
+        yield work
+
+
+def set_keys(work: Path, keys: Collection[str]) -> None:
+    """Let these keys lead to the work folder, and no others."""
+    for link in work.parent.iterdir():
+        with suppress(OSError):
+            if link.name not in keys and link.readlink() == work:
+                link.unlink()
+    for key in keys:
+        if not is_supervised(work.parent / key):
+            set_link(work.parent / key, work)
+
+
+def set_link(link: Path, target: Path) -> None:
+    """Create or change a link atomically, without a look at its target."""
+    if not link.is_symlink() or link.readlink() != target:
+        (new := link.with_suffix(".new")).unlink(missing_ok=True)
+        new.symlink_to(target)
+        new.replace(link)
+
+
+def _remove(work: Path) -> None:
+    set_keys(work, ())
+    shutil.rmtree(work, ignore_errors=True)
+
+
+def _root() -> Path:
+    for root in (places := roots(os.geteuid())):
+        with suppress(OSError):
+            root.mkdir(mode=0o700, exist_ok=True)
+            if is_private(root, os.geteuid()) and os.access(root, os.W_OK) and free_bytes(root) >= MIB:
+                return root.resolve()
+    names = ", ".join(str(root.parent) for root in places)
+    raise Refused("NoWorkFolder", f"the sockets need 1 MiB that this user can write in one of {names}")

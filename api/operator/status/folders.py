@@ -1,0 +1,18 @@
+"""The folders of this host in the status, as its supervisor sees them (`api.cli.local.folders`)."""
+
+from contextlib import suppress
+
+import msgspec
+
+from api.operator.schema import Severity
+from api.operator.status.report import Report, Survey
+from cluster.errors import UNDECODABLE
+from cluster.work_folder import FINDINGS_FILE
+
+
+def read(survey: Survey, report: Report) -> None:
+    """Report the folders that do not work, and the files that were mended."""
+    with suppress(OSError, *UNDECODABLE):
+        data = (survey.config.place(survey.config.run) / FINDINGS_FILE).read_bytes()
+        for severity, text, words in msgspec.json.decode(data, type=list[tuple[Severity, str, list[str]]]):
+            report.add(severity, text, *words)

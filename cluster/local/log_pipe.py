@@ -1,0 +1,95 @@
+"""Carries the output of a process to its log file, through a pipe and the supervisor.
+
+A write to a frozen or hanging drive cannot be interrupted, and a process with such a thread cannot even end. So only a
+thread of the supervisor touches the file. Lines are dropped while the drive does not take them.
+"""
+
+import fcntl
+import os
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+import trio
+
+from cluster.limits import KIB, MIB
+from cluster.local.exits import readable
+from cluster.local.role_logs import reason_in, set_aside
+
+FILE_BYTES_MAX = 64 * MIB
+"""A larger log is rotated, so each process has at most two logs of this size."""
+
+_PIPE_BYTES = 512 * KIB  # the lines of 2,000 requests; a user may have 64 MiB in all pipes (pipe(7))
+_TAIL_BYTES = 32 * KIB
+_BATCH_S = 0.05
+_WRITE_S = 1.0  # a slower write continues in the background
+
+
+class LogPipe:
+    """The pipe that all successive processes of one node write to."""
+
+    def __init__(self) -> None:
+        self._ends: tuple[int, int] | None = None
+        self._tail = self._pending = b""
+        self._file: Callable[[], Path] = Path
+        self._busy: set[Path] = set()
+        self._flushing = trio.Lock()
+        self._is_open = trio.Event()
+
+    def open(self) -> int:
+        """The descriptor to write to. Raises OSError."""
+        if self._ends is None:
+            self._ends = os.pipe2(os.O_CLOEXEC)
+            os.set_blocking(self._ends[0], False)
+            with suppress(OSError):
+                fcntl.fcntl(self._ends[0], fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
+            self._is_open.set()
+        return self._ends[1]
+
+    def last_reason(self) -> str:
+        """As `role_logs.last_reason`, also if the file could not be written."""
+        return reason_in(self._tail)
+
+    @asynccontextmanager
+    async def written_to(self, file: Callable[[], Path]) -> AsyncIterator[None]:
+        """Append the output to the file that `file` names at the time. The end of the context closes the pipe."""
+        self._file = file
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._run)
+                yield
+                nursery.cancel_scope.cancel()
+        finally:
+            with trio.CancelScope(shield=True):
+                await self.flush()
+            for end in self._ends or ():
+                os.close(end)
+
+    async def flush(self) -> None:
+        """Write what is in the pipe."""
+        async with self._flushing:
+            with suppress(BlockingIOError):
+                new = os.read(self._ends[0], _PIPE_BYTES) if self._ends else b""
+                self._tail = (self._tail + new)[-_TAIL_BYTES:]
+                self._pending += new if len(self._pending) < 8 * _PIPE_BYTES else b""
+            if self._pending and (file := self._file()) not in self._busy:
+                lines, self._pending = self._pending, b""
+                with trio.move_on_after(_WRITE_S, shield=True):
+                    thread = trio.CapacityLimiter(1)  # abandoned threads must not use up the common limiter
+                    await trio.to_thread.run_sync(self._append, file, lines, abandon_on_cancel=True, limiter=thread)
+
+    async def _run(self) -> None:
+        await self._is_open.wait()
+        while self._ends is not None:
+            if not self._pending:
+                await readable(self._ends[0])
+            await self.flush()
+            await trio.sleep(_BATCH_S)
+
+    def _append(self, file: Path, lines: bytes) -> None:
+        self._busy.add(file)
+        with suppress(OSError):
+            set_aside(file, FILE_BYTES_MAX)
+            with file.open("ab") as log:
+                log.write(lines)
+        self._busy.discard(file)
