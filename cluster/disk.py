@@ -221,6 +221,13 @@ class Disk:
         return os.urandom(length)
 
 
+class ReadingDisk(Disk):
+    """Opens all files only for reading, as a read-only file system requires."""
+
+    def open(self, path: Path) -> int:
+        return self.open_readonly(path)
+
+
 def write_all(disk: Disk, fd: int, data: Bytes | list[Bytes], offset: int) -> None:
     """Write a buffer, or a list of them one after another, in as many calls as it takes."""
     views = [memoryview(buffer) for buffer in (data if isinstance(data, list) else [data]) if buffer]

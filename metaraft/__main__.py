@@ -1,7 +1,7 @@
 """`python -P -m metaraft --config FILE --node NAME [--prepare [--snapshot FILE] | --check]`: one metadata member.
 
 Exit codes: 0 ended by SIGTERM or SIGINT (or the member is prepared), 70 internal failure, 74 the journal or database
-failed, is corrupt or differs from the other members', 75 a snapshot was fetched and is installed at the next start, 78
+failed, is corrupt or differs from the other members', 75 a snapshot is to be installed or the drive is back, 78
 wrong configuration or folder (also: a folder without a journal). The last log line says what the operator must do.
 """
 
@@ -29,6 +29,7 @@ from metaraft.raft.log import LostEntries
 from metaraft.server.crash_marker import check_last_crash, note_crash
 from metaraft.server.member import Member
 from metaraft.server.membership_sync import SlotLost, SlotRemoved
+from metaraft.server.unwritable import passing_fault, serve_reads
 from metaraft.snapshot.install import RestartToInstall
 from metaraft.state.machine import UnknownMeaning
 from metaraft.storage.applier import DiskFailed, failing_disk
@@ -70,17 +71,31 @@ def main() -> int:
             with failing_disk():
                 check(config, node)
         else:
-            folder = config.path(node.directory)
-            checking = [sys.executable, "-P", "-m", "metaraft", *sys.argv[1:], "--check"]
-            with failing_disk():
-                code = check_last_crash(folder, store_directory(config, node), checking, _start_again(node.name))
-            if code != RoleExit.DONE:
-                return code
-            note_crash(folder)
-            trio.run(run, node, config)
+            return _serve(config, node)
     except Exception as error:  # noqa: BLE001 - each error becomes an exit code and a log line
         return _explain(error, options.node)
     return RoleExit.DONE
+
+
+def _serve(config: Config, node: MemberConfig) -> int:
+    """Run the member, and go on with reads alone if its drive takes no writes."""
+    try:
+        return _start(config, node)
+    except Exception as error:
+        if (fault := passing_fault(error, config, node)) is None:
+            raise
+    return trio.run(serve_reads, node, config, fault)
+
+
+def _start(config: Config, node: MemberConfig) -> int:
+    folder = config.path(node.directory)
+    checking = [sys.executable, "-P", "-m", "metaraft", *sys.argv[1:], "--check"]
+    with failing_disk():
+        code = check_last_crash(folder, store_directory(config, node), checking, _start_again(node.name))
+    if code == RoleExit.DONE:
+        note_crash(folder)
+        trio.run(run, node, config)
+    return code
 
 
 def _prepare(snapshot: Path | None, config: Config, node: MemberConfig) -> None:

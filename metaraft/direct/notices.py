@@ -66,7 +66,7 @@ class Notice(NamedTuple):
 
 
 class Offer(msgspec.Struct, frozen=True, array_like=True):
-    """Response to DIRECT; the shared memory with the notice follows. `file` is device and inode of the database."""
+    """Response to DIRECT; the notice and the lock table follow. `file` is device and inode of the database."""
 
     pid: int
     schema: int

@@ -48,6 +48,7 @@ from metaraft.protocol.queries import QueryRequest
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.query.objects import get_in_bucket
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, LmdbReader
+from metaraft.rows.lock_table import linked_folder
 from metaraft.rows.lookups import access_changes_since, bucket_row
 from metaraft.rows.schema import APPLIED_KEY, LEVEL, SCHEMA
 
@@ -118,7 +119,7 @@ class DirectReader:
             return None
         if (ended := self._clock()) > now + SLOW_S:
             self._paused_until = ended + SLOW_PAUSE_S
-        return found
+        return None if self._connections.poll(0) else found  # a successor has another lock table, and reuses pages
 
     async def _ask(self, leader: Channel, query: GetObject, space: int, known: int) -> Answer | None:
         """Let the leader read its own database."""
@@ -160,7 +161,8 @@ class DirectReader:
                 offer = _decode_offer(await stream.receive_response())
                 with ExitStack() as held:
                     notice = held.enter_context(await _receive_notice(stream))
-                    opened = await trio.to_thread.run_sync(_open, offer, direct_bytes_max(config.limits))
+                    held.callback(os.close, table := await stream.receive_file())
+                    opened = await trio.to_thread.run_sync(_open, offer, table, direct_bytes_max(config.limits))
                     member = LocalMember(channel, notice, held.enter_context(closing(opened)))
                     self._connections.register(connection := stream.fileno(), select.POLLIN)
                     held.callback(self._connections.unregister, connection)
@@ -177,7 +179,7 @@ async def _receive_notice(stream: TransferStream) -> mmap.mmap:
         os.close(file)
 
 
-def _open(offer: Offer, bytes_max: int) -> lmdb.Environment:
+def _open(offer: Offer, table: int, bytes_max: int) -> lmdb.Environment:
     """Open a member's database to read. Blocking. Raises Refused (NotDirect), OSError, lmdb.Error."""
     if (offer.schema, offer.level) != (SCHEMA, LEVEL):
         raise Refused("NotDirect", "the member runs another version of the program")
@@ -185,15 +187,16 @@ def _open(offer: Offer, bytes_max: int) -> lmdb.Environment:
         raise Refused("NotDirect", "LMDB allows a process to open a database only once")
     # The spare transaction keeps its reader slot. Taking a slot needs a lock, which a paused process could hold
     # forever. Read-ahead makes the lookup of a key that is not cached take several times as long (measured).
-    database = lmdb.open(
-        offer.directory,
-        map_size=bytes_max,
-        readonly=True,
-        create=False,
-        readahead=False,
-        max_spare_txns=1,
-        lib_version=LMDB_MAJOR,
-    )
+    with linked_folder(Path(offer.directory), table) as linked:
+        database = lmdb.open(
+            str(linked),
+            map_size=bytes_max,
+            readonly=True,
+            create=False,
+            readahead=False,
+            max_spare_txns=1,
+            lib_version=LMDB_MAJOR,
+        )
     with ExitStack() as undo:
         undo.callback(database.close)
         found = Path(offer.directory, DATA_FILE).stat()

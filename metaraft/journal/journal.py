@@ -10,8 +10,7 @@ synced yet. Older entries are read from their segments (`segment_reader`). `reco
 files.
 
 All methods are thread-safe. `_state` guards memory. It is never held during a write or sync, but it is while older
-entries are read from their segments, and while free disk space is checked for the next segment. `_io` is held by the
-one call that writes.
+entries are read from their segments. `_io` is held by the one call that writes.
 
 Source: Ongaro, 'Consensus: Bridging Theory and Practice', 3.8 and 5.1; 'Can Applications Recover from fsync Failures?'
 (ATC 2020) for never retrying an fsync.
@@ -24,7 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn, Self
 
-from cluster.disk import Disk, write_all
+from cluster.disk import Disk, ReadingDisk, write_all
 from cluster.errors import Refused
 from cluster.limits import GIB, KIB, Limits
 from metaraft.journal.entry_cache import EntryCache
@@ -44,6 +43,7 @@ from metaraft.journal.segments import (
     preallocate,
     read_incarnation,
     recover,
+    replay_all,
     seal,
     sequences,
     verify_sealed,
@@ -116,7 +116,7 @@ class Journal:
         With `skim` the records of sealed segments are not read; the caller checks those it needs with `verify_from`.
 
         Raises Refused (NoJournal, ForeignJournal, JournalFormat, JournalInUse), Corrupt (JournalRot: synced records are
-        lost, and the member must not start), Unavailable (NoSpace: retry later), JournalFailed.
+        lost, and the member must not start), JournalFailed.
         """
         disk = disk or Disk()
         try:
@@ -133,6 +133,14 @@ class Journal:
         except BaseException:
             disk.close(lock)
             raise
+
+    @classmethod
+    def open_read_only(cls, directory: Path, *, cluster_id: str, slot: int, limits: Limits) -> Self:
+        """Skim the journal without a write and without its lock; it must not be changed. Raises as `open`; OSError."""
+        disk = ReadingDisk()
+        owner = Owner(cluster_id, slot, read_incarnation(disk, directory))
+        found = replay_all(disk, directory, owner, skim=True)
+        return cls(disk, directory, owner, limits, found, disk.open(directory))
 
     def __init__(
         self, disk: Disk, directory: Path, owner: Owner, limits: Limits, recovered: Recovered, lock: int
@@ -189,6 +197,11 @@ class Journal:
     def last_index(self) -> int:
         """Index of the newest entry."""
         return self._index.next_index - 1
+
+    @property
+    def last_term(self) -> int:
+        """Term of the newest entry."""
+        return self._index.last_term
 
     @property
     def preallocated(self) -> Preallocation:
@@ -363,9 +376,10 @@ class Journal:
     def sync(self) -> None:
         """Make all changes before the call durable. Blocking. Raises JournalFailed."""
         with self._io:
+            ends_segment = bool(self._pending) and self._can_begin_successor(self._tail)
             with self._state:
                 self._check()
-                batch = self._take_batch()
+                batch = self._take_batch(ends_segment=ends_segment)
             if batch is not None:
                 self._complete(batch)
 
@@ -375,12 +389,14 @@ class Journal:
         Without it, corruption in the last batch cannot be distinguished from a torn tail. Raises JournalFailed.
         """
         with self._io:
+            is_due = not (self._pending or self._marked)
+            ends_segment = is_due and self._can_begin_successor(self._tail + RECORD_BYTES)
             with self._state:
                 self._check()
                 if self._pending or self._marked:
                     return
                 self._record(RecordKind.MARK, 0, 0)
-                batch = self._take_batch()
+                batch = self._take_batch(ends_segment=ends_segment)
                 self._marked = True
             if batch is not None:
                 self._complete(batch)
@@ -449,24 +465,26 @@ class Journal:
             self._durable_index = self._taken_index
             self._cache.set_durable(self._durable_index)
 
-    def _take_batch(self) -> _Batch | None:
-        """Take the pending batch. If it fills the segment, later changes go to a new one."""
+    def _take_batch(self, *, ends_segment: bool) -> _Batch | None:
+        """Take the pending batch. If it ends the segment, later changes go to a new one."""
         if not self._pending:
             return None
         segment, position, pieces = self._active, self._synced, self._pending
         self._pending, self._synced, self._taken_index = [], self._tail, self._index.next_index - 1
         self._marked = False
         successor = None
-        if self._tail >= self._limits.journal_segment_bytes and self._can_begin_successor():
+        if ends_segment:
             successor = self._begin_successor()
             self._marked = True  # the successor proves that all of the old segment was synced
         else:
             segment.end = self._tail
         return _Batch(segment, position, pieces, self._changes, successor)
 
-    def _can_begin_successor(self) -> bool:
+    def _can_begin_successor(self, end: int) -> bool:
         """On a full disk the segment grows beyond its size, into preallocated space: failing to create a successor
         would end the member, while this way it only refuses growing commands until there is space again."""
+        if end < self._limits.journal_segment_bytes or self._failed is not None:
+            return False
         try:
             return can_create(self._disk, self._directory, self._piece_bytes)
         except OSError as error:

@@ -6,7 +6,8 @@
   then is N + 1 used. So a missing segment is detected, and a sealed one must be valid to its last byte.
 * In the newest segment an invalid record is a torn tail, unless a valid record after it proves that it was synced. The
   valid part is copied to a new file and synced before it is used: bytes that an earlier process left in the page cache
-  may never have reached the disk, and no other process gets the error of its failed fsync.
+  may never have reached the disk, and no other process gets the error of its failed fsync. On a full disk the
+  part that no record proves to be synced is written again in place, which needs no space.
 * To skim a sealed segment is to read only its header, its seal and its summary, which is in the next header. A segment
   without a summary is read in full.
 """
@@ -20,7 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from cluster.disk import FULL, Disk, write_all
-from cluster.errors import Corrupt, Refused, Unavailable
+from cluster.errors import Corrupt, Refused
 from cluster.limits import MIB
 from metaraft.journal.index import LogIndex
 from metaraft.journal.preallocation import can_preallocate
@@ -62,7 +63,7 @@ class Owner(NamedTuple):
 class Segment:
     """A segment file. Its records end at `end`, where the seal follows. `fd` is the descriptor of the active segment,
     else None. Zeros were written up to `padded`. `offset` is the sum of the ends of the segments before it, counted
-    from the oldest one that the process has had."""
+    from the oldest one that the process has had. Its replayed records prove that all below `proven` was synced."""
 
     path: Path
     header: Header
@@ -72,6 +73,7 @@ class Segment:
     fd: int | None = None
     padded: int = 0
     offset: int = 0
+    proven: int = 0
 
 
 @dataclass(slots=True)
@@ -200,34 +202,46 @@ def corruption(path: Path, offset: int, what: str) -> Corrupt:
 def recover(disk: Disk, directory: Path, owner: Owner, spare: int, *, skim: bool) -> Recovered:
     """Read the journal and rewrite its newest segment, with `spare` bytes preallocated after its end.
 
-    Raises Refused (NoJournal, ForeignJournal, JournalFormat), Corrupt (JournalRot), Unavailable (NoSpace; nothing was
-    changed), OSError. The folder must be locked.
+    Raises Refused (NoJournal, ForeignJournal, JournalFormat), Corrupt (JournalRot), OSError. The folder must be locked.
     """
+    found = replay_all(disk, directory, owner, skim=skim)
+    for name in disk.names(directory):
+        if name.endswith(SUFFIX + NEW):
+            disk.unlink(directory / name)
+    if _may_lack_seal(found.segments):
+        with _opened(disk, found.segments[-2].path) as fd:
+            seal(disk, found.segments[-2], fd)
+    if not _replace_by_copy(disk, found.segments[-1], spare):
+        _rewrite_in_place(disk, found.segments[-1])
+    return found
+
+
+def _may_lack_seal(segments: list[Segment]) -> bool:
+    """Whether the process ended before it used the newest segment. The seal of the one before it may be missing then,
+    or only in the page cache."""
+    return len(segments) > 1 and segments[-1].end == HEADER_BYTES + RECORD_BYTES
+
+
+def replay_all(disk: Disk, directory: Path, owner: Owner, *, skim: bool) -> Recovered:
+    """Read the journal and change nothing, so its last batch may not be durable. Raises as `recover`."""
     found = sequences(disk, directory)
     if not found:
         raise Refused("NoJournal", f"{directory} has no journal; only the creation of a cluster or member creates one")
     for missing in sorted(set(range(found[0], found[-1] + 1)) - set(found)):
         raise corruption(segment_path(directory, missing), 0, "missing segment")
-    for name in disk.names(directory):
-        if name.endswith(SUFFIX + NEW):
-            disk.unlink(directory / name)
     segments = [_check_header(disk, directory, owner, sequence) for sequence in found]
     replay = _Replay(LogIndex(found[0], segments[0].header.first_index))
     pairs = itertools.pairwise(segments)
     sealed = [_replay_older(disk, segment, successor, replay, skim=skim) for segment, successor in pairs]
     active = segments[-1]
     _replay_newest(disk, active, replay)
-    if sealed and active.end == HEADER_BYTES + RECORD_BYTES:
-        # The process ended before it used the newest segment: the seal may be missing, or only in the page cache.
-        with _opened(disk, segments[-2].path) as fd:
-            seal(disk, segments[-2], fd)
+    if _may_lack_seal(segments):
         sealed[-1] = True
     for segment, is_sealed in zip(segments, sealed, strict=False):
         if not is_sealed:
             raise corruption(segment.path, segment.end, "no seal")
     if replay.index.first_index == replay.index.next_index:
         raise corruption(active.path, active.end, "no entry")
-    _rewrite(disk, active, spare)
     return Recovered(replay.index, segments, replay.term, replay.voted_for)
 
 
@@ -334,7 +348,7 @@ class _Replay:
                 index.append(record.index, record.term, record.position, record.data)
             else:
                 self._apply_other(segment, record)
-            segment.end = record.end
+            segment.end, segment.proven = record.end, record.synced
 
     def _apply_other(self, segment: Segment, record: Record) -> None:
         """Apply a record that is not the next entry. A valid checksum with an impossible meaning is corruption too."""
@@ -376,8 +390,9 @@ def _replay_newest(disk: Disk, segment: Segment, replay: _Replay) -> None:
             raise corruption(segment.path, segment.end, "invalid record")
 
 
-def _rewrite(disk: Disk, segment: Segment, spare: int) -> None:
-    """Replace the newest segment by a synced copy that ends with a mark, so all of it is known to be durable."""
+def _replace_by_copy(disk: Disk, segment: Segment, spare: int) -> bool:
+    """Replace the newest segment by a synced copy that ends with a mark, so all of it is known to be durable. False if
+    the disk has no room for that."""
     source, end = disk.open(segment.path), segment.end
 
     def pieces() -> Iterator[bytes]:
@@ -393,10 +408,30 @@ def _rewrite(disk: Disk, segment: Segment, spare: int) -> None:
         directory, unfinished = segment.path.parent, segment.path.name + NEW
         if unfinished in disk.names(directory):
             disk.unlink(directory / unfinished)
-        raise Unavailable(
-            "NoSpace",
-            f"the disk of {directory} has no {end + spare} bytes for the copy of the newest journal segment that each "
-            "start makes; free some space",
-        ) from error
+        return False
     finally:
         disk.close(source)
+    return True
+
+
+def _rewrite_in_place(disk: Disk, segment: Segment) -> None:
+    """Make the newest segment durable within the space that it has, and end it with a mark.
+
+    Zeros replace all after its end: a record of a torn batch must not become valid again behind a new one.
+    """
+    fd, end = disk.open(segment.path), segment.end
+    try:
+        size = disk.size(fd)
+        for offset in range(segment.proven, end, _COPY_BYTES):
+            write_all(disk, fd, disk.read(fd, min(_COPY_BYTES, end - offset), offset), offset)
+        for offset in range(end, size, _COPY_BYTES):
+            write_all(disk, fd, bytes(min(_COPY_BYTES, size - offset)), offset)
+        disk.fsync(fd)
+        disk.sync_directory(segment.path.parent)
+        write_all(disk, fd, segment.codec.encode(RecordKind.MARK, end, end, 0, 0), end)
+        disk.fdatasync(fd)
+    except BaseException:
+        disk.close(fd)
+        raise
+    segment.fd, segment.end = fd, end + RECORD_BYTES
+    segment.allocated = segment.padded = max(size, segment.end)

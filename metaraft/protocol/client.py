@@ -375,7 +375,7 @@ class MetaClient:
                 await self.refresh()
             statuses = await self._statuses(self._channels)
         statuses = [status for status in statuses if status.slot in self._channels]
-        for status in statuses:
+        for status in sorted(statuses, key=lambda status: status.term):
             if status.role == "leader":
                 self.leads(status.slot)
         return sorted(statuses, key=lambda status: status.slot)

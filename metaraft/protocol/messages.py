@@ -78,12 +78,12 @@ class Method(enum.IntEnum):
     MOVE_LEADER = 12
     INDEX = 15
     BACKUP = 16
-    DIRECT = 17
     NOTICE = 18
     FIND = 19
     HOST_KEYS = 20
     INTRODUCE = 21
     SCRUB_MIRROR = 22
+    DIRECT = 23  # callers of 17 would use the lock file beside the database
     READ_AT = 30
 
 
@@ -308,6 +308,15 @@ class CatchUp(msgspec.Struct, frozen=True):
         return f"{member} {what}{self.failure and '; the last attempt failed: '}{self.failure}"
 
 
+class LogEnd(msgspec.Struct, frozen=True, array_like=True):
+    """The last entry in the log of an incarnation. See `metaraft.server.read_only` for `is_read_only`."""
+
+    incarnation: str
+    term: int
+    index: int
+    is_read_only: bool = False
+
+
 class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     """Response to STATUS, whose body is empty: one member's view of itself. Not linearizable. `set_hash` is the hash of
     all rows at `applied`, in hex; `since_ms` the wall clock time when the process started. For an unreachable member
@@ -331,7 +340,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     since_ms: int = 0
     level: int = 0
     refusal: str = ""
-    """Why a leader refuses commands that need space, or why a follower has no room (LogFull, NoSpace); or empty."""
+    """Why a leader refuses commands that need space, or why a follower has no room (LogFull, NoSpace); why the
+    member writes nothing (DriveReadOnly, DriveHangs); or empty."""
     skew_ms: int = 0
     """Difference between the leader's wall clock and that of the member that differs most."""
     error: str = ""
@@ -363,6 +373,7 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     """The part of the map that rows fill."""
     map_bytes: int = 0
     """The LMDB map that the process has; 0 from an earlier release."""
+    log_end: LogEnd | None = None
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -73,8 +73,11 @@ def translated(error: lmdb.Error, path: object) -> Corrupt | OSError:
     return OSError(code, f"{os.strerror(code)}: the database {path}: {error}")
 
 
-def open_environment(directory: Path, map_bytes: int, *, create: bool, readahead: bool = True) -> lmdb.Environment:
-    """Open a database for writing, with as much address space as is available, up to `map_bytes`.
+def open_environment(
+    directory: Path, map_bytes: int, *, create: bool, readahead: bool = True, through: Path | None = None
+) -> lmdb.Environment:
+    """Open a database for writing, with as much address space as is available, up to `map_bytes`. LMDB opens the
+    files `through` another folder, if given (`metaraft.rows.lock_table`).
 
     On many ARM boards a process has only 512 GiB of address space, and `ulimit -v` may leave less. Raises Refused
     (NoAddressSpace), Corrupt, OSError.
@@ -84,7 +87,7 @@ def open_environment(directory: Path, map_bytes: int, *, create: bool, readahead
         try:
             with errors(directory):
                 return lmdb.open(
-                    str(directory),
+                    str(through or directory),
                     map_size=size,
                     metasync=False,
                     mode=0o600,
@@ -105,11 +108,18 @@ def open_environment(directory: Path, map_bytes: int, *, create: bool, readahead
             size = max(_MAP_BYTES_MIN, size // 2)
 
 
-def open_file(file: Path) -> lmdb.Environment:
+def open_file(file: Path, *, readahead: bool = True) -> lmdb.Environment:
     """Open a database that nothing changes, to read it. Nothing is written, neither to the file nor beside it."""
     size = file.stat().st_size
     return lmdb.open(
-        str(file), subdir=False, readonly=True, lock=False, create=False, map_size=size, lib_version=LMDB_MAJOR
+        str(file),
+        subdir=False,
+        readonly=True,
+        lock=False,
+        create=False,
+        map_size=size,
+        readahead=readahead,
+        lib_version=LMDB_MAJOR,
     )
 
 

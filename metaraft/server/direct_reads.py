@@ -2,6 +2,7 @@
 
 Its database is not offered:
 * while it is too large (`metaraft.direct.size_limit`);
+* on a file system with a server: a reader would hang with that server, and with it all its other requests;
 * for `SUSPENDED_S` after a reader has died during a read. A corrupt page can do that, and must then meet this member,
   which knows what to do (`metaraft.server.crash_marker`).
 """
@@ -30,6 +31,7 @@ from metaraft.rows.schema import LEVEL, SCHEMA
 from metaraft.server.reads import SLICE_S
 from metaraft.server.ready_loop import ReadyLoop
 from metaraft.storage.database import Store
+from metaraft.storage.filesystem import has_server
 
 SUSPENDED_S = 600.0
 """Far longer than clients retry (chosen)."""
@@ -50,6 +52,7 @@ class DirectReads:
     ) -> None:
         self._store = store
         self._directory = directory
+        self._lock_table = None if has_server(directory) else store.lock_table
         self._writer = NoticeWriter(slot, incarnation)
         self._callers = callers
         self._bytes_max = direct_bytes_max(limits)
@@ -108,12 +111,13 @@ class DirectReads:
     async def serve(self, request: Request, stream: TransferStream) -> None:
         """Pass the notice, and keep the connection until one end has ended. Raises Refused (NotAClient, NotDirect)."""
         self._callers.refuse_chunk_daemons(request)
-        if self._notice is None or not stream.passes_files:
-            raise Refused("NotDirect", "direct reads need shared memory and a Unix socket")
+        if self._notice is None or self._lock_table is None or not stream.passes_files:
+            raise Refused("NotDirect", "direct reads need shared memory, a local file system and a Unix socket")
         found = (self._directory / DATA_FILE).stat()
         offer = Offer(os.getpid(), SCHEMA, LEVEL, str(self._directory.absolute()), (found.st_dev, found.st_ino))
         await stream.send_response(encode(offer))
         await stream.send_file(self._notice.file)
+        await stream.send_file(self._lock_table)
         await stream.wait_closed()
 
     def check_readers(self) -> None:

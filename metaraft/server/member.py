@@ -39,10 +39,10 @@ from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.channels import MemberChannels
 from metaraft.protocol.map_use import describe_map
 from metaraft.protocol.messages import (
-    QUERY_BYTES_MAX,
     SERVICE,
     CatchUp,
     LeaderNote,
+    LogEnd,
     MemberReport,
     MemberStatus,
     Method,
@@ -50,7 +50,7 @@ from metaraft.protocol.messages import (
     decode_report,
     encode,
 )
-from metaraft.raft.core import Core
+from metaraft.raft.core import HUNG_S, Core
 from metaraft.raft.log import LostEntries
 from metaraft.raft.membership import LAG_MAX
 from metaraft.raft.messages import SLOW_SYNC_LEVEL, Message, SlowSync, decode_message, encode_message
@@ -60,7 +60,8 @@ from metaraft.server.drive_space import DriveSpace
 from metaraft.server.health_reports import HealthReports, is_from_assigned
 from metaraft.server.membership_sync import MembershipSync
 from metaraft.server.proposals import not_leader
-from metaraft.server.ready_loop import ReadyLoop
+from metaraft.server.reads import check_size
+from metaraft.server.ready_loop import STALLED_S, ReadyLoop
 from metaraft.server.registry_copy import copy_registry, send_host_keys
 from metaraft.server.slowdown import Slowdown
 from metaraft.snapshot.fetch import SnapshotFetcher
@@ -439,6 +440,12 @@ class Member:
         lack = self._reports.lack_of(self._node.slot, own)
         return "" if lack is None else lack.message
 
+    def _stall(self, waited_s_min: float) -> Unavailable | None:
+        if (waited_s := self.ready_loop.stalled_s) <= waited_s_min:
+            return None
+        message = f"the drive of {self._directory} is frozen or hangs: a write has waited for {waited_s:.0f} s"
+        return Unavailable("DriveHangs", message)
+
     def _tend_files(self) -> None:
         """Blocking: run it in a thread, because the disk may hang."""
         self._preallocate()
@@ -480,7 +487,7 @@ class Member:
             reply.error(Unavailable("ShuttingDown", "this member is shutting down"))
         elif not ready_loop.leads:
             reply.error(not_leader(ready_loop.status.leader))
-        elif (refusal := self._reports.refusal_of_all) is not None:
+        elif (refusal := self._reports.refusal_of_all or self._stall(HUNG_S)) is not None:
             reply.error(refusal)
         else:
             ready_loop.commits.add(
@@ -502,10 +509,8 @@ class Member:
     def _add_read(self, query: bytes | None, request: Request, reply: Reply) -> None:
         self._callers.refuse_chunk_daemons(request)
         ready_loop = self.ready_loop
-        if query is not None and len(query) > QUERY_BYTES_MAX:
-            message = f"the query has {len(query)} bytes; at most {QUERY_BYTES_MAX} are allowed"
-            reply.error(Refused("AskTooLarge", message, limit={"ask_bytes_max": QUERY_BYTES_MAX}))
-        elif not ready_loop.leads:
+        check_size(query)
+        if not ready_loop.leads:
             reply.error(not_leader(ready_loop.status.leader))
         else:
             ready_loop.reads.add(query, reply, deadline=request.deadline)
@@ -519,12 +524,14 @@ class Member:
         await trio.lowlevel.checkpoint()
         status, reports, own = self.ready_loop.status, self._reports, self._own_report()
         refusal = _lasting(reports.refusal) if self.ready_loop.leads else reports.lack_of(self._node.slot, own)
+        stall = self._stall(STALLED_S)
+        refusal = stall or refusal
         facts, by_log = self.store.facts(), CatchUp("log", self._backlog) if own.is_behind else None
         return encode(
             MemberStatus(
                 slot=self._node.slot,
                 name=self._node.name,
-                role=status.state,
+                role="follower" if status.state == "leader" and not self.ready_loop.leads else status.state,
                 term=status.term,
                 leader=status.leader,
                 commit=status.commit,
@@ -552,9 +559,10 @@ class Member:
                 membership_index=self.store.membership.index,
                 sync_s=self.ready_loop.usual_sync_s,
                 mirror=self.mirror.status(),
-                shortage=self._shortage(own),
+                shortage=stall.message if stall else self._shortage(own),
                 catch_up=self._fetcher.progress(self._backlog) or by_log,
                 database_bytes=self.store.tree_bytes,
                 map_bytes=self.store.map_bytes,
+                log_end=LogEnd(self.journal.incarnation, self.journal.last_term, self.journal.last_index),
             )
         )

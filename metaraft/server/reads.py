@@ -16,9 +16,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from cluster.errors import TrilithError, Unavailable
+from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import Limits
-from metaraft.protocol.messages import IndexResponse, ReadResponse, encode
+from metaraft.protocol.messages import QUERY_BYTES_MAX, IndexResponse, ReadResponse, encode
 from metaraft.query.dispatch import Answer
 from metaraft.server.proposals import Reply, not_leader, overloaded
 
@@ -30,6 +30,13 @@ HELD_S_MAX = 3.0
 
 HELD_MARGIN_S = 0.4
 """A held read is answered this long before its deadline (chosen)."""
+
+
+def check_size(query: bytes | None) -> None:
+    """Raises Refused (AskTooLarge)."""
+    if query is not None and len(query) > QUERY_BYTES_MAX:
+        message = f"the query has {len(query)} bytes; at most {QUERY_BYTES_MAX} are allowed"
+        raise Refused("AskTooLarge", message, limit={"ask_bytes_max": QUERY_BYTES_MAX})
 
 
 class _Read(NamedTuple):

@@ -8,6 +8,8 @@
   tasks costs more than the step of a read. Steps never overlap, and their errors are raised by `run`.
 * The database has a task of its own, `metaraft.storage.applier`. A slow disk is waited for in threads.
 * During a slow sync the member tells the others that it is alive (`metaraft.storage.sync_watch`).
+* Reads do not wait for a drive that hangs. The only voter confirms them without a step, and never syncs on the event
+  loop itself. Entries that the database cannot store meanwhile are executed in memory (`metaraft.storage.preview`).
 * Messages and commands that do not fit in the preallocated space are refused, when no more can be allocated
   (`metaraft.journal.preallocation`).
 * A disk that fails ends the process: `run` raises DiskFailed (in exception groups).
@@ -17,6 +19,7 @@ The shape is that of etcd's raft (doc.go).
 
 import time
 from collections.abc import Callable, Iterable
+from contextlib import closing
 from functools import partial
 from math import inf
 
@@ -31,14 +34,16 @@ from metaraft.journal.preallocation import accepted_when_full, journal_bytes
 from metaraft.journal.records import RECORD_BYTES
 from metaraft.raft.core import HUNG_S, Core, CoreStatus, Ready
 from metaraft.raft.membership import Change, Membership
-from metaraft.raft.messages import Message, SlowSync
+from metaraft.raft.messages import AppendEntries, Message, SlowSync
 from metaraft.server.health_reports import HealthReports, no_room
 from metaraft.server.proposals import BATCH_BYTES_MIN, Reply, not_leader
 from metaraft.server.state_clock import StateClock, asleep_s, is_synchronized
 from metaraft.server.step import ENTRIES_IN_FLIGHT_MAX, SECOND_BATCH_MIN, MemberLogic
-from metaraft.storage.applier import Applier, Executed, failing_disk
+from metaraft.storage.applier import SLICE_BYTES_MAX, Applier, Executed, failing_disk
 from metaraft.storage.database import Store
+from metaraft.storage.drive_thread import DriveThread
 from metaraft.storage.latency import LatencyEstimate
+from metaraft.storage.preview import Preview
 from metaraft.storage.sync_watch import SyncWatch
 
 IDLE_S = 0.04
@@ -46,6 +51,15 @@ IDLE_S = 0.04
 
 SLOW_SYNC_KEPT_S = 20.0
 """How long a slow sync is remembered, because further ones are likely (chosen)."""
+
+STALLED_S = 3.0
+"""A sync that takes longer shows in the status. Followers with quick drives then elect another leader (chosen)."""
+
+PREVIEW_AFTER_S = 0.5
+PREVIEW_BYTES_MAX = 16 * SLICE_BYTES_MAX
+"""Reads wait so long for a commit of the database, and longer only if it lacks more than so many bytes (chosen)."""
+
+_OWN_ROUND = -1  # the core counts its rounds upwards
 
 _log = get_logger("driver")
 
@@ -127,7 +141,15 @@ class ReadyLoop:
             is_awaited=self._logic.is_awaited,
             watched=partial(self._watch.call, stops_steps=False),
             may_block=self._may_block,
+            begin=lambda: database.begin_in_thread() if self._is_only_voter else None,
+            on_full=self._on_database_stuck,
         )
+        self._is_only_voter = core.status.membership.majority == 1
+        self._thread = DriveThread()
+        self._preview: Preview | None = None
+        self._is_database_stuck = False
+        self._own_slow_until = -inf
+        self._heard_term = 0  # of another leader, during a stall
         self._core = core
         self._journal = journal
         self._database = database
@@ -155,7 +177,7 @@ class ReadyLoop:
 
     @property
     def leads(self) -> bool:
-        return self._logic.leads
+        return self._logic.leads and self._heard_term <= self._logic.status.term
 
     def state_time_ms(self) -> int:
         return self._logic.state_time_ms(trio.current_time(), self._wall_ms())
@@ -172,6 +194,11 @@ class ReadyLoop:
         """The longest recent sync of any member; 0 if none was slow."""
         return self._slow_sync_s if time.monotonic() < self._slow_sync_until else 0.0
 
+    @property
+    def stalled_s(self) -> float:
+        """How long a running write of this member has waited for the drive; 0 if none is slow."""
+        return max(self._watch.waited_s(stops_steps=True), self._watch.waited_s(stops_steps=False))
+
     def _remember_slow_sync(self, waited_s: float) -> None:
         if self.slow_sync_s / 2 <= waited_s <= HUNG_S:
             self._slow_sync_s = max(self.slow_sync_s, waited_s)
@@ -181,6 +208,28 @@ class ReadyLoop:
         self._remember_slow_sync(waited_s)
         for slot, message in self._core.note_slow_sync(waited_s) if stops_steps else ():
             self._send(slot, message)
+        if waited_s >= PREVIEW_AFTER_S:
+            self._own_slow_until = time.monotonic() + STALLED_S
+        if trio.lowlevel.in_trio_run():
+            self._confirm_reads_alone()
+            if self._watch.waited_s(stops_steps=False) >= PREVIEW_AFTER_S:
+                self._on_database_stuck()
+
+    def _confirm_reads_alone(self) -> None:
+        """While the only voter waits for a sync, its commit index is from earlier syncs, and nobody can raise it."""
+        if self._is_only_voter and self._watch.waited_s(stops_steps=True) and self.status.may_read:
+            index = self.status.commit
+            self.applier.commit_to(index)
+            if self.reads.waiting:
+                self.reads.round_started(_OWN_ROUND)
+                self.reads.confirmed(_OWN_ROUND, index)
+                self.applier.hurry(index)
+                self.applier.note_read(index)
+                self._wake_reads.ring()
+
+    def _on_database_stuck(self) -> None:
+        self._is_database_stuck = True
+        self._wake_reads.ring()
 
     def _may_block(self) -> bool:
         """Journal and database share a drive, so neither syncs on the event loop right after a stall of the other."""
@@ -193,9 +242,24 @@ class ReadyLoop:
 
     def receive(self, slot: int, incarnation: str, message: Message) -> None:
         """Queue a message; `step_nowait` must follow."""
-        self._inbox.append((slot, incarnation, message))
         if type(message) is SlowSync:
+            if (
+                message.leader == slot
+                and message.waited_ms > 1000 * STALLED_S
+                and time.monotonic() > self._own_slow_until
+            ):
+                self._slow_sync_until = -inf
+                return
             self._remember_slow_sync(message.waited_ms / 1000)
+        if (waited_s := self._watch.waited_s(stops_steps=True)) > STALLED_S:
+            if type(message) is AppendEntries and message.term > max(self._heard_term, self.status.term):
+                if self.status.membership.is_assigned(slot, incarnation):
+                    self._heard_term = message.term
+                    self.commits.refuse_waiting(not_leader(slot))
+                    self.reads.lost(slot)
+            elif waited_s > HUNG_S:
+                return  # as if the network had lost it; the drive may hang for days
+        self._inbox.append((slot, incarnation, message))
 
     def peer_changed(self, slot: int, connected: bool) -> None:
         """The connection to a member was established or lost."""
@@ -221,6 +285,7 @@ class ReadyLoop:
                     self._wake.ring_at(self._next_wakeup())
                     return
                 self._unfinished = ready
+            self._confirm_reads_alone()
         except Exception as error:  # noqa: BLE001 - carried to the loop's task, which raises it
             self._unfinished = error
         self._wake.ring()
@@ -285,10 +350,11 @@ class ReadyLoop:
             nursery.start_soon(self.applier.run)
             nursery.start_soon(self._answer_reads)
             task_status.started()
-            while True:
-                rings = await self._wake.wait(self._next_wakeup())
-                with failing_disk():
-                    await self._step(rings)
+            with closing(self._thread):
+                while True:
+                    rings = await self._wake.wait(self._next_wakeup())
+                    with failing_disk():
+                        await self._step(rings)
 
     def _next_wakeup(self) -> float:
         return min(self._core.next_wakeup(trio.current_time()), self._marked_at)
@@ -317,8 +383,8 @@ class ReadyLoop:
         return ready
 
     async def _finish_step(self, ready: Ready) -> None:
-        if not self._finish_step_nowait(ready):
-            await in_thread(self._sync)
+        if self._thread.is_busy or not self._finish_step_nowait(ready):
+            await (self._thread.wait() if self._thread.is_busy else in_thread(self._sync))
             self._after_sync(ready)
 
     def _finish_step_nowait(self, ready: Ready) -> bool:
@@ -327,7 +393,10 @@ class ReadyLoop:
             self._marked_at = trio.current_time() + IDLE_S
             if not (self._latency.quick and self._may_block()):
                 return False
-            self._sync()
+            if not self._is_only_voter:
+                self._sync()
+            elif not self._thread.call_briefly(self._sync):
+                return False
         self._after_sync(ready)
         return True
 
@@ -377,6 +446,7 @@ class ReadyLoop:
             note_activity()
         if before.membership is not status.membership:
             note_activity()
+            self._is_only_voter = status.membership.majority == 1
             self._on_membership(status.membership)
         self.applier.hurry(self._logic.hurry_to)
         if ready.reads_confirmed:
@@ -408,6 +478,9 @@ class ReadyLoop:
             self._wake.ring()
 
     def _on_applied(self) -> None:
+        if self._preview is not None:
+            self._preview.close()
+        self._preview, self._is_database_stuck = None, False
         if self._changes != self._database.changes:
             self._changes = self._database.changes
             note_activity()
@@ -420,7 +493,17 @@ class ReadyLoop:
             self._wake_reads.ring()
         self._wake_reads.ring_at(self.reads.held_until)
 
+    def _answer_from_preview(self) -> bool:
+        preview = self._preview = self._preview or self._database.preview()
+        if preview.applied < (commit := self.applier.commit):
+            preview.apply(self._journal.entries(preview.applied + 1, commit + 1, SLICE_BYTES_MAX))
+            return True
+        return self.reads.serve(preview.applied, trio.current_time(), self.state_time_ms(), preview.run_query)
+
     def _answer_some(self) -> bool:
+        is_stuck = self._is_database_stuck and self.reads.confirmed_waiting
+        if is_stuck and self._journal.bytes_after(self.applier.applied) <= PREVIEW_BYTES_MAX:
+            return self._answer_from_preview()
         return self._logic.serve_reads(self.applier.applied, trio.current_time(), self._wall_ms())
 
     async def _answer_reads(self) -> None:

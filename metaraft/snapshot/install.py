@@ -21,11 +21,11 @@ from cluster.log import get_logger
 from metaraft.journal.journal import Journal
 from metaraft.rows.checksums import seal, unseal
 from metaraft.rows.lmdb import DATA_FILE
+from metaraft.rows.lock_table import LOCK_FILE
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 
 MARKER_FILE = "install"
 NEXT_FILE = "next.mdb"
-LOCK_FILE = "lock.mdb"
 _NEW = ".new"
 _KEY = b"install"
 """The key that the marker's checksum covers together with the marker's content."""

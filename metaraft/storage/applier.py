@@ -37,6 +37,7 @@ from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.model import Inline
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import is_batch
+from metaraft.storage.drive_thread import DriveThread
 from metaraft.storage.latency import LatencyEstimate
 
 SLICE_BYTES_MAX = 1024 * 1024
@@ -163,11 +164,16 @@ class Applier:
         is_awaited: Callable[[int], bool] = lambda _index: True,
         watched: Callable[[Callable[[], None]], None] = lambda commit: commit(),
         may_block: Callable[[], bool] = lambda: True,
+        begin: Callable[[], DriveThread | None] = lambda: None,
+        on_full: Callable[[], None] = lambda: None,
     ) -> None:
         """`on_executed` gets the results of a slice, before its transaction ends; `on_applied` is called after that.
         `has_space`: whether there is much preallocated space; what an open transaction needs is not counted yet.
         `is_awaited`: whether a client waits for an entry up to an index; if not, `on_executed` gets no results.
-        `watched` runs each commit. `may_block`: whether a quick disk may be synced on the event loop."""
+        `watched` runs each commit. `may_block`: whether a quick disk may be synced on the event loop. `begin` may
+        begin such a transaction in a thread, which then commits it. `on_full` is called while no entry fits."""
+        self._begin = begin
+        self._on_full = on_full
         self._commit = partial(watched, database.commit)
         self._may_block = may_block
         self._is_awaited = is_awaited
@@ -245,6 +251,7 @@ class Applier:
         if not self._disk_full:
             self._disk_full = True
             _log.error("apply_blocked_disk_full", index=self.applied + 1, reason=str(error))
+        self._on_full()
         await trio.sleep(ROOM_PAUSE_S)
 
     async def _linger(self) -> None:
@@ -261,6 +268,7 @@ class Applier:
             report = partial(on_loop, self._executed)
             await in_thread(partial(self._apply_in_thread, entries, transaction, report, stays_open=stays_open))
         else:
+            thread = self._begin()
             self._executed(entries, self._database.execute(entries))
             if stays_open:
                 with trio.move_on_after(self._open_s, shield=True):
@@ -268,7 +276,12 @@ class Applier:
                         self._committed = trio.Event()
                         await self._committed.wait()
             await trio.lowlevel.cancel_shielded_checkpoint()  # lets the responses be sent
-            self.latency.timed(self._commit, min(transaction.slices, _SHARES_MAX))
+            commit = partial(self.latency.timed, self._commit, min(transaction.slices, _SHARES_MAX))
+            if thread is None:
+                commit()
+            elif not thread.call_briefly(commit):
+                with trio.CancelScope(shield=True):
+                    await thread.wait()
         self.applied = transaction.last
         self._is_read = False
         self._entries_max = min(2 * self._entries_max, SLICE_ENTRIES_MAX)

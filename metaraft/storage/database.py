@@ -45,13 +45,16 @@ from metaraft.rows.lmdb import (
     tree_bytes,
     used_bytes,
 )
+from metaraft.rows.lock_table import create_lock_table, linked_folder
 from metaraft.rows.schema import APPLIED_KEY, MEMBERSHIP_KEY, SCHEMA, Reader, Rows
 from metaraft.state import machine
 from metaraft.state.machine import Machine
 from metaraft.storage import inspect
 from metaraft.storage.divergence import POINT_MS, POINTS_REPORTED
+from metaraft.storage.drive_thread import DriveThread
 from metaraft.storage.frozen_database import FrozenDatabase
 from metaraft.storage.inspect import Applied, ScrubResult, check_cluster, hash_bytes
+from metaraft.storage.preview import Preview
 from metaraft.storage.quarantine import refuse_quarantined
 from metaraft.storage.read_ahead import ReadAhead
 from metaraft.storage.scrub import Scrub
@@ -117,6 +120,10 @@ class Store:
     """An open database, by one process at a time; `apply` and `sync` are each called by one thread at a time."""
 
     _open: _Open | None = None  # executed and not committed yet
+    _is_in_thread = False  # the write transaction belongs to `_thread`
+
+    lock_table: int | None = None
+    """What other processes need to read the database (`metaraft.rows.lock_table`)."""
 
     def __init__(
         self, directory: Path, env: lmdb.Environment, lock: int, limits: Limits, initial_membership: Membership
@@ -125,6 +132,7 @@ class Store:
         self._first_seats = initial_membership
         self._env = env
         self._lock = lock
+        self._thread = DriveThread()
         self._limits = limits
         self._read_ahead = ReadAhead(env)
         self.map_bytes = int(env.info()["map_size"])
@@ -134,8 +142,8 @@ class Store:
         self._scan_rows_max = max(1, limits.scan_rows_max)
         self._room_bytes = limits.preallocate_bytes
         found = (directory / DATA_FILE).stat()
-        # What an earlier process has preallocated is still there, if the file has no hole.
-        self._room_end = found.st_size if found.st_blocks * 512 >= found.st_size else 0
+        # What an earlier process has preallocated is still there, less the holes of the file.
+        self._room_end = min(found.st_size, found.st_blocks * 512)
         self._applied_at = time.monotonic()
         applied = self._load_machine()
         self.applied = applied.index
@@ -229,18 +237,28 @@ class Store:
             except BlockingIOError:
                 raise Refused("StoreInUse", f"another process has the database in {directory} open") from None
             opened.callback(os.close, lock)
-            env = open_environment(directory, (limits or Limits()).map_bytes, create=False, readahead=False)
+            if (table := create_lock_table()) is not None:
+                opened.callback(os.close, table)
+            with linked_folder(directory, table) as linked:
+                map_bytes = (limits or Limits()).map_bytes
+                env = open_environment(directory, map_bytes, create=False, readahead=False, through=linked)
             opened.callback(env.close)
             _restore_length(directory, env)
             with errors(directory), env.begin() as txn:
                 check_cluster(LmdbReader(txn), directory, cluster_id)
             store = cls(directory, env, lock, limits or Limits(), initial_membership)
+            store.lock_table = table
             opened.pop_all()
             return store
 
     def close(self) -> None:
         """Close the files, without a sync or a commit."""
+        if self._open is not None and self._is_in_thread:
+            self._abort(self._open.txn)
+        self._thread.close()
         self._env.close()
+        if self.lock_table is not None:
+            os.close(self.lock_table)
         os.close(self._lock)
 
     def apply(self, entries: Sequence[Entry]) -> list[list[bytes]]:
@@ -281,12 +299,32 @@ class Store:
                         self._machine.flush()
                         points.append(HashPoint(applied, hash_bytes(rows.set_hash)))
             except BaseException:
-                txn.abort()
+                self._abort(txn)
                 raise
         self._open = _Open(txn, rows, applied, term, points)
         return results
 
+    def begin_in_thread(self) -> DriveThread:
+        """Begin a transaction in which the caller may `execute`, and whose `commit` must run in the returned thread.
+        LMDB's write lock belongs to the thread that has taken it. Raises as `execute`."""
+
+        def begin() -> None:
+            with self._applying():
+                self._open = self._begin()
+            self._is_in_thread = True
+
+        if not self._failed:  # otherwise `execute` refuses
+            self._thread.call(begin)
+        return self._thread
+
+    def _abort(self, txn: "lmdb.Transaction[bytes]") -> None:
+        if self._is_in_thread:
+            self._thread.call(txn.abort)
+        else:
+            txn.abort()
+
     def _begin(self) -> _Open:
+        self._is_in_thread = False
         self._applied_at = time.monotonic()
         txn = self._env.begin(write=True)
         rows = LmdbRows(txn, self._set_hash)
@@ -338,6 +376,10 @@ class Store:
         if answer.needs_entry:
             note_activity()  # the steward then renews its lease
         return answer
+
+    def preview(self) -> Preview:
+        """What is applied, to be continued in memory. The caller closes it. Raises Corrupt, OSError."""
+        return Preview(self._env, self._directory, self._limits, self._first_seats)
 
     @contextlib.contextmanager
     def reader(self) -> Iterator[Reader]:

@@ -19,7 +19,9 @@ _OCTAL = re.compile(r"\\([0-7]{3})")
 
 _COPY_ON_WRITE = frozenset({"btrfs", "zfs", "bcachefs"})
 
-_UNKNOWN = ("nfs", "cifs", "smb", "9p", "fuse", "overlay")
+_SERVED = ("nfs", "cifs", "smb", "9p", "fuse")
+
+_UNKNOWN = (*_SERVED, "overlay")
 """Prefixes of file systems that do not reveal how the disk below them writes."""
 
 
@@ -38,6 +40,11 @@ def type_of(folder: Path) -> str:
         if len(point) >= best and os.path.commonpath([real, point]) == point:
             best, found = len(point), after.split(" ")[0]
     return found
+
+
+def has_server(folder: Path) -> bool:
+    """Whether a process or another host serves the folder's file system, which hangs whenever that server does."""
+    return type_of(folder).startswith(_SERVED)
 
 
 def write_in_place(folder: Path) -> None:

@@ -43,6 +43,13 @@ class SyncWatch:
             with self._lock:  # a blocked event loop stays blocked until `on_slow` has returned
                 del self._syncs[thread]
 
+    def waited_s(self, *, stops_steps: bool) -> float:
+        """How long the oldest running sync of this kind has lasted; 0 if none is slow."""
+        if not self._syncs:
+            return 0.0
+        ticks = [sync.ticks for sync in self._syncs.copy().values() if sync.stops_steps == stops_steps]
+        return max([0, *ticks]) * self._tick_s
+
     async def run(self) -> None:
         """Watch until cancelled."""
         loop = threading.get_ident(), trio.lowlevel.current_trio_token()

@@ -17,6 +17,7 @@ type Facts = dict[str, Any]
 """The response to `GET /status`."""
 
 _UNREGISTERED = "disks and the default bucket are not registered yet"
+_UNWRITABLE = ("DriveReadOnly", "DriveHangs")
 _UNUSABLE = ("failed", "read_only", "new_disk")
 
 
@@ -36,7 +37,10 @@ def awaited(facts: Facts, own: Collection[str], failed: Collection[str]) -> str 
         return None
     if facts["leader"] is None:
         return "no leader yet"
-    return None if facts["ready"] or nodes.keys() & failed else _UNREGISTERED
+    is_refused = any(
+        member.get("refusal") in _UNWRITABLE for member in facts["members"] if member["name"] == facts["leader"]
+    )
+    return None if facts["ready"] or is_refused or nodes.keys() & failed else _UNREGISTERED
 
 
 def may_find_more(facts: Facts, own: Collection[str]) -> bool:
@@ -53,6 +57,9 @@ def missing(facts: Facts, own: Collection[str], failed: Mapping[str, str]) -> Mi
     for disk in facts["chunkds"]:
         if disk["name"] in own and disk["state"] in _UNUSABLE:
             nodes[disk["name"]] = f"{disk['name']} has the state {disk['state']}: {disk['reason']}"
+    for member in facts["members"]:
+        if member["name"] in own and member["name"] != facts["leader"] and member.get("refusal") in _UNWRITABLE:
+            nodes[member["name"]] = f"{member['name']}: {member['shortage']}"
     if foreign := [member["host"] for member in facts["members"] if member.get("is_foreign")]:
         return Missing(facts["leader"] is not None, nodes, other_cluster(foreign[0]), False)
     if facts["leader"] is None:

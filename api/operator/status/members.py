@@ -59,6 +59,8 @@ def read(survey: Survey, report: Report) -> None:
         has_successor = any(one.is_foreign for one in facts.members)
         if not (is_moving or has_successor) and 2 * sum(one.up for one in facts.members) <= len(facts.members):
             report.add("advice", "first start the other members; only if most are lost for good, recover", "recover")
+    elif leaders and leaders[0].refusal in ("DriveReadOnly", "DriveHangs"):
+        report.add("unavailable", f"only reads work, because {leaders[0].shortage}")
     elif any(one.refusal for one in survey.members if one.name == facts.leader):
         report.add("unavailable", "too few members have room, so changes that need space are refused")
     differing = {slot for one in survey.members for slot in one.differing}

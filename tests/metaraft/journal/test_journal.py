@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from cluster.disk import Disk
-from cluster.errors import Corrupt, Refused, Unavailable
+from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, KIB, Limits
 from metaraft.journal.entry_cache import EntryCache
 from metaraft.journal.journal import Entry, Journal, JournalFailed
@@ -407,21 +407,37 @@ def test_preallocation_for_a_known_size_succeeds_or_reports_a_full_disk(folder: 
     journal.close()
 
 
-def test_a_full_disk_prevents_opening_a_journal_and_loses_nothing_of_it(folder: Path) -> None:
+def test_a_journal_opens_on_a_full_disk_and_uses_its_preallocated_space(folder: Path) -> None:
     filled(journal := opened(folder), 20)
     journal.close()
-    disk = FaultyDisk()
-    before = {path.name: path.read_bytes() for path in folder.iterdir()}
-    for makes_files, code in ((False, errno.ENOSPC), (True, errno.ENOSPC), (True, errno.EDQUOT)):
+    disk, names = FaultyDisk(), set(folder.iterdir())
+    for last, makes_files, code in ((21, False, errno.ENOSPC), (22, True, errno.ENOSPC), (23, True, errno.EDQUOT)):
         fill(disk, code, makes_files=makes_files)
-        with pytest.raises(Unavailable) as refused:
-            opened(folder, disk=disk)
-        assert refused.value.code == "NoSpace"
-        assert {path.name: path.read_bytes() for path in folder.iterdir()} == before
-    clear(disk)
-    again = opened(folder, disk=disk)
-    assert again.last_index == 21
-    again.close()
+        journal = opened(folder, disk=disk)
+        assert journal.last_index == last
+        journal.add(last + 1, journal.last_term, b"delete")
+        journal.sync()
+        journal.close()
+        assert set(folder.iterdir()) == names
+
+
+def test_a_start_on_a_full_disk_rewrites_the_last_batch_and_erases_its_torn_rest(folder: Path) -> None:
+    class Recording(FaultyDisk):
+        def write(self, fd, buffers, offset):
+            written.extend(map(bytes, buffers))
+            return super().write(fd, buffers, offset)
+
+    journal, written = opened(folder, Limits()), []
+    for index, data in enumerate((b"kept", b"torn", b"after"), 2):
+        journal.add(index, 0, data)
+    journal.sync()
+    journal.close()
+    (file,) = folder.glob("*.segment")
+    file.write_bytes(file.read_bytes().replace(b"torn", bytes(4)))
+    fill(disk := Recording())
+    opened(folder, Limits(), disk).close()
+    assert b"kept" in written[0]
+    assert b"after" not in file.read_bytes()
 
 
 def test_a_used_up_quota_is_treated_as_a_full_disk(folder: Path) -> None:

@@ -21,7 +21,7 @@ from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
+from metaraft.protocol.queries.buckets import BucketsFound, GetBucket, ListBuckets
 from tests.load import load_in_tasks
 from tests.metaraft.cluster import Processes, client_of, cluster_folder, equal_rows, processes_of, soon
 from tests.metaraft.server.no_pickle import UNPICKLED
@@ -191,11 +191,31 @@ def test_the_process_that_must_not_unpickle_detects_it() -> None:
 
 
 @pytest.mark.parametrize(
-    ("code", "end"),
-    [(errno.EIO, RoleExit.DISK), (errno.ENOSPC, RoleExit.INTERNAL), (errno.EDQUOT, RoleExit.INTERNAL)],
+    ("members", "code", "refusal"),
+    [(1, errno.EIO, "DriveReadOnly"), (3, errno.EROFS, "DriveReadOnly"), (3, errno.EDQUOT, "NoSpace")],
 )
-async def test_a_disk_error_ends_the_member_for_good_and_a_full_disk_does_not(code: int, end: RoleExit) -> None:
-    program = [FAILING[0], FAILING[1], str(code)]
+async def test_members_that_cannot_write_serve_reads_and_restart_when_they_can(members, code, refusal) -> None:
+    with cluster_folder(members=members) as config, processes_of(config, [*FAILING[:2], str(code)]) as processes:
+        processes.start(*range(1, members + 1))
+        async with client_of(config) as client:
+            await client.commit(bucket("a"), deadline=soon())
+            await (flag := trio.Path(config.base, "fail")).touch()
+            with pytest.raises((Unavailable, OutcomeUnknown)):
+                await client.commit(bucket("b"), deadline=soon())
+            with pytest.raises(Unavailable, match="takes no writes") as refused:
+                await client.commit(bucket("c"), deadline=soon())
+            assert refused.value.code == refusal
+            await client.read(GetBucket("a"), deadline=soon())
+            found = await until(client.status, lambda found: all(one.role != "unreachable" for one in found))
+            waiting = [one.slot for one in found if one.refusal == refusal]
+            await flag.unlink()
+            assert {await processes.wait(slot) for slot in waiting} == {RoleExit.AGAIN}
+            processes.start(*waiting)
+            await client.commit(bucket("c"), deadline=soon())
+
+
+async def test_a_disk_error_ends_a_member_with_peers_for_good() -> None:
+    program = [FAILING[0], FAILING[1], str(errno.EIO)]
     async with running(program) as (config, processes, client):
         await client.commit(bucket("a"), deadline=soon())
         (Path(config.base) / "fail").touch()
@@ -208,7 +228,7 @@ async def test_a_disk_error_ends_the_member_for_good_and_a_full_disk_does_not(co
 
         # Without a majority the last one has nothing to write, and keeps running.
         for slot in await until(ended, lambda found: len(found) >= 2):
-            assert await processes.wait(slot) == end
+            assert await processes.wait(slot) == RoleExit.DISK
             assert processes.log(slot).count('"critical"') == 1
 
 

@@ -24,6 +24,7 @@ from metaraft.protocol.queries.objects import GetObject, GetParts, ListObjects, 
 from metaraft.protocol.queries.uploads import GetUpload, ListParts, ListStaleUploads, ListUploads
 from metaraft.protocol.queries.users import GetAccessKey, GetUser, ListUsers
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
+from metaraft.rows.lock_table import linked_folder
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.schema import Kind, successor
 from metaraft.state.machine import UnknownMeaning
@@ -408,7 +409,8 @@ def test_a_reader_that_died_counts_only_if_it_was_in_a_transaction(tmp_path: Pat
         f"    {reading} and os._exit(0)\n"
         "os._exit(0)\n"
     )
-    subprocess.run([sys.executable, "-c", program, str(tmp_path / "s")], check=True)
+    with linked_folder(tmp_path / "s", store.lock_table) as linked:
+        subprocess.run([sys.executable, "-c", program, linked], check=True, pass_fds=[store.lock_table])
     assert [store.release_dead_readers(), store.release_dead_readers()] == [reading, False]
     store.close()
 

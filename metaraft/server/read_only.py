@@ -1,0 +1,250 @@
+"""A member whose drive takes no writes. It has no part in Raft, because it can store neither a vote nor an entry.
+
+* While the other members can form a majority, it only reports its state.
+* If a majority of the voters is read-only, nothing can be committed. The most up-to-date log of that majority has every
+  committed entry, as in an election. Its member answers the reads, and refuses all commands with the cause.
+* Before it answers a read, that member asks the others again. So it misses no write after their drives have returned.
+* It executes in memory the entries that its database lacks, except those that are known not to be in a majority of the
+  logs. A write whose client got no response may thus be visible, and yet be lost when writes return.
+"""
+
+import math
+import os
+import time
+from collections.abc import Iterable
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from cluster.config import Address, Config, MemberConfig
+from cluster.disk import FULL, lock_folder
+from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
+from cluster.identity import NodeIdentity
+from cluster.idle import is_idle
+from cluster.rpc.listening import serve_node
+from cluster.rpc.server import Channel, Reply, Request, Service, TransferStream
+from cluster.tasks import in_thread
+from cluster.volumes import volume_of
+from metaraft.journal.journal import Journal
+from metaraft.protocol.addresses import dial_address, listen_address, with_members
+from metaraft.protocol.authorization import PeerAuthorizer
+from metaraft.protocol.channels import MemberChannels
+from metaraft.protocol.messages import SERVICE, LogEnd, MembersResponse, MemberStatus, Method, decode_status, encode
+from metaraft.raft.membership import Membership, MembershipHistory
+from metaraft.rows.lmdb import DATA_FILE, errors, open_file
+from metaraft.server.drive_space import DriveSpace
+from metaraft.server.proposals import not_leader
+from metaraft.server.reads import Reads, check_size
+from metaraft.server.ready_loop import WakeEvent
+from metaraft.server.registry_copy import send_host_keys
+from metaraft.server.state_clock import StateClock
+from metaraft.snapshot.install import MARKER_FILE
+from metaraft.storage.applier import SLICE_BYTES_MAX, failing_disk
+from metaraft.storage.inspect import check_cluster
+from metaraft.storage.member_folder import initial_membership, journal_directory, store_directory
+from metaraft.storage.preview import Preview
+from metaraft.storage.quarantine import refuse_quarantined
+from trilith import __version__
+
+ASK_S = 1.0
+"""Interval in which the other members are asked while no read arrives, and the timeout for each."""
+
+
+def readable_index(own: MemberStatus, others: Iterable[MemberStatus], membership: Membership) -> int | None:
+    """The entry up to which a read-only member answers reads, or None if it must answer none."""
+    ends = {
+        one.slot: one.log_end
+        for one in (*others, own)
+        if one.log_end is not None and membership.votes(one.slot, one.log_end.incarnation)
+    }
+    fixed = {slot: (end.term, end.index, -slot) for slot, end in ends.items() if end.is_read_only}
+    if len(fixed) < membership.majority or fixed.get(own.slot) != max(fixed.values()):
+        return None
+    last = ends[own.slot].index
+    lengths = sorted((ends[slot].index if slot in ends else last for slot in membership.counted), reverse=True)
+    reached = min(last, lengths[membership.majority - 1])
+    return reached if reached >= membership.index else last  # earlier entries may have had another majority
+
+
+def refusal_for(folder: Path, cause: OSError) -> Unavailable:
+    """The refusal of all commands."""
+    why = os.strerror(cause.errno) if cause.errno else cause
+    message = f"the drive of {folder} takes no writes ({why}); they return by themselves when it does"
+    return Unavailable("NoSpace" if cause.errno in FULL else "DriveReadOnly", message)
+
+
+class ReadOnlyMember:
+    """The constructor blocks; `run` serves; `close` releases the files. Nothing is written."""
+
+    def __init__(self, config: Config, node: MemberConfig, me: NodeIdentity, cause: OSError) -> None:
+        """Raises Refused, Corrupt, OSError."""
+        self._config = config
+        self._node = node
+        self._me = me
+        folder, store = config.path(node.directory), store_directory(config, node)
+        self.refusal = refusal_for(folder, cause)
+        self._callers = PeerAuthorizer(config)
+        self._reads = Reads(config.limits)
+        self._wake = WakeEvent()
+        self._channels = MemberChannels(config, me, lambda _slot, _up: self._wake.ring())
+        self._clock = StateClock()
+        self._since_ms = _wall_ms()
+        self._leader: int | None = None
+        self._term = 0
+        self._drive, self._free_bytes = volume_of(folder).drive, DriveSpace.of(folder).free
+        refuse_quarantined(store)
+        with ExitStack() as opened:
+            try:
+                opened.callback(os.close, lock_folder(store))
+            except BlockingIOError:
+                raise Refused("StoreInUse", f"another process has the database in {store} open") from None
+            self._journal = journal = Journal.open_read_only(
+                journal_directory(config, node), cluster_id=config.cluster_id, slot=node.slot, limits=config.limits
+            )
+            opened.callback(journal.close)
+            with errors(store):
+                env = opened.enter_context(closing(open_file(store / DATA_FILE, readahead=False)))
+                self._rows = Preview(env, store, config.limits, initial_membership(config))
+                check_cluster(self._rows.rows, store, config.cluster_id)
+            applied, self._committed_membership = self._rows.applied, self._rows.membership
+            self._is_whole = journal.first_index - 1 <= applied <= journal.last_index
+            if not self._is_whole and not (folder / MARKER_FILE).exists():  # else a snapshot is half installed
+                code = "JournalBehindState" if applied > journal.last_index else "StateBehindJournal"
+                has = f"entries {journal.first_index} to {journal.last_index}"
+                raise Corrupt(code, f"the state machine has applied {applied}, but the journal has {has}")
+            self.membership = MembershipHistory(self._committed_membership, journal, applied).current
+            self._opened = opened.pop_all()
+
+    def close(self) -> None:
+        self._opened.close()
+
+    async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
+        """Serve until cancelled; started with its address. Raises (in groups) DiskFailed, UnknownMeaning."""
+        config = self._config
+        service = Service(
+            SERVICE,
+            handlers={Method.HOST_KEYS: partial(send_host_keys, config, self._callers)},
+            inline={
+                Method.STATUS: lambda _request, reply: reply.ok(encode(self._status())),
+                Method.MEMBERS: self._members,
+                Method.READ: lambda request, reply: self._read(request.body, request, reply),
+                Method.INDEX: partial(self._read, None),
+                Method.READ_AT: lambda _request, reply: reply.ok(b""),
+                **dict.fromkeys((Method.COMMIT, Method.CHANGE, Method.MOVE_LEADER), self._refuse),
+                Method.SCRUB_MIRROR: lambda _request, reply: reply.error(self.refusal),
+            },
+            one_way=dict.fromkeys((Method.RAFT, Method.NOTE, Method.REPORT, Method.INTRODUCE), lambda _request: None),
+            transfers={Method.BACKUP: self._refuse_backup},
+        )
+        for member in with_members(config, self.membership).member:
+            if member.slot != self._node.slot:
+                self._channels.connect(member.slot, member.name, dial_address(config, member, self.membership))
+        async with trio.open_nursery() as nursery:
+            await nursery.start(self._channels.run)
+            await self._answer_round()
+            listen = listen_address(config, self._node)
+            task_status.started(await nursery.start(serve_node, service, listen, self._me, config))
+            while True:
+                ask_at = trio.current_time() + ASK_S if self._channels.by_slot else math.inf
+                await self._wake.wait(min(ask_at, self._reads.held_until))
+                await self._answer_round()
+
+    @property
+    def _leads(self) -> bool:
+        return self._leader == self._node.slot
+
+    async def _answer_round(self) -> None:
+        reads, rows = self._reads, self._rows
+        reads.round_started(0)
+        others = await self._ask_others()
+        index = readable_index(self._status(), others, self.membership) if self._is_whole else None
+        self._term = max([self._term, *(one.term for one in others)])
+        if index is None:
+            self._leader = next((one.slot for one in others if one.role == "leader"), None)
+            reads.lost(self._leader)
+            return
+        with failing_disk():
+            while rows.applied < index:
+                rows.apply(await in_thread(self._journal.entries, rows.applied + 1, index + 1, SLICE_BYTES_MAX))
+            if not self._leads:
+                self._leader = self._node.slot
+                self._clock.lead(rows.machine.state_time_ms, trio.current_time(), _wall_ms())
+            reads.confirmed(0, rows.applied)
+            while reads.serve(rows.applied, trio.current_time(), self._state_time_ms(), rows.run_query):
+                await trio.lowlevel.checkpoint()
+
+    async def _ask_others(self) -> list[MemberStatus]:
+        found: list[MemberStatus] = []
+
+        async def ask(channel: Channel) -> None:
+            with suppress(TrilithError, *UNDECODABLE):
+                body = await channel.call(Method.STATUS, b"", deadline=trio.current_time() + ASK_S)
+                found.append(decode_status(body))
+
+        async with trio.open_nursery() as nursery:
+            for channel in self._channels.by_slot.values():
+                if channel.connected:
+                    nursery.start_soon(ask, channel)
+        return found
+
+    def _state_time_ms(self) -> int:
+        return self._clock.stamp(trio.current_time(), _wall_ms()) if self._leads else 0
+
+    # ---- requests
+
+    def _read(self, query: bytes | None, request: Request, reply: Reply) -> None:
+        self._callers.refuse_chunk_daemons(request)
+        check_size(query)
+        if not self._leads:
+            reply.error(not_leader(self._leader))
+        elif self._reads.add(query, reply, deadline=request.deadline):
+            self._wake.ring()
+
+    def _refuse(self, request: Request, reply: Reply) -> None:
+        self._callers.refuse_chunk_daemons(request)
+        reply.error(self.refusal if self._leads else not_leader(self._leader))
+
+    async def _refuse_backup(self, request: Request, _stream: TransferStream) -> None:
+        self._callers.refuse_but_operators(request)
+        await trio.lowlevel.checkpoint()
+        raise Unavailable("CopyFailed", f"{self._node.name} could not create a snapshot: {self.refusal.message}")
+
+    def _members(self, _request: Request, reply: Reply) -> None:
+        applied, in_force = self._committed_membership, self.membership
+        slot, incarnation = self._node.slot, self._journal.incarnation
+        rests = is_idle() and not self._channels.by_slot
+        answer = MembersResponse(slot, incarnation, self._leader, applied, in_force, applied == in_force, is_idle=rests)
+        reply.ok(encode(answer))
+
+    def _status(self) -> MemberStatus:
+        journal, rows = self._journal, self._rows
+        return MemberStatus(
+            slot=self._node.slot,
+            name=self._node.name,
+            role="leader" if self._leads else "follower",
+            term=max(journal.term, self._term),
+            leader=self._leader,
+            commit=rows.applied,
+            applied=rows.applied,
+            last_index=journal.last_index,
+            revision=rows.machine.revision(),
+            log_bytes=journal.bytes,
+            free_bytes=self._free_bytes,
+            state_time_ms=self._state_time_ms(),
+            version=__version__,
+            pid=os.getpid(),
+            since_ms=self._since_ms,
+            level=rows.machine.level,
+            refusal=self.refusal.code,
+            drive=self._drive,
+            is_learner=not self.membership.votes(self._node.slot, journal.incarnation),
+            membership_index=self._committed_membership.index,
+            shortage=self.refusal.message,
+            log_end=LogEnd(journal.incarnation, journal.last_term, journal.last_index, is_read_only=True),
+        )
+
+
+def _wall_ms() -> int:
+    return time.time_ns() // 1_000_000

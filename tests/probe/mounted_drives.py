@@ -1,0 +1,87 @@
+"""Real file systems for tests, in a mount namespace of their own."""
+
+import errno
+import os
+import shutil
+import signal
+import subprocess
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+from cluster.limits import MIB
+from tests.polling import block_until
+
+
+class Drives(ExitStack):
+    """Commands see the drives if they begin with `enter`. All mounts end with the context."""
+
+    def __init__(self, folder):
+        super().__init__()
+        if os.getuid() != 0 or subprocess.run(["unshare", "--mount", "true"], check=False).returncode:
+            pytest.skip("mounts need root")
+        self._folder, self._servers, self._mounted = folder, {}, set()
+        line = ["unshare", "--mount", "sh", "-c", "echo; cat"]
+        holder = self.enter_context(subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+        holder.stdout.readline()
+        self._root = f"/proc/{holder.pid}/root"
+        self.enter = ["nsenter", f"--target={holder.pid}", "--mount", f"--wd={Path.cwd()}"]
+
+    def run(self, *line):
+        subprocess.run([*self.enter, *line], check=True)
+
+    def seen(self, path):
+        """A path of the namespace, for this process."""
+        return Path(f"{self._root}{path}")
+
+    def mount(self, name, kind, size=4096 * MIB):
+        drive, image = self._folder / name, self._folder / f"{name}.image"
+        drive.mkdir(parents=True)
+        if kind == "tmpfs":
+            self.run("mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", drive)
+        elif kind == "bindfs" and shutil.which("bindfs"):
+            image.mkdir()
+            self._servers[drive] = self.enter_context(subprocess.Popen([*self.enter, "bindfs", "-f", image, drive]))
+            self.callback(self._servers[drive].kill)
+            block_until(lambda: self.seen(drive).stat().st_dev != image.stat().st_dev)
+        elif shutil.which(f"mkfs.{kind}") and Path("/dev/loop-control").exists():
+            image.touch()
+            os.truncate(image, size)
+            subprocess.run([f"mkfs.{kind}", "-q", image], check=True, capture_output=True)
+            self.run("mount", "-o", "loop", image, drive)
+        else:
+            pytest.skip(f"{kind} cannot be mounted here")
+        self._mounted.add(drive)
+        return drive
+
+    def remount(self, option, *drives):
+        for drive in drives:
+            self.run("mount", "-o", f"remount,{option}", drive)
+
+    def fill(self, drive):
+        """Take all free space, to the last byte. Returns the file that has it."""
+        assert drive in self._mounted
+        filler = self.seen(drive) / "filler"
+        with filler.open("ab", buffering=0) as file:
+            for size in (16 * MIB, MIB, 4096):
+                with suppress(OSError):
+                    while True:
+                        os.posix_fallocate(file.fileno(), filler.stat().st_size, size)
+            with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):  # noqa: PT012
+                while True:
+                    file.write(bytes(512))
+        return filler
+
+    @contextmanager
+    def frozen(self, drive):
+        """Writes hang; on bindfs, reads too."""
+        assert drive in self._mounted
+        with ExitStack() as thaw:
+            if server := self._servers.get(drive):
+                server.send_signal(signal.SIGSTOP)
+                thaw.callback(server.send_signal, signal.SIGCONT)
+            else:
+                self.run("fsfreeze", "--freeze", drive)
+                thaw.callback(self.run, "fsfreeze", "--unfreeze", drive)
+            yield
