@@ -113,7 +113,7 @@ def open_store(node: ChunkdConfig, config: Config) -> Store:
     disk into use."""
 
     def changed(state: DiskState, reason: str) -> None:
-        _log.error("disk_state", state=state, reason=reason)
+        (_log.info if state == "ok" else _log.error)("disk_state", state=state, reason=reason)
 
     try:
         return Store(

@@ -56,6 +56,7 @@ def adopt(directory: Path, cluster_id: str, disk: Disk | None = None) -> Adopted
         found = folder.read_format(directory)  # again, now that nobody else can change it
         taken_back = 0
         if found.cluster_id != cluster_id:
+            folder.mend(disk, layout)
             taken_back = restore_trash(directory, disk)
             disk.sync_filesystem(directory)
             folder.write_format(disk, layout, cluster_id, found.disk_id)

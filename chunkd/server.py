@@ -25,7 +25,7 @@ from chunkd.verifier import Verifier
 from cluster.config import Address, ChunkdConfig, Config, address
 from cluster.errors import Refused
 from cluster.identity import NodeIdentity
-from cluster.idle import tick
+from cluster.idle import doze, tick
 from cluster.log import get_logger
 from cluster.node_keys.host_keys import report_host_keys
 from cluster.rpc.listening import serve_node
@@ -35,6 +35,9 @@ from cluster.tracing.spans import open_exporter, traced
 
 WATCH_S = 1.0
 """Interval of the check that the disk is still mounted."""
+
+MOUNT_S = 2.0
+"""Interval of the check whether the file system takes writes, unless the process is idle (chosen)."""
 
 QUARANTINED_SHOWN_MAX = 1000
 
@@ -115,6 +118,7 @@ class ChunkServer:
                 nursery.start_soon(self._upkeep.run)
                 nursery.start_soon(self._verifier.run)
                 nursery.start_soon(self._watch_disk)
+                nursery.start_soon(self._watch_mount)
                 await serve_node(service, listen, self._me, self._config, task_status=task_status)
         finally:
             self._background.close()
@@ -141,7 +145,7 @@ class ChunkServer:
     async def _have(self, request: Request) -> bytes:
         body = decode(request, messages.HaveRequest)
         check_disk(self._node, self._store, body.disk_id)
-        return _results(await self._threads.read(self._store.have, chunk_names(request, body.ids)))
+        return _results(await self._threads.listing(self._store.have, chunk_names(request, body.ids)))
 
     async def _stat(self, request: Request) -> bytes:
         name = chunk_name(request, decode(request, messages.ChunkRequest).chunk_id)
@@ -171,7 +175,7 @@ class ChunkServer:
 
     async def _list(self, request: Request) -> bytes:
         body = decode(request, messages.ListRequest)
-        ids, more = await self._threads.read(self._store.page, space_of(request), body.after, body.limit)
+        ids, more = await self._threads.listing(self._store.page, space_of(request), body.after, body.limit)
         return _encode(messages.ChunkPage(tuple(ids), more))
 
     async def _files(self, request: Request) -> bytes:
@@ -282,6 +286,11 @@ class ChunkServer:
         while not await self._threads.read(self._store.is_gone):  # no event reports an unmount
             await tick(WATCH_S)
         raise DiskGone(f"{self._config.path(self._node.directory)} is no longer a disk")
+
+    async def _watch_mount(self) -> None:
+        while True:
+            await (tick if self._store.health.state == "read_only" else doze)(MOUNT_S)
+            await self._threads.write(self._store.check_mount)
 
 
 def _results(results: list[bool]) -> bytes:

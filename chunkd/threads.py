@@ -1,5 +1,5 @@
 """The threads in which a chunk daemon calls its store. Reads and writes have separate thread limits, so writers that
-wait for an fsync never block readers."""
+wait for an fsync never block readers. So have listings, which may wait for the locks of writers."""
 
 import math
 from collections.abc import Awaitable, Callable
@@ -26,6 +26,7 @@ class Threads:
         self.budget = Budget()
         self._background = trio.Semaphore(1)
         self._reads = trio.Semaphore(READ_THREADS)
+        self._listings = trio.Semaphore(READ_THREADS)
         self._writes = trio.Semaphore(WRITE_THREADS)
 
     @property
@@ -35,6 +36,9 @@ class Threads:
 
     def read[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
         return _in_thread(self._reads, call, *arguments)
+
+    def listing[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
+        return _in_thread(self._listings, call, *arguments)
 
     def write[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
         return _in_thread(self._writes, call, *arguments)

@@ -1,7 +1,8 @@
 """Transfers chunks between clients and a daemon's store. `chunkd.background` has the transfers of repair.
 
-At most `limits.transfers_max` transfers run at once, and further transfers are refused. A thread hashes and writes
-the bytes of a put, from a buffer or from the client's shared memory. A cancelled request leaves no file behind.
+At most `limits.transfers_max` transfers run at once, and further transfers are refused. Gets have half that number
+in any case, because puts never end on a frozen file system. A thread hashes and writes the bytes of a put, from a
+buffer or from the client's shared memory. A cancelled request leaves no file behind.
 """
 
 import os
@@ -43,6 +44,7 @@ class Transfers:
         self, store: Store, node: ChunkdConfig, config: Config, threads: Threads, background: BackgroundTransfers
     ) -> None:
         self.count = 0
+        self._gets = 0
         self._store = store
         self._node = node
         self._config = config
@@ -179,7 +181,7 @@ class Transfers:
         if body.background:
             await self._background.get(request, stream, body)
             return
-        with self._counted(), closing(await self._open(request, body)) as chunk:
+        with self._counted(is_get=True), closing(await self._open(request, body)) as chunk:
             start, stop = covered_range(body, chunk.length)
             hashes = chunk.hashes if body.with_hashes else b""
             if not (isinstance(chunk, FileChunk) and body.as_file and stream.passes_files):
@@ -196,7 +198,7 @@ class Transfers:
     def get_small_nowait(self, request: Request, reply: Reply) -> None:
         """GET_SMALL of a packed chunk in the page cache. Raises WouldBlock for any other chunk."""
         body = decode(request, messages.GetRequest)
-        self._check_room()
+        self._check_room(is_get=True)
         chunk = self._store.packs.open_nowait(chunk_name(request, body.chunk_id))
         if chunk is None:
             raise trio.WouldBlock
@@ -207,7 +209,7 @@ class Transfers:
     async def get_small(self, request: Request) -> bytes:
         """GET_SMALL of any chunk."""
         body = decode(request, messages.GetRequest)
-        with self._counted(), closing(await self._open(request, body)) as chunk, self._buffer() as buffer:
+        with self._counted(is_get=True), closing(await self._open(request, body)) as chunk, self._buffer() as buffer:
             start, stop = covered_range(body, chunk.length)
             _check_small(stop - start)
             view = buffer[: stop - start]
@@ -237,19 +239,21 @@ class Transfers:
                 await (stream.send_raw(view) if stream.responded else stream.send_response(response, view))
 
     @contextmanager
-    def _counted(self) -> Iterator[None]:
+    def _counted(self, *, is_get: bool = False) -> Iterator[None]:
         """Count a running transfer. Raises Unavailable (Overloaded, ShuttingDown)."""
-        self._check_room()
+        self._check_room(is_get=is_get)
         self.count += 1
+        self._gets += is_get
         try:
             yield
         finally:
+            self._gets -= is_get
             self._note_ended()
 
-    def _check_room(self) -> None:
+    def _check_room(self, *, is_get: bool = False) -> None:
         if self._draining:
             raise Unavailable("ShuttingDown", "the daemon is shutting down")
-        if self.count >= self._limits.transfers_max:
+        if self.count >= self._limits.transfers_max and not (is_get and self._gets < self._limits.transfers_max // 2):
             raise Unavailable(
                 "Overloaded",
                 f"{self.count} transfers are running",

@@ -16,6 +16,7 @@ import msgspec
 
 from cluster.disk import sync_directory
 from cluster.errors import UNDECODABLE, Unavailable
+from cluster.twin_files import FORMAT_NAME, read_twins
 
 MIRRORS = "mirrors"
 
@@ -63,7 +64,7 @@ class _Format(msgspec.Struct, frozen=True):
 def own_disk_id(disk: Path, cluster_id: str) -> str:
     """The id of a disk of this cluster. No other folder may be changed. Raises Unavailable (NoDisk), OSError."""
     with suppress(FileNotFoundError, NotADirectoryError, *UNDECODABLE):
-        found = msgspec.json.decode((disk / "format").read_bytes(), type=_Format)
+        found = read_twins(disk / FORMAT_NAME, lambda text: msgspec.json.decode(text, type=_Format))
         if found.cluster_id == cluster_id:
             return found.disk_id
     raise Unavailable("NoDisk", f"{disk} is not a disk of this cluster, or is not mounted")

@@ -19,6 +19,7 @@ from cluster.local.hosts import has_moved
 from cluster.local.restored import ASIDE, RESTORED_FILE
 from cluster.local.setup import Setup, pack_setup, unpack_setup
 from cluster.local.supervisor import END_SUFFIX, RUN_NAME, STOP_SUFFIX
+from cluster.twin_files import disks_below
 from cluster.work_folder import COPY_FILE
 from metaraft.journal.segments import SUFFIX
 from metaraft.members.folders import lock_journal, set_aside
@@ -65,7 +66,7 @@ def find_disks(folder: Path, given: Iterable[Path]) -> Remains:
     with suppress(Refused):
         found.config = _without_former_paths(load(folder / FILE_NAME))
     if (config := found.config) is None:
-        others = [file.parent for file in sorted(folder.glob("*/format"))]
+        others = disks_below(folder)
     else:
         others = [config.path(node.directory) for node in config.chunkd]
     for disk in others:

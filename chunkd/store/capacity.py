@@ -13,11 +13,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from chunkd.store.layout import Layout, spaces
+import msgspec
+
+from chunkd.protocol.messages import Count
+from chunkd.store.layout import Layout, replace_twins, spaces
 from cluster.disk import Disk, inode_shortage, write_file
-from cluster.errors import Refused
+from cluster.errors import UNDECODABLE, Refused
 from cluster.mirror_folders import MIRRORS
 from cluster.text import human_bytes
+from cluster.twin_files import read_twins, twins
 from cluster.volumes import volume_of
 
 
@@ -43,14 +47,21 @@ class Capacity:
     def load(self) -> None:
         """Apply the stored capacity, if there is one. `measure` must follow. Raises Refused (BadFormat), OSError."""
         try:
-            text = self._layout.capacity.read_bytes().strip()
+            self.bytes_max = read_twins(self._layout.capacity, msgspec.json.Decoder(Count).decode)
         except FileNotFoundError:
             return
-        if not text.isdigit():
-            raise Refused("BadFormat", f"{self._layout.capacity} has no number of bytes; delete it, and set it again")
-        self.bytes_max = int(text)
+        except UNDECODABLE as error:
+            path = self._layout.capacity
+            text = f"{path} has no number of bytes, and no valid copy; delete {path}*, and set the capacity again"
+            raise Refused("BadFormat", text) from error
         with suppress(OSError, ValueError):
             self._used_bytes = self._saved_bytes = int(self._layout.used.read_bytes())
+
+    def mend(self) -> None:
+        """Replace a missing or damaged copy of the stored capacity. Raises OSError."""
+        with self._setting:
+            if any(map(self._disk.exists, twins(self._layout.capacity))):
+                replace_twins(self._disk, self._layout, self._layout.capacity, b"%d" % self.bytes_max)
 
     def measure(self) -> Iterator[None]:
         """Sum up the sizes if there is a capacity, one file in each step. Raises OSError."""
@@ -82,7 +93,7 @@ class Capacity:
     def set(self, bytes_max: int) -> None:
         """Store another capacity durably, and apply it. Raises OSError."""
         with self._setting:
-            write_file(self._layout.capacity, b"%d\n" % bytes_max)
+            replace_twins(self._disk, self._layout, self._layout.capacity, b"%d" % bytes_max)
             is_first, self.bytes_max = not self.bytes_max, bytes_max
             for _ in self.measure() if is_first else ():
                 pass

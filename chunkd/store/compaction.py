@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from chunkd.protocol.messages import PackUsage
-from chunkd.store.pack_format import Fate, Mark, Record, is_intact, split_record
+from chunkd.store.pack_format import Fate, Mark, Record, valid_content
 from chunkd.store.pack_reader import PackContents, PackFile
 from chunkd.store.pack_table import Pack
 from chunkd.store.pack_writer import Chunk
@@ -177,9 +177,8 @@ class Compaction:
                 if mark is None or (not is_low and self._is_wanted_trash(mark)):
                     if (room := room - record.size) < 0 and handled:
                         break
-                    if is_intact(pack.id, record, data := file.read(record.offset, record.size)):
-                        hashes, content = split_record(record, data)
-                        chunks.append(Chunk(record.name, content, hashes, mark.hour if mark else None))
+                    if content := valid_content(record, file.read(record.offset, record.size)):
+                        chunks.append(Chunk(record.name, *content, mark.hour if mark else None))
                     elif mark is None:
                         self._packs.note_verified(record, is_good=False)
                         job.must_stay = True

@@ -2,7 +2,7 @@
 
 A failed fsync or write is never retried: what the kernel did with the dirty pages is unknown (PostgreSQL's "fsyncgate",
 2018). The disk then stays `failed` until the process ends. It takes no puts but serves reads, since readers verify each
-block.
+block. A read-only disk takes puts again when its file system does.
 """
 
 import errno
@@ -25,6 +25,7 @@ class Health:
         self.reason = ""
         self.errors = 0
         self._on_change = on_change
+        self._is_final = False
 
     def check_writable(self) -> None:
         """Raises Unavailable (DiskFailed, DiskReadOnly)."""
@@ -36,8 +37,16 @@ class Health:
     def mark_failed(self, error: OSError, doing: str) -> None:
         """Refuse writes until the process ends, whatever the error: they would rely on what was not done."""
         self.classify_error(error, doing)
+        self._is_final = True
         if self.state == "ok":
             self._change("failed", f"{doing}: {error.strerror or error}")
+
+    def mark_writable(self) -> None:
+        """The read-only file system takes writes again."""
+        if self._is_final:
+            self._change("failed", self.reason)
+        else:
+            self._change("ok", "")
 
     def classify_error(self, error: OSError, doing: str) -> TrilithError:
         """The error to raise for a failed write, fsync or rename; changes the state if the failure is lasting."""

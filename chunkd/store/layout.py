@@ -2,6 +2,7 @@
 
     format                  JSON: format version, cluster id, disk id; on a disk that replaced another one, its node
     capacity                the most bytes that chunks may take, as a decimal number; no limit if 0 or missing
+    NAME.copy               the second copy of each of these two files (`cluster.twin_files`)
     used                    the bytes that counted towards the capacity a short time ago; may be lost
     temp/                   files being written; emptied at every start
     space-N/00 ... ff/      chunk files of space N, named by the chunk id's 64 hex digits
@@ -11,6 +12,8 @@
     mirrors/                mirrors of the metadata, which members write (`cluster.mirror_folders`)
     scrub                   how far the verification of all replicas has come; may be lost
     trash/HOUR/             deleted chunk files, `N-ID`; HOUR is the hour of deletion, counted from 1970
+
+Empty folders may be missing, because some programs do not copy them.
 
 A folder without a format file, or with that of another disk, is never used: an unmounted disk is not an empty one. The
 configuration names the id of a node's first disk; each later one gets a new id, because the metadata still lists the
@@ -33,6 +36,7 @@ from chunkd.store.pack_format import PackId
 from chunkd.store.seen_revisions import Name
 from cluster.disk import Disk, write_all
 from cluster.errors import UNDECODABLE, Refused
+from cluster.twin_files import FORMAT_NAME, differing_twins, encode_line, has_format, read_twins
 
 FORMAT = 1
 PACKS_FORMAT = 2
@@ -62,12 +66,15 @@ class FolderFormat(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
         return f"disk {self.disk_id}" + (f" of {self.node}" if self.node else "")
 
 
+_decode_format = msgspec.json.Decoder(FolderFormat).decode
+
+
 class Layout:
     """Paths in a disk's folder."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
-        self.format = root / "format"
+        self.format = root / FORMAT_NAME
         self.temp = root / "temp"
         self.quarantine = root / "quarantine"
         self.capacity = root / "capacity"
@@ -156,12 +163,32 @@ def make_space(disk: Disk, layout: Layout, space: int) -> None:
     disk.sync_directory(layout.root)
 
 
-def make_pack_folder(disk: Disk, layout: Layout) -> None:
-    """Set the format with packs and create their folder, both durably."""
+def mend(disk: Disk, layout: Layout) -> None:
+    """Create missing folders, and replace a missing or damaged copy of the format file, durably. Raises OSError."""
+    found = _require_format(layout)
+    _make_folders(disk, layout.root, [layout.temp.name, layout.quarantine.name, layout.trash.name])
+    for space in spaces(disk, layout):
+        _make_folders(disk, layout.space(space), _PREFIXES)
+    _replace_format(disk, layout, found)
+
+
+def _make_folders(disk: Disk, parent: Path, names: Iterable[str]) -> None:
+    if missing := sorted(set(names).difference(disk.names(parent))):
+        for name in missing:
+            disk.make_new_directory(f"{parent}/{name}")
+        disk.sync_directory(parent)
+
+
+def _require_format(layout: Layout) -> FolderFormat:
     try:
-        found = read_format(layout.root)
+        return read_format(layout.root)
     except Refused as error:
         raise OSError(errno.ENODEV, error.message) from error
+
+
+def make_pack_folder(disk: Disk, layout: Layout) -> None:
+    """Set the format with packs and create their folder, both durably."""
+    found = _require_format(layout)
     if found.format != PACKS_FORMAT:
         _replace_format(disk, layout, msgspec.structs.replace(found, format=PACKS_FORMAT))
     if not disk.exists(layout.packs):
@@ -194,7 +221,7 @@ def require_empty(directory: Path, disk: Disk | None = None) -> None:
     own = {"temp", "quarantine", "trash", f"{_SPACE_PREFIX}{DEFAULT_SPACE}", SCRUB, f"{SCRUB}.new"}
     own.add("lost+found")  # made by mkfs.ext4
     foreign = {name for name in disk.names(directory) if not _MEMBER.match(name)} - own
-    if layout.format.name in foreign:
+    if has_format(directory):
         found = read_format(directory)
         raise Refused(
             "DiskNotEmpty",
@@ -214,7 +241,14 @@ def write_format(disk: Disk, layout: Layout, cluster_id: str, disk_id: str, node
 
 
 def _replace_format(disk: Disk, layout: Layout, facts: FolderFormat) -> None:
-    replace_file(disk, layout, layout.format, [msgspec.json.encode(facts) + b"\n"])
+    replace_twins(disk, layout, layout.format, msgspec.json.encode(facts))
+
+
+def replace_twins(disk: Disk, layout: Layout, path: Path, text: bytes) -> None:
+    """Give both copies of a file this text, durably. A copy that has the text is not written."""
+    for one in differing_twins(path, text):
+        replace_file(disk, layout, one, [encode_line(text)])
+        disk.sync_directory(layout.root)
 
 
 def replace_file(disk: Disk, layout: Layout, path: Path, parts: Iterable[bytes]) -> None:
@@ -251,20 +285,28 @@ def check(directory: Path, cluster_id: str, disk_id: str, node: str = "") -> str
 
 
 def read_format(directory: Path) -> FolderFormat:
-    """Read the format file. Raises Refused (NoDisk, BadFormat)."""
+    """Read a valid copy of the format file, and write nothing. Raises Refused (NoDisk, BadFormat), OSError."""
     try:
-        text = Layout(directory).format.read_bytes()
+        found = read_twins(directory / FORMAT_NAME, _decode_format)
     except (FileNotFoundError, NotADirectoryError):
         raise Refused(
             "NoDisk", f"{directory} is not a disk of Trilith: it has no format file. Is the disk mounted?"
         ) from None
-    try:
-        found = msgspec.json.decode(text, type=FolderFormat)
     except UNDECODABLE as error:
         raise Refused("BadFormat", f"{directory}/format cannot be read: {error}") from error
     if found.format not in (FORMAT, PACKS_FORMAT):
         raise Refused("BadFormat", f"{directory} has format {found.format}; this version reads up to {PACKS_FORMAT}")
     return found
+
+
+def names_in(disk: Disk, layout: Layout, folder: Path | str) -> list[str]:
+    """The names in a folder of the disk. A missing folder is empty, unless the disk is gone too. Raises OSError."""
+    try:
+        return disk.names(folder)
+    except FileNotFoundError:
+        if has_format(layout.root):
+            return []
+        raise
 
 
 def spaces(disk: Disk, layout: Layout) -> list[int]:
@@ -275,7 +317,7 @@ def spaces(disk: Disk, layout: Layout) -> list[int]:
 
 def chunk_ids(disk: Disk, layout: Layout, space: int, first_byte: int) -> list[bytes]:
     """Chunk ids of a space that begin with one byte, in order."""
-    names = [parse_chunk(text) for text in disk.names(layout.chunk_folder(space, first_byte))]
+    names = [parse_chunk(text) for text in names_in(disk, layout, layout.chunk_folder(space, first_byte))]
     return sorted(name for name in names if name is not None and name[0] == first_byte)
 
 

@@ -34,6 +34,7 @@ class PackFolder:
         self.health = health
         self.table = table
         self.changing = threading.RLock()
+        self._misleading: set[Path] = set()  # discarded while the disk took no writes
 
     def write_index(self, pack: PackId, size: int, entries: bytes) -> None:
         """Write the index of a closed pack, if the disk takes it."""
@@ -63,19 +64,35 @@ class PackFolder:
 
         A damaged log is erased, and its valid marks become unlogged.
         """
+        if self.layout.pack(pack.id, ".log") in self._misleading:
+            return pack.unlogged.copy()
         marks, is_whole = read_log(self.disk, self.layout, pack.id, start)
         log_bytes = start + len(marks) * MARK_BYTES
         if is_whole and log_bytes >= pack.log_bytes:
             pack.log_bytes = log_bytes
             return marks + pack.unlogged
-        marks = read_marks(self.disk, self.layout, pack.id)
+        self.discard_log(pack)
+        return pack.unlogged.copy()
+
+    def discard_log(self, pack: Pack) -> None:
+        """Erase a pack's log durably. Its valid marks become unlogged. The caller holds `changing`."""
+        path = self.layout.pack(pack.id, ".log")
+        marks = [] if path in self._misleading else read_marks(self.disk, self.layout, pack.id)
         self.discard_table()
-        self._discard(self.layout.pack(pack.id, ".log"))
+        self._discard(path)
         with self.table.guard:
             pack.log_bytes, pack.unlogged = 0, list(dict.fromkeys(marks + pack.unlogged))
             pack.is_unread = True
             self.table.unlogged.add(pack.id.number)
-            return pack.unlogged.copy()
+
+    def resume(self) -> None:
+        """Erase what was discarded while the disk was read-only, and then allow writes. Raises OSError."""
+        with self.changing:
+            for path in self._misleading:
+                self._erase(path)
+            self.disk.sync_filesystem(self.layout.root)
+            self._misleading.clear()
+            self.health.mark_writable()
 
     def discard_table(self) -> None:
         """Erase the saved table durably, and make the next saving due."""
@@ -92,6 +109,8 @@ class PackFolder:
                     self.disk.sync_directory(self.layout.packs)
             except OSError as error:
                 self.health.mark_failed(error, f"removing {path}")
+        if self.health.state != "ok":
+            self._misleading.add(path)
 
     def remove(self, pack: Pack) -> None:
         """Erase a pack that has no records in the table. Raises Unavailable."""

@@ -13,11 +13,12 @@ import re
 import struct
 from collections.abc import Iterator
 from enum import IntEnum
+from itertools import product
 from typing import NamedTuple
 
 from awscrt.checksums import crc32c
 
-from chunkd.protocol.chunk_format import HASH_BYTES, block_count, first_wrong, invalid
+from chunkd.protocol.chunk_format import HASH_BYTES, block_count, first_wrong, invalid, name_chunk
 from chunkd.store.seen_revisions import Name
 from cluster.disk import Bytes
 from cluster.limits import KIB
@@ -112,6 +113,27 @@ def decode_head(pack: PackId, offset: int, data: Bytes) -> tuple[Record, int] | 
     record = Record(pack.number, offset, length, (space, chunk_id))
     is_valid = 0 < length <= PACKED_BYTES_MAX and encode_head(pack, record, batch) == data[:HEAD_BYTES]
     return (record, batch) if is_valid else None
+
+
+def correct_head(pack: PackId, offset: int, data: Bytes) -> tuple[Record, int] | None:
+    """As `decode_head`, for a record with valid content whose head has one wrong byte."""
+    head = bytes(data[:HEAD_BYTES])
+    if sum(one == other for one, other in zip(head, MARKER, strict=False)) < len(MARKER) - 1:
+        return None
+    place = _SIZE.pack(offset)
+    for at, value in product(range(len(head)), range(256)):
+        tried = b"%b%c%b" % (head[:at], value, head[at + 1 :])
+        if tried.endswith(_checksum(pack, tried[: _HEAD.size] + place)):
+            found = decode_head(pack, offset, tried)
+            return found if found and valid_content(found[0], data) else None
+    return None
+
+
+def valid_content(record: Record, data: Bytes) -> tuple[memoryview, bytes] | None:
+    """The chunk's bytes and their hash list, if those bytes are valid. The rest of the record may be damaged."""
+    content = split_record(record, data)[1]
+    chunk_id, hashes = name_chunk(content)
+    return (content, hashes) if chunk_id == record.name[1] else None
 
 
 def split_record(record: Record, data: Bytes) -> tuple[bytes, memoryview]:

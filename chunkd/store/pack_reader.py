@@ -133,14 +133,28 @@ def _read_rest(disk: Disk, path: Path, start: int) -> bytes | None:
 
 
 def _scan(file: PackFile, pack: PackId, size: int) -> Iterator[tuple[Record, int, bool]]:
-    """Each record with a valid head, its batch, and whether it is intact."""
+    """Each record with a valid or correctable head, its batch, and whether its content is valid."""
     start = 0
     while start < size:
-        window = bytes(file.read(start, min(size - start, SCAN_BYTES + pack_format.record_bytes(PACKED_BYTES_MAX))))
-        view, done = memoryview(window), 0
-        while 0 <= (at := window.find(MARKER, done)) < SCAN_BYTES:
-            done = at + 1
-            if head := pack_format.decode_head(pack, start + at, view[at:]):
-                yield *head, pack_format.is_intact(pack, head[0], view[at:])
-                done = at + head[0].size
+        length = SCAN_BYTES + PAGE_BYTES + pack_format.record_bytes(PACKED_BYTES_MAX)
+        window, done = bytes(file.read(start, min(size - start, length))), 0
+        while done < SCAN_BYTES and (head := _next_head(pack, window, start, done)):
+            record = head[0]
+            yield *head, pack_format.valid_content(record, memoryview(window)[record.offset - start :]) is not None
+            done = record.end - start
         start += max(done, SCAN_BYTES)
+
+
+def _next_head(pack: PackId, window: bytes, start: int, done: int) -> tuple[Record, int] | None:
+    """The first head behind `done` bytes of a window that begins at the offset `start`."""
+    view, padding = memoryview(window), -(start + done) % PAGE_BYTES
+    if window.startswith(bytes(padding), done):
+        done += padding
+    for decode in (pack_format.decode_head, pack_format.correct_head):
+        if head := decode(pack, start + done, view[done:]):
+            return head
+    while 0 <= (at := window.find(MARKER, done)) < SCAN_BYTES:
+        if head := pack_format.decode_head(pack, start + at, view[at:]):
+            return head
+        done = at + 1
+    return None

@@ -174,7 +174,7 @@ class PackWriter:
             elif self._fd >= 0:
                 self._folder.capacity.erase(path)
         except OSError as error:
-            if self._folder.health.state == "ok":  # a later put would rely on records that were never synced
+            if self._folder.health.state != "failed":  # a later put would rely on records that were never synced
                 self._folder.health.mark_failed(error, "removing a failed write from a pack")
         self._close()
 

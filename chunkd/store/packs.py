@@ -18,7 +18,7 @@ from chunkd.protocol.messages import Verdict
 from chunkd.store.health import OUT_OF_RESOURCES
 from chunkd.store.layout import PACKS_FORMAT, read_format
 from chunkd.store.pack_folder import PackFolder
-from chunkd.store.pack_format import PACKED_BYTES_MAX, Fate, PackId, Record, is_intact
+from chunkd.store.pack_format import PACKED_BYTES_MAX, Fate, PackId, Record, is_intact, valid_content
 from chunkd.store.pack_loader import PackLoader
 from chunkd.store.pack_reader import PackFile, pack_ids
 from chunkd.store.pack_writer import Chunk, PackWriter
@@ -111,10 +111,17 @@ class Packs:
         found = self._read(name, direct=False)
         return None if found is None else PackedChunk(*found[1:])
 
-    def verify(self, name: Name) -> Verdict:
-        """Verify a chunk's record, read past the page cache. Raises Unavailable (Loading, Overloaded)."""
+    def verify(self, name: Name, *, mend: bool = False) -> Verdict:
+        """Verify a chunk's record, read past the page cache. With `mend`, valid content behind a damaged head or hash
+        list is good, and gets a new record if the disk takes one. Raises Unavailable (Loading, Overloaded)."""
         while found := self._read(name, direct=True):
             is_good = is_intact(*found)
+            if not is_good and mend and (content := valid_content(*found[1:])):
+                is_good = True
+                self.folder.health.errors += 1
+                with suppress(Unavailable):
+                    self.append([Chunk(name, *content)])
+                    return "good"
             if self.note_verified(found[1], is_good=is_good):
                 if not is_good:
                     self.folder.write_marks()

@@ -1,23 +1,33 @@
 """Reads ranges of chunks, and verifies chunk files in full.
 
 Opening a chunk checks its header against the chunk id. Data is returned unverified: the reader checks each block
-against the hash list.
+against the hash list. A damaged header is derived from the data, if that data has the chunk's id.
 """
 
 import threading
+from contextlib import suppress
 from pathlib import Path
 
-from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, decode_header, first_wrong, invalid
-from chunkd.store.pack_format import Record, split_record
-from cluster.disk import Disk
+from chunkd.protocol.chunk_format import (
+    DATA_OFFSET,
+    PIECE_BYTES,
+    decode_header,
+    encode_header,
+    first_wrong,
+    hash_blocks,
+    invalid,
+)
+from chunkd.store.health import Health
+from chunkd.store.pack_format import Record, split_record, valid_content
+from cluster.disk import Disk, write_all
 from cluster.errors import Corrupt
-from cluster.limits import BLOCK_BYTES
+from cluster.limits import BLOCK_BYTES, CHUNK_BYTES
 
 type OpenChunk = FileChunk | PackedChunk
 
 
 class FileChunk:
-    """An open chunk file whose header matches its id. Close it."""
+    """An open chunk file with the hash list of its id. `is_derived`: its header is damaged. Close it."""
 
     def __init__(self, disk: Disk, fd: int, name: bytes, *, wait: bool = True) -> None:
         """Owns the descriptor only once it returns. Raises Corrupt (BadHeader, ReadFailed).
@@ -26,18 +36,43 @@ class FileChunk:
         """
         self._disk = disk
         self._fd = fd
-        header = bytearray(DATA_OFFSET)
+        self.name = name
+        self.is_derived = False
         try:
-            size = (disk.read_into if wait else disk.read_nowait)(fd, memoryview(header), 0)
+            self.length, self.hashes = self._read_header(wait=wait)
+        except Corrupt:
+            if not wait or (derived := self._derive_header()) is None:
+                raise
+            self.length, self.hashes = derived
+            self.is_derived = True
+
+    def _read_header(self, *, wait: bool) -> tuple[int, bytes]:
+        disk, header = self._disk, bytearray(DATA_OFFSET)
+        try:
+            size = (disk.read_into if wait else disk.read_nowait)(self._fd, memoryview(header), 0)
         except BlockingIOError:
             raise
         except OSError as error:
-            raise _read_failed(name, 0, error) from error
-        self.length, self.hashes = decode_header(bytes(header[:size]))
-        reason = invalid(name, self.length, self.hashes)
-        if reason is not None:
+            raise _read_failed(self.name, 0, error) from error
+        length, hashes = decode_header(bytes(header[:size]))
+        if (reason := invalid(self.name, length, hashes)) is not None:
             raise Corrupt("BadHeader", reason)
-        self.name = name
+        return length, hashes
+
+    def _derive_header(self) -> tuple[int, bytes] | None:
+        with suppress(OSError, Corrupt):
+            length, hashes = min(self._disk.size(self._fd) - DATA_OFFSET, CHUNK_BYTES), b""
+            for offset in range(0, length, PIECE_BYTES):
+                self.read_into(view := _thread_buffer()[: length - offset], offset)
+                hashes += hash_blocks(view)
+            if invalid(self.name, length, hashes) is None:
+                return length, hashes
+        return None
+
+    @property
+    def is_cut(self) -> bool:
+        """Whether the file is shorter than its header says. Raises OSError."""
+        return self._disk.size(self._fd) < DATA_OFFSET + self.length
 
     @property
     def descriptor(self) -> int:
@@ -80,7 +115,9 @@ class PackedChunk:
         self.hashes, self.data = split_record(record, data)
         reason = invalid(self.name, self.length, self.hashes)
         if reason is not None:
-            raise Corrupt("BadHeader", reason)
+            if (derived := valid_content(record, data)) is None:
+                raise Corrupt("BadHeader", reason)
+            self.hashes = derived[1]
 
     def read_into(self, view: memoryview, offset: int) -> None:
         if not self.read_nowait(view, offset):
@@ -99,12 +136,12 @@ class PackedChunk:
         """The pack was closed already."""
 
 
-def verify_replica(disk: Disk, path: Path, name: bytes, *, sync: bool) -> str | None:
+def verify_replica(disk: Disk, path: Path, name: bytes, *, sync: bool, health: Health) -> str | None:
     """Read a chunk file in full, from the disk and not from the page cache; returns what is wrong with it, or None.
 
     The file is in the page cache afterwards only if it was there before, so that it displaces nothing that clients
     read. `sync` makes it durable first. Raises FileNotFoundError, and the OSError of the sync; a read error counts as
-    corruption.
+    corruption. A damaged header of valid data is written again, if the disk takes that.
     """
     fd = disk.open_readonly(path)
     try:
@@ -114,14 +151,28 @@ def verify_replica(disk: Disk, path: Path, name: bytes, *, sync: bool) -> str | 
         was_cached = _is_cached(disk, fd, file_bytes // 2)
         disk.drop_cache(fd)
         try:
-            _verify(FileChunk(disk, fd, name), file_bytes)
+            _verify(chunk := FileChunk(disk, fd, name), file_bytes)
         except Corrupt as error:
             return error.message
+        if chunk.is_derived:
+            _mend_header(disk, path, chunk, health)
         if not was_cached:
             disk.drop_cache(fd)
         return None
     finally:
         disk.close(fd)
+
+
+def _mend_header(disk: Disk, path: Path, chunk: FileChunk, health: Health) -> None:
+    health.errors += 1
+    if health.state == "ok":
+        with suppress(OSError):  # the header is then derived again
+            fd = disk.open(path)
+            try:
+                write_all(disk, fd, encode_header(chunk.length, chunk.hashes), 0)
+                disk.fdatasync(fd)
+            finally:
+                disk.close(fd)
 
 
 def _is_cached(disk: Disk, fd: int, offset: int) -> bool:

@@ -23,6 +23,7 @@ from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
 from cluster.errors import UNDECODABLE
 from cluster.log import get_logger
+from cluster.twin_files import decode_line, encode_line
 
 PAGE = 1000
 SAVE_S = 60.0
@@ -74,7 +75,9 @@ class Scrub:
         self._bad = 0
         self._position = Position()
         with suppress(OSError, *UNDECODABLE):
-            self._position = msgspec.json.decode(self._file.read_bytes(), type=Position)
+            content = self._file.read_bytes()
+            text = content if content.endswith(b"}") else decode_line(content)  # earlier releases wrote no line end
+            self._position = msgspec.json.decode(text, type=Position)
 
     @property
     def done_ms(self) -> int:
@@ -129,7 +132,7 @@ class Scrub:
         self._saved_at = self._clock()
         fresh = self._file.with_name(f"{SCRUB}.new")
         with suppress(OSError):
-            fresh.write_bytes(msgspec.json.encode(self._position))
+            fresh.write_bytes(encode_line(msgspec.json.encode(self._position)))
             fresh.replace(self._file)
 
     def _read_page(self) -> bool:

@@ -13,6 +13,7 @@ Rules:
 All methods block and are thread-safe.
 """
 
+import errno
 import itertools
 import os
 import stat
@@ -33,6 +34,7 @@ from chunkd.store.file_table import FileTable
 from chunkd.store.health import OUT_OF_RESOURCES, Health
 from chunkd.store.layout import Layout
 from chunkd.store.locks import GroupFsync, NameLocks
+from chunkd.store.mounts import write_refusal
 from chunkd.store.pack_folder import PackFolder
 from chunkd.store.pack_table import PackTable
 from chunkd.store.pack_writer import Chunk
@@ -41,7 +43,7 @@ from chunkd.store.reader import FileChunk, OpenChunk, verify_replica
 from chunkd.store.seen_revisions import Name, Seen
 from chunkd.store.trash import Trash
 from chunkd.store.writer import ChunkWriter, FileWriter, MemoryWriter, check_blocks, check_header
-from cluster.disk import Disk, lock_folder
+from cluster.disk import FULL, Disk, lock_folder
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.limits import CHUNK_BYTES, Limits, Timings
 from cluster.log import get_logger
@@ -98,7 +100,8 @@ class Store:
         self._locks = NameLocks()
         self._syncs = GroupFsync(self._disk.sync_directory)
         self._numbers = itertools.count()
-        self._making = threading.Lock()  # held while a space is created
+        self._making = threading.Lock()  # held while folders are created
+        self._is_mended = False
         self._guard = threading.Lock()  # for the fields below; never held during disk access
         self._hidden: set[Name] = set()  # not durable yet, or corrupt on a disk that takes no writes
         self._missing: dict[Name, float] = {}  # when a reader did not find them
@@ -116,19 +119,67 @@ class Store:
             raise
 
     def _start(self) -> None:
+        self.check_mount()
         try:
-            layout.sweep(self._disk, self._layout.temp)
-            self._disk.sync_filesystem(self._layout.root)
+            if self.health.state == "ok":
+                self._empty_temp()
+                self._disk.sync_filesystem(self._layout.root)
         except OSError as error:  # what an earlier process wrote may not be durable, and would count as if it were
-            self.health.mark_failed(error, "syncing the file system at startup")
-        quarantined = [layout.parse_flat(text) for text in self._disk.names(self._layout.quarantine)]
+            note = self.health.classify_error if error.errno == errno.EROFS else self.health.mark_failed
+            note(error, "syncing the file system at startup")
+        quarantined = map(layout.parse_flat, layout.names_in(self._disk, self._layout, self._layout.quarantine))
         self._quarantined = {name: file_size(self._layout.quarantined(name)) for name in quarantined if name}
         self.capacity.load()
+        self._try_mend()
         self._spaces = set(layout.spaces(self._disk, self._layout))
         folder = PackFolder(self._disk, self._layout, self.capacity, self.health, self._table)
         self.packs = Packs(folder, self.note_missing)
         self.compaction = Compaction(self.packs)
         self._loading.start()
+
+    def _empty_temp(self) -> None:
+        try:
+            layout.sweep(self._disk, self._layout.temp)
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, *FULL):  # a full btrfs may refuse to remove a file
+                raise
+
+    def _mend(self) -> None:
+        """Create missing folders and copies of files, once. Raises Unavailable."""
+        if self._is_mended:
+            return
+        self.health.check_writable()
+        with self._making:
+            try:
+                layout.mend(self._disk, self._layout)
+                self.capacity.mend()
+            except OSError as error:
+                raise self.health.classify_error(error, "creating missing files and folders") from error
+            self._is_mended = True
+
+    def _try_mend(self) -> bool:
+        with suppress(Unavailable):
+            self._mend()
+        return self._is_mended
+
+    def check_mount(self) -> None:
+        """Notice that the file system has stopped, has become read-only, or takes writes again."""
+        state, refusal = self.health.state, write_refusal(self._layout)
+        if refusal is not None:
+            if state == "ok" or (state == "read_only" and refusal.errno != errno.EROFS):
+                self.health.classify_error(refusal, str(self._layout.root))
+        elif state == "read_only" and self.packs.is_loaded:
+            try:
+                self._resume()
+            except OSError as error:
+                if error.errno != errno.EROFS:
+                    self.health.classify_error(error, "resuming writes")
+
+    def _resume(self) -> None:
+        if not self._reserved_bytes:  # otherwise a put still has a file there
+            self._empty_temp()
+        self.packs.folder.resume()
+        self._try_mend()
 
     def _load(self) -> None:
         while not self._closing.is_set():
@@ -299,7 +350,7 @@ class Store:
         """Acknowledge an existing file if every byte is valid; a corrupt one goes to quarantine."""
         path = self._layout.chunk(name)
         try:
-            wrong = verify_replica(self._disk, path, name[1], sync=True)
+            wrong = verify_replica(self._disk, path, name[1], sync=True, health=self.health)
             if wrong is None:
                 self._syncs.sync(path.parent)
         except FileNotFoundError:
@@ -315,6 +366,7 @@ class Store:
         return True
 
     def _make_space(self, space: int) -> None:
+        self._mend()
         with self._making:
             if space in self._spaces:
                 return
@@ -495,7 +547,7 @@ class Store:
             allowed = [self.seen.of(name) < horizon for name in names]
             if old := list(compress(names, allowed)):
                 try:
-                    self._delete(old, erase=self._is_low())
+                    self._delete(old, erase=self._is_low() or not self._try_mend())
                 except OSError as error:
                     raise self.health.classify_error(error, "deleting chunks") from error
             return allowed
@@ -513,10 +565,10 @@ class Store:
         """Verify a replica in full; a corrupt one goes to quarantine. Raises Unavailable if it cannot be moved
         there, or the table is loading."""
         with self._locks.hold(name):
-            if (verdict := self.packs.verify(name)) != "missing":
+            if (verdict := self.packs.verify(name, mend=True)) != "missing":
                 return verdict
             try:
-                wrong = verify_replica(self._disk, self._layout.chunk(name), name[1], sync=False)
+                wrong = verify_replica(self._disk, self._layout.chunk(name), name[1], sync=False, health=self.health)
             except FileNotFoundError:
                 return "bad" if name in self._quarantined else "missing"
             except OSError as error:
@@ -530,12 +582,15 @@ class Store:
 
     def _quarantine(self, name: Name) -> None:
         try:
+            self._mend()
             with self._files.changing(name, exists=False):
                 self.capacity.rename(self._layout.chunk(name), self._layout.quarantined(name))
-        except OSError as error:
+        except (OSError, Unavailable) as error:
             with self._guard:
                 self._hidden.add(name)
             self.note_missing(name)
+            if isinstance(error, Unavailable):
+                raise
             raise self.health.classify_error(error, f"moving chunk {name[1].hex()} to quarantine") from error
         self.health.errors += 1
         size = file_size(self._layout.quarantined(name))
@@ -556,6 +611,8 @@ class Store:
     def empty_trash(self) -> int:
         """Erase expired files from the trash, and others, oldest first, while the disk is nearly full; returns their
         number. Raises Unavailable."""
+        if self.health.state == "read_only":
+            return 0
         try:
             return self._trash.empty_old() + self._trash.empty_until(lambda: not self._is_low())
         except OSError as error:
@@ -563,7 +620,7 @@ class Store:
 
     def upkeep(self) -> None:
         """Notice changed packs, and save what shortens the next start. Raises OSError."""
-        self.packs.upkeep(has_room=not self._is_low())
+        self.packs.upkeep(has_room=self._try_mend() and not self._is_low())
         self.capacity.save_used()
 
     def relist(self) -> bool:
@@ -624,13 +681,19 @@ class Store:
         return len(self._files) + self._table.count
 
     def is_gone(self) -> bool:
-        """Whether the folder is no longer this disk: unmounted by force, emptied, or hidden by another mount."""
+        """Whether the folder is no longer this disk: unmounted by force, emptied, hidden by another mount, or on a
+        file system that has shut down."""
         try:
             return bytes.fromhex(layout.read_format(self._layout.root).disk_id) != self.disk_id
         except Refused:
             return True
-        except OSError:  # failing, but present
-            return False
+        except OSError as error:
+            return error.errno not in OUT_OF_RESOURCES and not self._can_list()
+
+    def _can_list(self) -> bool:
+        with suppress(OSError):
+            return bool(self._disk.names(self._layout.root))
+        return False
 
     def state(self) -> tuple[DiskState, str, int, int]:
         """(state, reason, total bytes, free bytes). A disk is `full` once a whole chunk does not fit and its trash is

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from chunkd.store.capacity import Capacity
-from chunkd.store.layout import Layout, flat, sweep
+from chunkd.store.layout import Layout, flat, names_in, sweep
 from chunkd.store.seen_revisions import Name
 from cluster.disk import FULL, Disk
 
@@ -85,4 +85,5 @@ class Trash:
         return count
 
     def _hours(self) -> list[int]:
-        return sorted(int(text) for text in self._disk.names(self._layout.trash) if text.isascii() and text.isdigit())
+        names = names_in(self._disk, self._layout, self._layout.trash)
+        return sorted(int(text) for text in names if text.isascii() and text.isdigit())

@@ -56,6 +56,7 @@ from cluster.local.supervisor import RUN_NAME, role_command
 from cluster.local.weights import FIRST_WEIGHT, drive_bytes, weight_for
 from cluster.ports import all_addresses, check_exposure, free_ports, host_ports, join_listen
 from cluster.process import end_with_parent
+from cluster.twin_files import FORMAT_NAME, disks_below, has_format, twins
 
 STEWARD_NAME = "steward-1"
 """The one steward of a new cluster."""
@@ -189,12 +190,10 @@ def refuse_minio_data(folders: Iterable[Path | str]) -> None:
 
 def _refuse_remains(directory: Path, shape: Shape, origin: Origin | None) -> None:
     """Never overwrite data whose configuration is missing. Raises Refused (FolderNotEmpty, PrepareFailed)."""
-    used = [disk for disk in shape.disks if Path(disk, "format").exists()]
+    used = [disk for disk in shape.disks if has_format(disk)]
     command = recover(str(directory), used, shape.member_dir)
     members = (member_folder(shape.member_dir, f"meta-{n + 1}", n) for n in range(shape.members))
-    others = (
-        [*(file.parent for file in directory.glob("*/format")), *directory.glob(f"{ASIDE}-*")] if not origin else []
-    )
+    others = [*disks_below(directory), *directory.glob(f"{ASIDE}-*")] if not origin else []
     for name in (*_node_folders(shape, origin), *members, *map(str, others)):
         if (directory / name).exists() and not (shape.member_dir and os.path.ismount(directory / name)):
             advice = f"restore that file, or move the folder away. If the file is lost, run {command}"
@@ -226,7 +225,8 @@ def _clear_interrupted(draft: Path) -> None:
             continue
         with suppress(OSError):  # the operator's folder may have anything; without this file it can be prepared again
             if config.cluster_id.encode() in Path(folder, "format").read_bytes():
-                Path(folder, "format").unlink()
+                for file in reversed(twins(Path(folder, FORMAT_NAME))):
+                    file.unlink(missing_ok=True)
     draft.unlink()
 
 

@@ -61,6 +61,7 @@ from cluster.process import (
     start_time,
     write_pid,
 )
+from cluster.twin_files import FORMAT_NAME, twins
 from cluster.work_folder import LOCK_FILE, home_of, is_work_folder, live_folder
 from cluster.work_folder import RUN_NAME as RUN_NAME  # noqa: PLC0414 - exported
 
@@ -374,10 +375,10 @@ class Supervisor:
         """Whether a node's folder has data that no command is still creating. None: it has no folder, or that hangs."""
         if isinstance(node, ChunkdConfig | MemberConfig):
             folder = self._config.place(node.directory)
-            data = folder / ("format" if isinstance(node, ChunkdConfig) else "journal")
+            data = twins(folder / FORMAT_NAME) if isinstance(node, ChunkdConfig) else [folder / "journal"]
             with trio.move_on_after(_MOUNT_CHECK_S):
                 return await trio.to_thread.run_sync(
-                    lambda: os.path.exists(data) and not os.path.exists(f"{folder}.replacing"),
+                    lambda: any(map(os.path.exists, data)) and not os.path.exists(f"{folder}.replacing"),
                     abandon_on_cancel=True,
                     limiter=self._looking[node.name],
                 )

@@ -45,6 +45,7 @@ def corrupt(path: Path, damage: str) -> None:
             flip(path, len(content) - 1)
         case "header":
             flip(path, 30)
+            flip(path, len(content) - 1)  # otherwise the header is derived from the data
         case "short":
             path.write_bytes(content[:-1])
         case "long":

@@ -136,7 +136,7 @@ def test_a_folder_without_its_disk_ends_the_daemon_with_78(config: Config) -> No
     Path(config.base, "n1").rmdir()
     make_first_disk(config)
     text = Path(config.base, "n1", "format").read_text()
-    Path(config.base, "n1", "format").write_text(text.replace(config.chunkd[0].disk_id, "f" * 32))
+    Path(config.base, "n1", "format").write_text(text.replace(config.chunkd[0].disk_id, "f" * 32).strip() + "\n")
     code, log = run(config)
     assert (code, log[0]["code"]) == (78, "WrongDisk")
 

@@ -47,6 +47,7 @@ from cluster.local.supervisor import PID_FILE, RUN_NAME, ask_to_start
 from cluster.local.weights import weight_for
 from cluster.ports import is_taken
 from cluster.process import read_pid
+from cluster.twin_files import has_format
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Disk, SpaceInfo
 
@@ -107,7 +108,7 @@ def _adopt_old(config: Config, folder: Path, *, plan: bool, discard_newer: bool)
     """Adopt the folder if it is a disk of the cluster from which this one was restored. Returns False if that was only
     planned. Raises Refused (NewerState, DiskInUse)."""
     restored = find_restored(Path(config.base))
-    if restored is None or not (folder / "format").exists():
+    if restored is None or not has_format(folder):
         return True
     if (disk := read_format(folder)).cluster_id == config.cluster_id or not is_old_disk(disk, restored):
         return True

@@ -62,6 +62,7 @@ from cluster.local.supervisor import PID_FILE, RUN_NAME
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import host_ports, listen_address, require_reachable_name
 from cluster.process import read_pid
+from cluster.twin_files import has_format
 
 RETRIED_S = 600.0
 """How long a step is retried. Another host may join at the same time, and members move one by one."""
@@ -198,7 +199,7 @@ def _prepare(token: Token, folder: Path, state: State | None, disks: tuple[str, 
     """Check the folder and the disks, and store a state with keys. Raises Refused (FolderNotEmpty, DiskNotEmpty), and
     as `check_returning`."""
     disks = tuple(dict.fromkeys((*(state.disk_ids if state else ()), *disks)))
-    used = [disk for disk in disks if Path(disk, "format").exists()]
+    used = [disk for disk in disks if has_format(disk)]
     new = [disk for disk in disks if disk not in used]
     for disk in new:
         require_empty(Path(disk))

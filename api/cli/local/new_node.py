@@ -25,6 +25,7 @@ from cluster.local.hosts import local_nodes_only, moved_to
 from cluster.local.sections import add_section
 from cluster.local.weights import drive_bytes, weight_for
 from cluster.ports import free_ports, host_of, host_ports, is_taken
+from cluster.twin_files import has_format
 
 _NAME = "chunk-"
 
@@ -138,7 +139,7 @@ def _addresses(config: Config, neighbours: Sequence[MemberConfig | ChunkdConfig]
 
 def has_disk(config: Config, node: ChunkdConfig) -> bool:
     """Whether the folder of a planned node is a disk already."""
-    return (config.path(node.directory) / "format").exists()
+    return has_format(config.path(node.directory))
 
 
 def add_node(

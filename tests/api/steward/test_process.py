@@ -92,7 +92,7 @@ async def test_deleted_objects_leave_the_disks_and_others_stay() -> None:
         assert (await w.get("/objects/same")).body == data
         await w.call("DELETE", "/objects/same")
         await until(lambda: files(w) == [])
-        await until(lambda: names_on_disks(w), lambda names: names <= {"format", "scrub"})
+        await until(lambda: names_on_disks(w), lambda names: names <= {"format", "format.copy", "scrub"})
 
 
 @pytest.mark.exhaustive

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from chunkd.protocol.chunk_format import name_chunk
+from chunkd.store.health import Health
 from chunkd.store.layout import Layout, chunk_names
 from chunkd.store.reader import verify_replica
 from chunkd.store.store import Store
@@ -87,7 +88,7 @@ def cut_at(root: Path, step: int, before: str, act: Callable[[Store], None], *, 
     layout = Layout(root / "disk")
     found = list(chunk_names(Disk(), layout))
     for name in found:
-        wrong = verify_replica(Disk(), layout.chunk(name), name[1], sync=False)
+        wrong = verify_replica(Disk(), layout.chunk(name), name[1], sync=False, health=Health())
         assert wrong is None or (before == "bad" and name == NAME), wrong
     assert store.count == len(found)
     assert read(store, OTHER_NAME) == OTHER

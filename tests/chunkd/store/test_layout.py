@@ -52,7 +52,7 @@ def test_an_interrupted_prepare_is_completed(tmp_path: Path) -> None:
     [
         (CLUSTER, "1" * 32, None, "WrongDisk"),
         ("another", DISK, None, "WrongDisk"),
-        (CLUSTER, DISK, b'{"format":3,"cluster_id":"c","disk_id":"d"}', "BadFormat"),
+        (CLUSTER, DISK, b'{"format":3,"cluster_id":"c","disk_id":"d"}\n', "BadFormat"),
         (CLUSTER, DISK, b"not json", "BadFormat"),
         (CLUSTER, DISK, b"", "BadFormat"),
     ],
@@ -61,6 +61,7 @@ def test_another_disk_is_not_used(tmp_path: Path, cluster_id: str, disk_id: str,
     folder.prepare(tmp_path / "disk", CLUSTER, DISK)
     if text is not None:
         (tmp_path / "disk" / "format").write_bytes(text)
+        (tmp_path / "disk" / "format.copy").write_bytes(text)
     with pytest.raises(Refused) as raised:
         folder.check(tmp_path / "disk", cluster_id, disk_id)
     assert raised.value.code == code

@@ -210,7 +210,7 @@ def test_a_pack_inside_an_object_is_not_taken_for_records(packed):
     outer = packed.place(put(store, packed.files()[0].read_bytes()))
     store.delete([deleted], 9)
     store.close()
-    flip(outer.path, outer.start)
+    overwrite(outer.path, outer.start, bytes(8))
     packed.files("*.index")[0].unlink()
     assert packed.start().count == 0
 

@@ -147,7 +147,7 @@ def test_wrong_bytes_are_refused_and_leave_no_file(tmp_path: Path) -> None:
 
 
 def has_no_chunk_files(tmp_path: Path) -> bool:
-    return [path for path in (tmp_path / "disk").rglob("*") if path.is_file() and path.name != "format"] == []
+    return [path for path in (tmp_path / "disk").rglob("*") if path.is_file() and path.stem != "format"] == []
 
 
 def test_a_hash_list_that_does_not_match_the_id_is_refused_before_disk_access(tmp_path: Path) -> None:

@@ -299,4 +299,4 @@ def test_a_disk_whose_chunks_cannot_be_listed_has_failed(tmp_path):
     (tmp_path / "disk" / "space-2").touch()
     with closing(open_disk(tmp_path, loaded=False)) as store:
         block_until(lambda: store.state()[0] == "failed")
-        assert store.health.reason == "listing the chunks: Not a directory"
+        assert store.health.reason.endswith(": Not a directory")

@@ -331,7 +331,8 @@ async def test_only_a_disk_of_this_cluster_on_another_drive_is_written(monkeypat
     async with host_with(1) as host:
         host.add_disk(2, "another")
         host.add_disk(3)
-        (host.disk(3) / "format").unlink()
+        for file in host.disk(3).glob("format*"):
+            file.unlink()
         await host.status(lambda one: one.state == "none")
         host.add_disk(4)
         await host.mirrored(4)

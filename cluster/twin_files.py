@@ -1,0 +1,73 @@
+"""The one-line files of a disk that cannot be derived. Each exists twice, as `NAME` and `NAME.copy`, with a checksum.
+
+The checksum is a CRC32 in 32 spaces and tabs at the end of the line, because earlier releases refuse any other
+addition. Those releases replace only `NAME`, with a complete line that has no checksum. So `NAME` decides unless it is
+damaged, and a writer replaces it first.
+"""
+
+import os
+import zlib
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from cluster.errors import UNDECODABLE
+
+FORMAT_NAME = "format"
+"""The file that makes a folder a disk (`chunkd.store.layout`)."""
+
+_BLANKS = bytes.maketrans(b"01", b" \t")
+
+
+def twins(path: Path) -> tuple[Path, Path]:
+    """Both copies of a file, in the order in which they are read and written."""
+    return path, path.with_name(f"{path.name}.copy")
+
+
+def has_format(folder: Path | str) -> bool:
+    """Whether a folder has a copy of a disk's format file, valid or not."""
+    return any(map(os.path.exists, twins(Path(folder, FORMAT_NAME))))
+
+
+def disks_below(folder: Path) -> list[Path]:
+    """The subfolders with a format file, in order."""
+    return sorted(filter(has_format, folder.glob("*")))
+
+
+def encode_line(text: bytes) -> bytes:
+    """The content of a file with this text."""
+    return text + f"{zlib.crc32(text):032b}\n".encode().translate(_BLANKS)
+
+
+def decode_line(content: bytes) -> bytes:
+    """The text of a file. Raises DecodeError if the line is damaged or cut short."""
+    text = content.rstrip()
+    if content not in (encode_line(text), text + b"\n"):
+        raise msgspec.DecodeError("its checksum is wrong")
+    return text
+
+
+def read_twins[T](path: Path, parse: Callable[[bytes], T]) -> T:
+    """Parse the first valid copy. Raises FileNotFoundError or NotADirectoryError only if both copies are missing, and
+    otherwise another OSError or one of UNDECODABLE."""
+    try:
+        return parse(decode_line(path.read_bytes()))
+    except (FileNotFoundError, NotADirectoryError):
+        return parse(decode_line(twins(path)[1].read_bytes()))
+    except (OSError, *UNDECODABLE):
+        with suppress(FileNotFoundError):
+            return parse(decode_line(twins(path)[1].read_bytes()))
+        raise
+
+
+def differing_twins(path: Path, text: bytes) -> list[Path]:
+    """The copies that lack this text with its checksum."""
+    return [one for one in twins(path) if not _has_content(one, encode_line(text))]
+
+
+def _has_content(path: Path, content: bytes) -> bool:
+    with suppress(OSError):
+        return path.read_bytes() == content
+    return False
