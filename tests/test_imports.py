@@ -34,7 +34,7 @@ metaraft.protocol < metaraft.rows < metaraft.state, metaraft.query
 metaraft.rows < metaraft.state.iam < metaraft.state
 metaraft.rows < metaraft.state.feed < metaraft.state
 metaraft.journal, metaraft.state, metaraft.query < metaraft.storage < metaraft.snapshot < metaraft.backup
-metaraft.state < metaraft.check
+metaraft.state < metaraft.check < metaraft.recovery
 metaraft.query, metaraft.state < metaraft.query.dispatch < metaraft.storage
 metaraft.backup < metaraft.mirror < metaraft.recovery, metaraft.server < metaraft
 metaraft.query < metaraft.direct < metaraft.storage

@@ -158,7 +158,7 @@ class Sessions:
             if is_diagnosis:
                 return session
             raise
-        if found.has(ending.session, ending.expires_s):
+        if found.has(ending.session, ending.expires_s) or found.has_all_issued_at(session.issued_s):
             raise Refused("Unauthorized", "the session was signed out; sign in again")
         return session
 

@@ -10,8 +10,8 @@ from typing import Literal
 
 from api.recovery.quorum import Voters
 from api.recovery.remains import Remains
-from cluster.config import ApiConfig, Identity
-from cluster.errors import Corrupt, Refused
+from cluster.config import ApiConfig, Config, Identity
+from cluster.errors import Refused
 from cluster.identity import speaks_tcp
 from cluster.local.address import likely_address
 from cluster.local.api_processes import default_apis
@@ -22,6 +22,7 @@ from cluster.local.restored import ASIDE, find_restored
 from cluster.local.setup import Setup
 from cluster.ports import is_loopback, parse_listen
 from metaraft.raft.membership import RESIZE_LEVEL
+from metaraft.recovery.rebuild import no_metadata
 from metaraft.recovery.sources import Source
 
 
@@ -38,9 +39,10 @@ def choose_sources(found: Remains, wanted: str | None) -> list[Source]:
             f"{', '.join(map(str, (found.folder, *found.disks)))}: there is no member and no mirror of the metadata. "
             "Give each disk of this host by --disk, folders with members by --member-dir, and a backup by --backup",
         )
+    if damaged := _only_damaged(found, wanted):
+        return damaged
     if not usable:
-        reasons = "; ".join(f"{one.path}: {one.damage}" for one in found.sources)
-        raise Corrupt("NoMetadata", f"no source has usable metadata: {reasons}. Try another host, or give --backup")
+        raise no_metadata(found.sources)
     newest = max(
         (one for one in usable if wanted in (None, one.cluster_id, str(one.path))),
         key=lambda one: one.revision,
@@ -64,6 +66,32 @@ def choose_sources(found: Remains, wanted: str | None) -> list[Source]:
                 "the folders and the backup of one cluster",
             )
     return [newest] if wanted == str(newest.path) else chosen
+
+
+def _only_damaged(found: Remains, wanted: str | None) -> list[Source]:
+    """The wanted sources, or else those of the cluster that last had the disks, if none of their databases opens."""
+    owners = [one.cluster_id for one in (*found.disks.values(), found.config, *found.sources) if one and one.cluster_id]
+    for one in found.sources:
+        if owners and not one.cluster_id and one.path in found.members:
+            one.cluster_id = owners[0]
+    wanted = wanted or next(iter(owners), None)
+    own = [one for one in found.sources if one.cluster_id and wanted in (one.cluster_id, str(one.path))]
+    if not own or any(one.start is not None for one in own):
+        return []
+    for disk, format_ in found.disks.items():
+        if format_.cluster_id != owners[0]:
+            raise Refused("OtherCluster", f"{disk} belongs to cluster {format_.cluster_id}, and not to {owners[0]}")
+    return own
+
+
+def server_folders(found: Remains, config: Config | None) -> tuple[str, ...]:
+    """The arguments of `trilith server`; none unless the cluster behaves like MinIO."""
+    if config is None or not config.s3.like_minio:
+        return ()
+    volumes = (one.parent if one.name.startswith("chunk-") else one for one in found.disks)
+    return tuple(
+        map(str, dict.fromkeys((found.folder, *(one for one in volumes if not one.is_relative_to(found.folder)))))
+    )
 
 
 def choose_setup(found: Remains, cluster_id: str) -> tuple[bytes, Setup | None]:
@@ -92,10 +120,12 @@ def refuse_quorum(voters: Voters, found: Remains, host: str, *, force: bool) -> 
             f"the cluster needs no recovery, because a majority of its members runs ({names}). {advice}{anew}",
         )
     if len(usable := voters.running | voters.intact) >= voters.needed and not force:
+        volumes = server_folders(found, found.config)
+        start = f"server {shlex.join(volumes)}" if volumes else f"up {folder} --detach"
         raise Refused(
             "HasQuorum",
             f"a majority of the members looks intact ({', '.join(sorted(usable))}), so nothing has to be lost: "
-            f"start this host with `{program()} up {folder} --detach`. If they do not start, add --force{anew}",
+            f"start this host with `{program()} {start}`. If they do not start, add --force{anew}",
         )
 
 

@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from api.recovery.losses import LOSSES_FILE
 from api.recovery.remains import set_files_aside
 from chunkd.adopt import Adopted, adopt
 from chunkd.store.layout import read_format
@@ -100,6 +101,10 @@ def carry_out(folder: Path, plan: Recovery) -> Config:
     for disk in plan.disks:
         with suppress_refused("NoDisk"):  # it has failed meanwhile, and the status shows it as missing
             adopt_disk(load(folder / FILE_NAME), Path(disk))
+    if (work / LOSSES_FILE).exists():
+        Path(plan.aside).mkdir(mode=0o700, exist_ok=True)
+        (work / LOSSES_FILE).rename(Path(plan.aside, LOSSES_FILE))
+        sync_directory(Path(plan.aside))
     (work / PLAN_FILE).rename(work / MADE_FILE)
     sync_directory(work)
     clear_work(folder, but=MADE_FILE)

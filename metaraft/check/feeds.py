@@ -24,10 +24,11 @@ def wrong_feed_rows(rows: Reader, space: int) -> Iterator[str]:
             if bucket_id not in feeds:
                 yield f"the {kind.name} rows of bucket {bucket_id} are left over"
     for feed in feeds.values():
-        yield from (f"the feed of bucket {feed.bucket_id} {fault}" for fault in _faults(rows, space, feed))
+        yield from (f"the feed of bucket {feed.bucket_id} {fault}" for fault in feed_faults(rows, space, feed))
 
 
-def _faults(rows: Reader, space: int, feed: Feed) -> Iterator[str]:
+def feed_faults(rows: Reader, space: int, feed: Feed) -> Iterator[str]:
+    """What is wrong with the changes and subscriptions of one feed."""
     subscriptions = subscriptions_of(rows, space, feed.bucket_id)
     if feed.state != "deleted" and (feed.state == "on") != (feed.switched or feed.edges or bool(subscriptions)):
         yield f"is {feed.state} with {len(subscriptions)} subscriptions"

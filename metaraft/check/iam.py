@@ -39,7 +39,15 @@ _ENTITIES: dict[Kind, Callable[[bytes], AnyEntity]] = {
     Kind.POLICY: decode_policy,
     Kind.PROFILE: decode_profile,  # after the roles, which profiles name
 }
-_NAMES = (Kind.USER_ID, Kind.USER_EMAIL, Kind.ENTITY_NAME, Kind.ACCOUNT, Kind.USER_KEY, Kind.MEMBER, Kind.POLICY_USE)
+INDEX_KINDS = (
+    Kind.USER_ID,
+    Kind.USER_EMAIL,
+    Kind.ENTITY_NAME,
+    Kind.ACCOUNT,
+    Kind.USER_KEY,
+    Kind.MEMBER,
+    Kind.POLICY_USE,
+)
 _REMOVED = msgspec.msgpack.encode("")
 """Value of a USER_ID row whose user was removed."""
 
@@ -48,14 +56,27 @@ _encode = msgspec.msgpack.encode
 
 def wrong_access_rows(rows: Reader) -> Iterator[str]:
     """Describes each row that is missing, wrong, or belongs to nothing."""
+    return _expected(rows).differences(rows)
+
+
+def all_entities(rows: Reader) -> Iterator[AnyEntity]:
+    """The users, groups, roles, policies and instance profiles."""
+    return (decode(value) for kind, decode in _ENTITIES.items() for _, value in rows_below(rows, prefix(kind)))
+
+
+def index_rows(rows: Reader) -> dict[bytes, bytes]:
+    """The rows of `INDEX_KINDS` that follow from the entities and access keys."""
+    return _expected(rows).rows
+
+
+def _expected(rows: Reader) -> "_Expected":
     expected = _Expected()
-    for kind, decode in _ENTITIES.items():
-        for _, value in rows_below(rows, prefix(kind)):
-            expected.add(decode(value))
+    for entity in all_entities(rows):
+        expected.add(entity)
     for _, value in rows_below(rows, prefix(Kind.ACCESS_KEY)):
         key = decode_access_key(value)
         expected.rows[user_keys_key(key.user) + key.access_key.encode()] = b""
-    yield from expected.differences(rows)
+    return expected
 
 
 class _Expected:
@@ -82,6 +103,7 @@ class _Expected:
             self.rows[name_key(entity_of(entity))] = _encode(id_of(entity))
             counts = self._accounts.setdefault(entity.account, AccountCounts())
             setattr(counts, kind_of(entity), getattr(counts, kind_of(entity)) + 1)
+            self.rows[account_key(entity.account)] = encode_row(counts)
         if isinstance(entity, ManagedPolicy):
             self._policies.append(entity)
             self._documents |= {document_key(entity.policy_id, version.number) for version in entity.versions}
@@ -105,8 +127,7 @@ class _Expected:
 
     def differences(self, rows: Reader) -> Iterator[str]:
         """Describe each difference between the stored rows and the expected rows."""
-        self.rows |= {account_key(account): encode_row(counts) for account, counts in self._accounts.items()}
-        stored = {key: value for kind in _NAMES for key, value in rows_below(rows, prefix(kind))}
+        stored = {key: value for kind in INDEX_KINDS for key, value in rows_below(rows, prefix(kind))}
         for key in sorted(stored.keys() | self.rows.keys()):
             found, right = stored.get(key), self.rows.get(key)
             if found != right and not (right is None and key[0] == Kind.USER_ID and found == _REMOVED):

@@ -95,7 +95,7 @@ from metaraft.rows.schema import (
     space_key,
     successor,
 )
-from metaraft.rows.sign_outs import sign_outs_of
+from metaraft.rows.sign_outs import sign_outs_in_force
 from metaraft.state.machine import rehearse
 
 _SETTING_NAME_CHARACTERS_MAX = 255  # far more than a name may have, and far less than the key of a row
@@ -387,7 +387,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     GetQuotas: _or_alias(quotas.get_quotas),
     CheckRoom: _in_bucket(quotas.check_room),
     ListQuotas: quotas.list_quotas,
-    GetSignOuts: lambda rows, _space, query, _rows_max: sign_outs_of(rows, query.owner),
+    GetSignOuts: lambda rows, _space, query, _rows_max: sign_outs_in_force(rows, query.owner),
     Rehearse: _rehearse,
     ListShares: list_shares,
     ListRewrites: rewrites.list_rewrites,

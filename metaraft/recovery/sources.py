@@ -5,6 +5,7 @@ A member contributes its whole journal, because entries beyond its commit index 
 """
 
 import multiprocessing
+import os
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
@@ -19,7 +20,8 @@ from cluster.disk import FULL, Disk
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
 from cluster.limits import MIB
 from cluster.process import end_with_parent
-from metaraft.backup.backup_file import read_manifest, read_setup
+from metaraft.backup.backup_file import FOOTER_BYTES, read_manifest, read_setup
+from metaraft.journal.records import HEADER_BYTES, Header, RecordKind, decode_header
 from metaraft.journal.segment_reader import SegmentReader
 from metaraft.journal.segments import Owner, read_owner, salvage
 from metaraft.mirror.reader import Mirror
@@ -29,13 +31,13 @@ from metaraft.protocol.iam.commands import ReportKeyUse
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import CHANGE, NO_MEMBERS, Membership, decode_change, is_batch
-from metaraft.rows.lmdb import DATA_FILE, LmdbReader
+from metaraft.rows.lmdb import DATA_FILE, LmdbReader, errors, open_file
 from metaraft.rows.lookups import disks_of, state_of
 from metaraft.rows.schema import Space, space_key
 from metaraft.snapshot.install import MARKER_FILE, next_file
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.state.machine import UnknownMeaning, membership
-from metaraft.storage.inspect import read_stored
+from metaraft.storage.inspect import read_stored, walk_rows
 from metaraft.storage.quarantine import refuse_quarantined
 
 _UPKEEP = (
@@ -119,9 +121,7 @@ class Source:
         can be very long, so its entries before `since` are left out."""
         try:
             if self.mirror is not None:
-                base = read_manifest(self.mirror.base)
-                yield Entry(base.index, base.term, b"")
-                yield from self.mirror.entries()
+                yield from _mirror_log(self.mirror, since)
             elif self.kind == "member":
                 yield from self._journal(since)
         except (TrilithError, OSError) as error:
@@ -174,6 +174,57 @@ def examine(source: Source) -> Source:
     return source
 
 
+def verify_member(source: Source) -> None:
+    """Note as damage what keeps an examined member from starting or serving. Reads all its rows."""
+    if (start := source.start) is None:
+        return
+    if reason := isolated(_verify_database, source.database):
+        source.start, source.damage = None, reason
+    elif start.entry and not (source.path / MARKER_FILE).exists():
+        first = next(source.entries(start), None)
+        if first is None or first.index not in (start.entry, start.entry + 1):
+            source.damage = source.damage or f"its journal does not continue its database at entry {start.entry}"
+
+
+def copy_compact(database: Path, file: Path) -> None:
+    """The copy has no list of free pages, whose damage no checksum shows. Raises Corrupt (StoreRot), OSError."""
+    with errors(database), closing(open_file(database)) as env, file.open("wb") as target:
+        env.copyfd(target.fileno(), compact=True)
+
+
+def _verify_database(database: Path) -> None:
+    with open_snapshot(database) as txn:
+        walk_rows(txn)
+    copy_compact(database, Path(os.devnull))
+
+
+def _mirror_log(mirror: Mirror, since: Position) -> Iterator[Entry]:
+    try:
+        base = read_manifest(mirror.base)
+    except (TrilithError, OSError):
+        yield from _searched_log(mirror, since)
+        raise
+    yield Entry(base.index, base.term, b"")
+    yield from mirror.entries()
+
+
+def _searched_log(mirror: Mirror, since: Position) -> Iterator[Entry]:
+    """The entries of a mirror whose base does not say where they begin. They are committed, so any term fits."""
+    with mirror.log_place()[0].open("rb") as file:
+        size = os.fstat(descriptor := file.fileno()).st_size
+        for offset in range(0, size, FOOTER_BYTES):
+            header = decode_header(os.pread(descriptor, HEADER_BYTES, offset))
+            if isinstance(header, Header) and header.cluster_id == mirror.cluster_id:
+                break
+        else:
+            return
+        yield Entry(header.first_index - 1, since.term, b"")
+        records = header.codec.walk(
+            lambda count, at: os.pread(descriptor, count, offset + at), HEADER_BYTES, size - offset
+        )
+        yield from (Entry(one.index, one.term, one.data) for one in records if one.kind == RecordKind.ENTRY)
+
+
 def _with_database(source: Source) -> Source:
     if source.kind == "member":
         refuse_quarantined(source.path / "store")
@@ -210,7 +261,11 @@ def isolated[*Arguments, T](function: Callable[[*Arguments], T], *arguments: *Ar
         except BrokenExecutor:
             return "its database is damaged, and crashed the process that read it"
         except UnknownMeaning as error:
-            raise Refused("NewerProgram", f"{error}; install the release that the cluster ran") from None
+            raise newer_program(error) from None
+
+
+def newer_program(error: UnknownMeaning) -> Refused:
+    return Refused("NewerProgram", f"{error}; install the release that the cluster ran")
 
 
 def _caught[T](function: Callable[..., T], arguments: tuple[object, ...]) -> T | str:

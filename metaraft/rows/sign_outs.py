@@ -1,10 +1,14 @@
-"""The SIGN_OUT rows. Pure reads."""
+"""The SIGN_OUT rows. Pure."""
 
 import msgspec
 
 from metaraft.protocol.commands.sign_outs import ID_BYTES
-from metaraft.protocol.queries.sign_outs import SignOuts
-from metaraft.rows.schema import Kind, Reader, prefix
+from metaraft.protocol.queries.sign_outs import EVERY_SESSION, SignOuts
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.schema import Kind, Reader, Rows, prefix
+
+_KEPT_S = 400 * 86_400
+"""Longer than any session lasts."""
 
 decode_sign_outs = msgspec.msgpack.Decoder(SignOuts).decode
 
@@ -16,3 +20,14 @@ def sign_outs_key(owner: bytes) -> bytes:
 def sign_outs_of(rows: Reader, owner: bytes) -> SignOuts:
     row = rows.get(sign_outs_key(owner))
     return SignOuts() if row is None else decode_sign_outs(row)
+
+
+def sign_out_all(rows: Rows, now_s: int) -> None:
+    """End all sessions that were issued so far, by a row without an owner. Only a recovery does that."""
+    rows.put(sign_outs_key(b""), encode_row(SignOuts(((now_s + _KEPT_S, EVERY_SESSION),), now_s)))
+
+
+def sign_outs_in_force(rows: Reader, owner: bytes) -> SignOuts:
+    """Those of an owner, and that of `sign_out_all`."""
+    own, all_until_s = sign_outs_of(rows, owner), sign_outs_of(rows, b"").floor_s
+    return SignOuts(((all_until_s, EVERY_SESSION), *own.ended), own.floor_s) if all_until_s else own

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, redirect_stdout
 from pathlib import Path
+from secrets import token_urlsafe
 from typing import Any
 
 import click
@@ -16,31 +17,41 @@ import msgspec
 from api.backup.opening import canonical, is_destination, open_destination
 from api.cli.local.first_start import absolute_folders
 from api.cli.local.up import start_and_report, stop_cluster
-from api.cli.metadata.recovery_report import Findings, next_steps, print_findings
+from api.cli.metadata.recovery_report import Findings, Server, next_steps, print_findings
 from api.cli.metadata.verified import check_named_keys, verify_backup
 from api.cli.options import directory_argument, json_option, plan_option, yes_option
 from api.cli.output import confirm, say
 from api.client.endpoint import directory_of
 from api.recovery import steps
 from api.recovery.census import take_census
-from api.recovery.plan import choose_setup, choose_sources, key_file, member_dirs, old_shape, refuse_quorum
-from api.recovery.quorum import find_voters
+from api.recovery.losses import newest_state
+from api.recovery.plan import (
+    choose_setup,
+    choose_sources,
+    key_file,
+    member_dirs,
+    old_shape,
+    refuse_quorum,
+    server_folders,
+)
+from api.recovery.quorum import Voters, find_voters
 from api.recovery.remains import Remains, find_disks, find_sources, free_aside, require_unused
+from api.recovery.root_name import root_name_in, stored_root_name
 from cluster.config import FILE_NAME, Identity, load
 from cluster.disk import lock_folder
 from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import CommandExit
-from cluster.identity import read_cluster_keys, read_credentials, write_cluster_keys
+from cluster.identity import Credentials, read_cluster_keys, read_credentials, write_cluster_keys, write_credentials
 from cluster.local import hints
 from cluster.local.create import Shape, require_utf8_path
 from cluster.local.hosts import is_this_host
 from cluster.local.public import advice_for
 from cluster.local.restored import MADE_FILE, PLAN_FILE, RECOVERING, Restored, Snapshot
+from cluster.local.setup import Setup
 from cluster.local.supervisor import PID_FILE, RUN_NAME, locked
 from cluster.ports import require_reachable_name
 from cluster.process import read_pid
-from metaraft.recovery.rebuild import rebuild
-from metaraft.recovery.sources import Source, examine
+from metaraft.recovery.sources import Source, examine, verify_member
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 _PORT = click.IntRange(0, 65535)
@@ -98,8 +109,9 @@ class _Options:
 def recover(directory: str, **given: Any) -> None:
     """Make a working cluster in DIRECTORY from what is left of a lost one, and start it.
 
-    It takes the newest metadata among the members, the mirrors on the disks and a backup. It first shows what comes
-    back, and asks. The old files are kept. If it was interrupted, run it again.
+    It takes the newest metadata among the members, the mirrors on the disks and a backup. If all are damaged, it
+    saves what verifies. It first shows what comes back, and asks. The old files are kept.
+    If it was interrupted, run it again.
 
     \b
     Exit codes: 0 all disks and objects are back; 8 some are missing, or a source is damaged.
@@ -180,7 +192,7 @@ def _begin(folder: Path, options: _Options) -> steps.Recovery:
     for read, file in ((read_cluster_keys, key), (read_credentials, root)):
         if file is not None:
             read(file)
-    findings = _examine(found, options, key, has_root=root is not None)
+    findings = _examine(found, options, key, root)
     print_findings(findings, as_json=options.as_json)
     check_named_keys(findings.state, key, may_lose=options.lose_encrypted or options.plan)
     snapshot = msgspec.convert(findings.state.snapshot, Snapshot, from_attributes=True)
@@ -201,32 +213,63 @@ def _begin(folder: Path, options: _Options) -> steps.Recovery:
     _stop_old(findings)
     with locked(folder / RUN_NAME):
         require_unused(found.members, found.disks)
-        steps.begin(folder, plan, findings.key_file, root)
+        steps.begin(folder, plan, findings.key_file, root or _new_root_key(findings))
         steps.carry_out(folder, plan)
     return plan
 
 
-def _examine(found: Remains, options: _Options, given_key: Path | None, *, has_root: bool) -> Findings:
+def _examine(found: Remains, options: _Options, given_key: Path | None, root: Path | None) -> Findings:
     work = found.folder / RECOVERING
     with _opened_backup(options.backup, work, given_key) as (backups, chunk_ids, key):
         say("looking for the metadata")
         found.sources = find_sources(found, [*map(Path, options.member_dir)], backups)
         sources = choose_sources(found, options.owner)
         packed, setup = choose_setup(found, sources[0].cluster_id)
-        voters = find_voters(found, setup.config) if setup else None
+        voters = _verified_voters(found, sources, setup) if setup else None
         if setup and voters:
             refuse_quorum(voters, found, setup.host, force=options.force or options.owner is not None)
         say("rebuilding the newest state")
-        rebuild(sources, packed, file := work / steps.METADATA_FILE)
+        secrets = setup.secrets(key) if setup else None
+        root_name = stored_root_name(root, secrets)
+        losses = newest_state(found, sources, packed, root_name, file := work / steps.METADATA_FILE)
         state = verify_backup(file, key)
         removed = {disk.disk_id for disk in state.disks if disk.state == "removed"}
         disks = {one.disk_id: path for path, one in found.disks.items() if one.disk_id not in removed}
         say("comparing it with the disks")
         census = take_census(file, disks, chunk_ids, work / "census")
     shape = _with_ports(old_shape(setup, voters, state.snapshot.level, options.address), options)
-    shape = dataclasses.replace(shape, member_dir=member_dirs(found, options.member_dir))
-    secrets = setup.secrets(key) if setup else None
-    return Findings(found, state, disks, census, setup, secrets, voters, shape, key, has_root, options.backup)
+    volumes = server_folders(found, setup.config if setup else None)
+    members = options.member_dir or (volumes if len(volumes) >= shape.members > 1 else ())
+    shape = dataclasses.replace(shape, member_dir=member_dirs(found, members))
+    server = (
+        Server(volumes, root_name or root_name_in(file) or os.getenv("MINIO_ROOT_USER", "minioadmin"))
+        if volumes
+        else None
+    )
+    return Findings(
+        found, state, disks, census, setup, secrets, voters, shape, key, bool(root_name), options.backup, losses, server
+    )
+
+
+def _verified_voters(found: Remains, sources: Iterable[Source], setup: Setup) -> Voters:
+    """A member counts as intact only after all its rows were read."""
+    voters = find_voters(found, setup.config)
+    if not len(voters.running) < voters.needed <= len(voters.running | voters.intact):
+        return voters
+    for one in sources:
+        if one.kind == "member" and one.path.name not in voters.running:
+            say(f"verifying {one.path}")
+            verify_member(one)
+    return find_voters(found, setup.config)
+
+
+def _new_root_key(findings: Findings) -> Path | None:
+    """`trilith server` takes a new password, but no new name. So a lost root key is replaced under its name."""
+    if findings.has_root or findings.server is None:
+        return None
+    file = findings.found.folder / RECOVERING / "root.json"
+    write_credentials(file, Credentials(findings.server.root_name, token_urlsafe(30)))
+    return file
 
 
 def _with_ports(shape: Shape, options: _Options) -> Shape:

@@ -15,9 +15,9 @@ from api.client.progress import shown
 from api.http.timestamps import iso_time
 from api.operator.status.report import listed
 from api.recovery.census import Census
+from api.recovery.losses import LOSSES_FILE, Losses
 from api.recovery.quorum import Voters
-from api.recovery.remains import Remains
-from cluster.config import Identity
+from api.recovery.remains import Remains, free_aside
 from cluster.local.create import Shape
 from cluster.local.hints import other_cluster, program
 from cluster.local.restored import OldDisk
@@ -37,9 +37,17 @@ _CONTENT = {
 
 
 @dataclass(frozen=True)
+class Server:
+    """The arguments and the root user of `trilith server`."""
+
+    folders: tuple[str, ...]
+    root_name: str
+
+
+@dataclass(frozen=True)
 class Findings:
     """`state` is the rebuilt metadata, and `disks` has the folders to adopt by their ids. `secrets` is None if no
-    cluster key opens those of the `setup`. `has_root` says whether a file has the root key."""
+    cluster key opens those of the `setup`. `has_root` says whether the root key is known."""
 
     found: Remains
     state: Verified
@@ -52,6 +60,8 @@ class Findings:
     key_file: Path | None
     has_root: bool
     backup: str | None
+    losses: Losses
+    server: Server | None
 
     @property
     def missing_disks(self) -> list[OldDisk]:
@@ -88,11 +98,13 @@ def print_findings(findings: Findings, *, as_json: bool) -> None:
                 "readable": census.readable,
                 "unreadable": census.unreadable,
                 "unreadable_objects": census.named,
+                "losses": findings.losses,
                 "warnings": warnings,
             }
         )
         return
-    click.echo(f"Metadata of cluster {state.cluster_id}, complete up to {iso_time(state.state_time_ms)}:")
+    extent = "with losses" if findings.losses.counts else "complete"
+    click.echo(f"Metadata of cluster {state.cluster_id}, {extent} up to {iso_time(state.state_time_ms)}:")
     click.echo(table([("", *one.values()) for one in sources]))
     click.echo(f"Disks:\n{table([('', *row) for row in _disks(findings)])}")
     click.echo("Objects, with all versions and unfinished uploads:")
@@ -105,6 +117,12 @@ def print_findings(findings: Findings, *, as_json: bool) -> None:
             click.echo(f"    {one.bucket}/{shown(one.key)} {which}")
         if counts.total() > _SHOWN_MAX:
             click.echo("    ...; --plan --json names up to 100,000")
+    if (losses := findings.losses).counts:
+        click.echo(
+            "\n  ".join(("No copy of the metadata is whole. The count above leaves out lost rows:", *losses.lines))
+        )
+        if more := losses.counts.total() - len(losses.lines):
+            click.echo(f"  and {more:,} more; the recovery writes all to {LOSSES_FILE}")
     click.echo("\n  ".join(("Warnings:", *map(shown, warnings))))
 
 
@@ -179,7 +197,9 @@ def _lost_setup(findings: Findings) -> Iterator[str]:
     if lost := [key for key in findings.state.access_keys if not key.opens]:
         keys = plural(len(lost), "access key of a user is", "access keys of users are")
         yield f"{keys} lost without the old cluster key (--cluster-key-file)."
-    if not findings.has_root and Identity().credentials not in files:
+    if not findings.has_root and findings.server:
+        yield f"The root key is lost. Set MINIO_ROOT_USER={findings.server.root_name} and MINIO_ROOT_PASSWORD again."
+    elif not findings.has_root:
         yield f"The root key will be new, unless you give {'--cluster-key-file or ' * bool(setup)}--credentials-file."
     if setup is None:
         yield "No source has the settings, so they get their defaults."
@@ -200,6 +220,9 @@ def next_steps(findings: Findings) -> Iterator[str]:
     def command(words: str) -> str:
         return f"    {program()} {words} --dir {folder}"
 
+    if findings.losses.counts:
+        yield "  Read what is lost, and open what was closed, before lifecycle rules expire hidden versions:"
+        yield f"    cat {shlex.quote(str(free_aside(findings.found.folder) / LOSSES_FILE))}"
     if others := findings.other_hosts:
         options = "" if findings.shape.address else " --address ADDRESS"
         options += " --members 5" if findings.voters and len(findings.voters.hosts) > Shape.members else ""
@@ -222,3 +245,7 @@ def next_steps(findings: Findings) -> Iterator[str]:
         yield command("settings set s3.public_url=URL")
     yield "  Replication, notifications, expiry, backups and the freeing of space are paused. When the data is right:"
     yield command("resume")
+    if server := findings.server:
+        yield f"  Stop it, and start your server with its usual options and variables (root is {server.root_name}):"
+        yield f"    {program()} down {folder}"
+        yield f"    {program()} server {shlex.join(server.folders)}"

@@ -1,0 +1,106 @@
+"""The database that a salvage works on. Blocking. Its memory is bounded, because it commits in batches."""
+
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+from cluster.limits import MIB, Limits
+from metaraft.check.bucket_snapshots import buckets_with
+from metaraft.protocol.model import DEFAULT_SPACE
+from metaraft.recovery.salvage.gaps import ALL_ROWS, Gaps, below
+from metaraft.recovery.sources import Position
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.lmdb import LmdbRows, open_environment, used_bytes
+from metaraft.rows.lookups import decode_name
+from metaraft.rows.schema import APPLIED_KEY, SCHEMA, Kind, prefix
+from metaraft.storage.inspect import FORMAT_KEY, Applied, Format, hash_bytes
+
+SCRATCH = ALL_ROWS[1]
+"""Begins the keys of rows that a step keeps for itself, and clears at its end."""
+
+_TRANSACTION_BYTES = 32 * MIB
+_PAGE_BYTES = 4096
+
+
+class Draft:
+    """Implements `metaraft.rows.schema.Rows`, and allows writes during a scan. The rows are those after the entry
+    `position`. Revisions above `exact_until`, if there is one, are not those that the cluster gave."""
+
+    def __init__(self, folder: Path, position: Position) -> None:
+        folder.mkdir(mode=0o700)
+        self.folder = folder
+        self.position = position
+        self.gaps = Gaps()
+        self.exact_until: int | None = None
+        self._env = open_environment(folder, Limits().map_bytes, create=True)
+        self._begin(0)
+
+    @property
+    def set_hash(self) -> bytes:
+        return hash_bytes(self._rows.set_hash)
+
+    def get(self, key: bytes) -> bytes | None:
+        return self._rows.get(key)
+
+    def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
+        return self._rows.first(start, stop)
+
+    def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        while (row := self._rows.first(start, stop)) is not None:
+            yield row
+            start = row[0] + b"\0"
+
+    def each(self, *starts: Kind | bytes) -> Iterator[tuple[bytes, bytes]]:
+        """The rows of these kinds, or with these prefixes."""
+        for start in starts:
+            yield from self.scan(*below(prefix(start) if isinstance(start, Kind) else start))
+
+    def bucket_ids(self) -> list[int]:
+        """The buckets that have a row, a name or objects."""
+        kinds = (Kind.BUCKET, Kind.VERSION, Kind.PAST, Kind.UPLOAD)
+        named = {decode_name(row).bucket_id for _, row in self.each(Kind.NAME)}
+        return sorted(named.union(*(buckets_with(self, DEFAULT_SPACE, kind) for kind in kinds)))
+
+    def put(self, key: bytes, value: bytes) -> None:
+        self._rows.put(key, value)
+        self._wrote(len(value))
+
+    insert = put
+
+    def store(self, key: bytes, value: object) -> None:
+        self.put(key, encode_row(value))
+
+    def delete(self, key: bytes) -> None:
+        """The row need not exist."""
+        if self._rows.get(key) is not None:
+            self._rows.delete(key)
+            self._wrote(0)
+
+    def clear(self, *starts: Kind | bytes) -> None:
+        for key, _ in self.each(*starts):
+            self.delete(key)
+
+    def finish(self, cluster_id: str) -> int:
+        """Make it the database of a cluster, and close it. Returns its size."""
+        self._rows.note(FORMAT_KEY, encode_row(Format(SCHEMA, cluster_id)))
+        self._rows.note(APPLIED_KEY, encode_row(Applied(self.position.entry, self.set_hash, self.position.term)))
+        self._txn.commit()
+        size = used_bytes(self._env)
+        self._env.close()
+        return size
+
+    def discard(self) -> None:
+        """Close and remove it. Can be repeated."""
+        self._env.close()
+        shutil.rmtree(self.folder, ignore_errors=True)
+
+    def _begin(self, set_hash: int) -> None:
+        self._txn = self._env.begin(write=True)
+        self._rows = LmdbRows(self._txn, set_hash)
+        self._dirty_bytes = 0
+
+    def _wrote(self, size: int) -> None:
+        self._dirty_bytes += size + _PAGE_BYTES
+        if self._dirty_bytes > _TRANSACTION_BYTES:
+            self._txn.commit()
+            self._begin(self._rows.set_hash)

@@ -1,0 +1,137 @@
+"""The rows that a command may have changed, if its effect cannot be repeated. Pure reads."""
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from metaraft.protocol.commands import (
+    backups,
+    bucket_snapshots,
+    buckets,
+    edges,
+    feeds,
+    inventory,
+    jobs,
+    lifecycle,
+    named_keys,
+    quotas,
+    replication,
+    sign_outs,
+    targets,
+    transactions,
+    uploads,
+)
+from metaraft.protocol.envelope import Envelope
+from metaraft.protocol.iam import commands as iam
+from metaraft.recovery.salvage.draft import Draft
+from metaraft.recovery.salvage.gaps import Range, below, only
+from metaraft.rows.jobs import find_job
+from metaraft.rows.lookups import decode_bucket, decode_name
+from metaraft.rows.named_keys import named_key_key
+from metaraft.rows.schema import Kind, access_key_key, bucket_key, name_key, prefix, space_key, user_key
+
+_ADDING = (iam.AddUser, iam.CreateUser, iam.AddAccessKey, iam.CreateGroup, iam.CreateRole, iam.CreateProfile)
+
+_WHOLE_KIND: dict[type, Kind] = {
+    backups.SetBackupSchedule: Kind.BACKUP,
+    backups.ForgetBackup: Kind.BACKUP,
+    edges.RemoveEdge: Kind.EDGE,
+    feeds.RemoveSubscription: Kind.SUBSCRIPTION,
+    iam.CreatePolicyVersion: Kind.POLICY_DOCUMENT,
+    iam.ChangePolicyVersion: Kind.POLICY_DOCUMENT,
+    quotas.SetQuota: Kind.QUOTA,
+    replication.SetReplication: Kind.REPLICATION,
+    sign_outs.SignOut: Kind.SIGN_OUT,
+    targets.SetTarget: Kind.TARGET,
+    targets.RemoveTarget: Kind.TARGET,
+}
+_KIND_IN_BUCKET: dict[type, Kind] = {
+    bucket_snapshots.AddSnapshot: Kind.SNAPSHOT,
+    bucket_snapshots.RemoveSnapshot: Kind.SNAPSHOT,
+    bucket_snapshots.SetSchedules: Kind.TIMELINE,
+    feeds.SetSubscriptions: Kind.SUBSCRIPTION,
+    inventory.SetInventory: Kind.INVENTORY,
+    lifecycle.SetLifecycle: Kind.LIFECYCLE_RULES,
+}
+
+
+def is_upkeep(command: object) -> bool:
+    """Whether clients see the same objects and rights without this command, or the steward does its work again."""
+    is_stewards = bool(getattr(command, "epoch", 0)) and not isinstance(command, jobs.AdvanceJob)
+    return is_stewards or isinstance(command, iam.ReportKeyUse)
+
+
+class Footprint:
+    """The ranges for the command of an envelope."""
+
+    def __init__(self, rows: Draft, envelope: Envelope) -> None:
+        self._rows, self._envelope = rows, envelope
+
+    def of(self, command: Any) -> Iterator[Range]:
+        if type(command) in _WHOLE_KIND:
+            yield below(prefix(_WHOLE_KIND[type(command)]))
+        elif type(command) in _KIND_IN_BUCKET:
+            yield from self._in_bucket(command.bucket, _KIND_IN_BUCKET[type(command)])
+        elif hasattr(command, "bucket"):
+            yield from self._of_bucket_command(command)
+        else:
+            yield from self._of_other(command)
+
+    def _of_bucket_command(self, command: Any) -> Iterator[Range]:
+        match command:
+            case buckets.SetBucketSetting():
+                yield from self._in_bucket(command.bucket, Kind.SETTING, command.name.encode())
+            case uploads.CreateUpload() | uploads.AbortUpload() | uploads.PutPart() | uploads.CopyPart():
+                yield from self._in_bucket(command.bucket, Kind.UPLOAD, command.key.encode() + b"\0")
+            case transactions.RenameObject():
+                yield from self._objects(command.bucket, (command.source_key, command.key))
+            case transactions.CheckObject():
+                pass
+            case _ if (keys := (command.key,) if hasattr(command, "key") else command.changed_keys) is not None:
+                yield from self._objects(command.bucket, keys)
+            case _:
+                yield from self._in_bucket(command.bucket, Kind.BUCKET)
+
+    def _of_other(self, command: object) -> Iterator[Range]:
+        match command:
+            case transactions.Transact():
+                yield from (keys for one in command.operations for keys in self.of(one))
+            case jobs.AdvanceJob() | jobs.RenamePrefix():
+                yield from self._of_steps(command)
+            case buckets.CreateBucket() | buckets.DeleteBucket():
+                yield from self._in_bucket(command.name, Kind.BUCKET)
+                yield only(name_key(command.name))
+            case named_keys.ChangeNamedKey() | named_keys.RemoveNamedKey() | named_keys.RotateNamedKey():
+                yield only(named_key_key(command.name))
+            case iam.RemoveAccessKey() | iam.ChangeAccessKey():
+                yield only(access_key_key(command.access_key))
+            case iam.RemoveUser() | iam.JoinAccount():
+                yield only(user_key(command.name))
+            case _ if type(command).__module__ == iam.__name__ and not isinstance(command, _ADDING):
+                yield below(prefix(Kind.INLINE_POLICY))  # this closes all users, groups and roles
+
+    def _of_steps(self, command: jobs.AdvanceJob | jobs.RenamePrefix) -> Iterator[Range]:
+        space, keys = self._envelope.space, [step.key for step in command.steps]
+        job = command if isinstance(command, jobs.RenamePrefix) else find_job(self._rows, space, command.job_id)
+        if job is None:
+            yield below(space_key(space, Kind.VERSION))
+        else:
+            yield from self._objects(job.scope.to_bucket, map(job.scope.target_key, keys))
+            yield from self._objects(job.scope.bucket, keys if job.scope.kind == "rename" else ())
+
+    def _objects(self, bucket: str, keys: Iterable[str]) -> Iterator[Range]:
+        for key in keys:
+            for kind in (Kind.VERSION, Kind.PAST):
+                yield from self._in_bucket(bucket, kind, key.encode() + b"\0")
+
+    def _in_bucket(self, name: str, kind: Kind, rest: bytes = b"") -> Iterator[Range]:
+        return (below(bucket_key(self._envelope.space, one, kind) + rest) for one in self._ids(name))
+
+    def _ids(self, name: str) -> Iterable[int]:
+        """The ids that a bucket may have."""
+        rows = self._rows
+        if (known := dict(self._envelope.buckets).get(name)) is not None:
+            return [known]
+        if name_key(name) not in rows.gaps:
+            return [decode_name(row).bucket_id] if (row := rows.get(name_key(name))) else []
+        names = {key: decode_bucket(row).name for key, row in rows.each(Kind.BUCKET) if key not in rows.gaps}
+        return [one for one in rows.bucket_ids() if names.get(bucket_key(self._envelope.space, one), name) == name]

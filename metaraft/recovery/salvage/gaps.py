@@ -1,0 +1,58 @@
+"""A set of ranges of keys. Pure. Its size follows the damage, and not the database."""
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
+
+from metaraft.rows.schema import STATE_KEY, successor
+
+type Range = tuple[bytes, bytes]
+"""The keys from the first up to before the second."""
+
+ALL_ROWS: Range = (STATE_KEY, b"\xf0")
+"""The keys of all replicated rows."""
+
+
+def only(key: bytes) -> Range:
+    return key, key + b"\0"
+
+
+def below(start: bytes) -> Range:
+    """The keys with this prefix."""
+    return start, successor(start)
+
+
+class Gaps:
+    """Disjoint ranges, in order."""
+
+    def __init__(self, ranges: Iterable[Range] = ()) -> None:
+        self._edges: list[bytes] = []  # starts and stops in turn
+        for one in ranges:
+            self.add(one)
+
+    def __bool__(self) -> bool:
+        return bool(self._edges)
+
+    def __iter__(self) -> Iterator[Range]:
+        return zip(self._edges[::2], self._edges[1::2], strict=True)
+
+    def __contains__(self, key: bytes) -> bool:
+        return bisect_right(self._edges, key) % 2 == 1
+
+    def add(self, keys: Range) -> None:
+        self._set(keys, 0)
+
+    def remove(self, keys: Range) -> None:
+        self._set(keys, 1)
+
+    def within(self, keys: Range) -> list[Range]:
+        """The parts of the gaps that lie in a range."""
+        start, stop = keys
+        low, high = bisect_right(self._edges, start), bisect_left(self._edges, stop)
+        edges = [start] * (low % 2) + self._edges[low:high] + [stop] * (high % 2) if start < stop else []
+        return [*zip(edges[::2], edges[1::2], strict=True)]
+
+    def _set(self, keys: Range, parity: int) -> None:
+        start, stop = max(keys[0], ALL_ROWS[0]), min(keys[1], ALL_ROWS[1])
+        if start < stop:
+            low, high = bisect_left(self._edges, start), bisect_right(self._edges, stop)
+            self._edges[low:high] = [start] * (low % 2 == parity) + [stop] * (high % 2 == parity)

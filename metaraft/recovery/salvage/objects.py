@@ -1,0 +1,139 @@
+"""Decides which salvaged versions stay, and hides those that may not be the newest of their keys.
+
+A doubtful version moves to a bucket that only root can reach, because it may have been deleted, replaced or restricted.
+"""
+
+from collections.abc import Iterator
+from itertools import groupby
+
+from msgspec.structs import replace
+
+from metaraft.protocol.locks import BucketLock, Lock
+from metaraft.protocol.model import DEFAULT_SPACE, Assembled, Bucket, Coded, DeleteMarker, Part, Parts, Upload, Version
+from metaraft.recovery.salvage.buckets import bucket_id_of, name_bucket, rows_of
+from metaraft.recovery.salvage.draft import Draft
+from metaraft.recovery.salvage.findings import Closed, Report
+from metaraft.recovery.salvage.gaps import below, only
+from metaraft.rows import schema
+from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES
+from metaraft.rows.lookups import decode_stripe, decode_upload, decode_version, find_part
+from metaraft.rows.named_keys import find_named_key, named_key_key
+from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, object_key_of, prefix
+from metaraft.state.counters import Counters
+from metaraft.state.objects import invalid_part
+
+NOBODY = "lost+found"
+"""The owner of doubtful versions. No account has this id."""
+
+_PART_KINDS = (Kind.PART, Kind.PART_CHUNKS)
+
+
+def marker(bucket: Bucket, revision: int, date_ms: int) -> Version:
+    return Version(revision, date_ms, 0, "", "", DeleteMarker(), owner=bucket.owner, null=False)
+
+
+def sort_out(rows: Draft, counters: Counters, buckets: dict[int, Bucket], report: Report) -> dict[int, Bucket]:
+    """Remove the versions and uploads that are incomplete or doubtful; their keys join the gaps. Returns the new
+    buckets with the doubtful versions."""
+    aside: dict[int, Bucket] = {}
+    first_new = counters.state.next_bucket_id
+    for key, value in rows.each(Kind.VERSION, Kind.PAST):
+        if (number := bucket_id_of(key)) >= first_new:
+            continue
+        version = decode_version(value)
+        is_whole = number in buckets and _has_key(rows, version) and _has_content(rows, version)
+        if is_whole and not any(one in rows.gaps for one in (key, *_part_keys(version))):
+            continue
+        rows.delete(key)
+        rows.gaps.add(only(key))
+        if is_whole and not isinstance(version.body, DeleteMarker):
+            if number not in aside:
+                aside[number] = _bucket_beside(rows, counters, buckets[number])
+            _set_aside(rows, aside[number], key, version)
+            new, old = (f"{one[number].name}/{object_key_of(key)}" for one in (aside, buckets))
+            report(Closed("copy", new, "it may be outdated or deleted", revision=version.revision, former=old))
+    for key, value in rows.each(Kind.UPLOAD):
+        if not _is_whole_upload(rows, decode_upload(value)):
+            rows.delete(key)
+            rows.gaps.add(only(key))
+    return {one.bucket_id: one for one in aside.values()}
+
+
+def hide_outdated(rows: Draft, counters: Counters, bucket: Bucket, report: Report) -> None:
+    """Put a delete marker on each key that may have lost a newer version or marker, and write the NULL rows."""
+    if bucket.versioning == "off":
+        return
+    for versions, group in groupby(rows.each(rows_of(bucket, Kind.VERSION)), lambda row: row[0][:-REVISION_BYTES]):
+        is_newest, has_null = True, False
+        for key, value in group:
+            version = decode_version(value)
+            if is_newest and rows.gaps.within((versions, key)) and not isinstance(version.body, DeleteMarker):
+                is_newest, revision = False, counters.revise(bucket.space)
+                rows.store(schema.version_key(versions, revision), marker(bucket, revision, counters.state.date_ms))
+                name = f"{bucket.name}/{object_key_of(key)}"
+                report(Closed("object", name, "a newer version or a delete marker may be lost", revision=revision))
+            if version.null and has_null:  # the later null version has replaced it
+                rows.delete(key)
+            elif version.null and not is_newest:
+                rows.store(prefix(Kind.NULL) + versions[1:], version.revision)
+            is_newest, has_null = False, has_null or version.null
+
+
+def _bucket_beside(rows: Draft, counters: Counters, old: Bucket) -> Bucket:
+    state, name = counters.state, f"lost-found-{old.name}"[:63].rstrip(".-")
+    new = Bucket(name, state.next_bucket_id, old.space, state.date_ms, NOBODY, old.scheme, "enabled")
+    state.next_bucket_id += 1
+    return name_bucket(rows, replace(new, lock=old.lock and BucketLock()))
+
+
+def _set_aside(rows: Draft, bucket: Bucket, key: bytes, version: Version) -> None:
+    """It gets a legal hold if it may have got one, or a longer retention, since."""
+    lock = replace(version.lock or Lock(), hold=True) if bucket.lock else None
+    moved = replace(version, owner=NOBODY, null=False, acl=None, lock=lock, replicas=None, ended=0)
+    rows.store(rows_of(bucket, Kind.VERSION) + key[VERSION_HEAD_BYTES:], moved)
+
+
+def _part_keys(version: Version) -> Iterator[bytes]:
+    if isinstance(body := version.body, Assembled):
+        for number, _ in body.parts:
+            yield from (schema.part_key(DEFAULT_SPACE, body.upload_id, number, kind) for kind in _PART_KINDS)
+
+
+def _has_key(rows: Draft, stored: Version | Upload) -> bool:
+    wrapped = stored.encryption.by_named_key if stored.encryption else None
+    if wrapped is None or named_key_key(wrapped.name) not in rows.gaps:
+        return True
+    key = find_named_key(rows, wrapped.name)
+    return key is not None and key.version_of(wrapped) is not None
+
+
+def _has_content(rows: Draft, version: Version) -> bool:
+    if isinstance(body := version.body, Assembled):
+        return all(_part_size(rows, body.upload_id, number) == size for number, size in body.parts)
+    return not isinstance(body, Parts) or all(_has_stripes(rows, part) for part in body.parts)
+
+
+def _is_whole_upload(rows: Draft, upload: Upload) -> bool:
+    heads = schema.parts_key(DEFAULT_SPACE, upload.upload_id)
+    if not _has_key(rows, upload) or any(rows.gaps.within(below(prefix(kind) + heads[1:])) for kind in _PART_KINDS):
+        return False
+    return all(_part_size(rows, upload.upload_id, schema.part_number(key)) is not None for key, _ in rows.each(heads))
+
+
+def _part_size(rows: Draft, upload_id: bytes, number: int) -> int | None:
+    """None unless the part is complete."""
+    if rows.get(schema.part_key(DEFAULT_SPACE, upload_id, number, Kind.PART_CHUNKS)) is None:
+        return None
+    part = find_part(rows, DEFAULT_SPACE, upload_id, number)
+    return part.size if part and invalid_part(part) is None and _has_stripes(rows, part) else None
+
+
+def _has_stripes(rows: Draft, part: Part) -> bool:
+    """A stripe needs its row, and that of one fragment for the size of all."""
+    scheme = schema.scheme_bytes(part.scheme)
+    for ref in part.chunks if isinstance(part.scheme, Coded) else ():
+        row = rows.get(schema.stripe_key(DEFAULT_SPACE, scheme, ref.chunk_id))
+        fragments = decode_stripe(row).fragments if row else ()
+        if not any(rows.get(schema.chunk_key(DEFAULT_SPACE, scheme, one)) for one in fragments):
+            return False
+    return True

@@ -1,0 +1,146 @@
+"""Parses the pages of a damaged database without LMDB, which follows any offset that it finds. Blocking.
+
+Only rows have checksums. A page is believed if it has its own number, and if its nodes fill their space exactly.
+Source: `MDB_page`, `MDB_node` and `MDB_meta` in mdb.c of LMDB 1.0, on a 64-bit machine.
+"""
+
+import os
+import struct
+from collections.abc import Iterator
+from typing import Literal, NamedTuple
+
+from awscrt.checksums import crc32c
+
+from cluster.limits import KIB, MIB
+from metaraft.rows.checksums import RESIDUE
+
+BRANCH, LEAF, OVERFLOW = 1, 2, 4
+NO_PAGE = (1 << 64) - 1
+
+_HEADER = struct.Struct("=QQ2xHHH")  # number, transaction, flags, start and end of the unused space
+_NODE = struct.Struct("=IHH")  # size of the value or number of the child, flags, size of the key
+_META = struct.Struct("=I20x" + "6xHQQQ8xQ" * 2 + "QQ")
+_FAR_VALUE = struct.Struct("=Q16x")
+_MAGIC = 0xBEEFC0DE
+_POLYNOMIAL = 0x82F63B78  # of CRC32C, reflected
+_SECTOR = bytes(512)
+
+_VALUE_BYTES_MAX = 64 * MIB
+"""A larger size is damage (chosen: far above any row)."""
+
+_CORRECTED_BYTES_MAX = 64 * KIB
+"""The longer a row is, the likelier other damage looks like one flipped bit: 1 in 8,000 at this size."""
+
+
+class Meta(NamedTuple):
+    """One of the two headers of the file."""
+
+    root: int
+    depth: int
+    free_root: int
+    free_pages: int
+    last_page: int
+    transaction: int
+
+
+class Node(NamedTuple):
+    """`data` is the value, or where it lies if it `is_far`. In a branch, `size` is the number of the child."""
+
+    key: bytes
+    size: int
+    data: bytes
+    is_far: bool
+    is_in_use: bool
+
+
+class Page(NamedTuple):
+    """`kind` is 0 unless the page has its own number. The nodes of a page that `is_tiled` fill their space exactly."""
+
+    kind: int
+    transaction: int
+    nodes: list[Node]
+    is_tiled: bool
+
+
+class Row(NamedTuple):
+    """`stored` ends with its checksum. Of a `wiped` row only the key is left, and of a `bad` row nothing."""
+
+    key: bytes
+    stored: bytes
+    state: Literal["good", "corrected", "wiped", "bad"]
+
+
+class PageFile:
+    """An open file. What cannot be read counts as zeros."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        size = os.fstat(descriptor).st_size
+        self._page_bytes = max((4 * KIB << shift for shift in range(5)), key=self._numbered_pages)
+        self.count = -(-size // self._page_bytes)
+
+    def metas(self) -> Iterator[Meta]:
+        """The headers that name a tree."""
+        for number in (0, 1):
+            magic, *fields, last, transaction = _META.unpack(self._body(number, _META.size))
+            (_, *free_sizes, free_root), (depth, *sizes, root) = fields[:5], fields[5:]
+            if magic == _MAGIC and root != NO_PAGE:
+                yield Meta(root, depth, free_root, last - 1 - sum(sizes) - sum(free_sizes), last, transaction)
+
+    def page(self, number: int) -> Page:
+        data = self._read(number * self._page_bytes, self._page_bytes)
+        own, transaction, flags, lower, upper = _HEADER.unpack_from(data)
+        kind, body = flags if own == number else 0, data[_HEADER.size :]
+        if kind == OVERFLOW or (own != number and flags != LEAF):
+            return Page(kind, transaction, [], is_tiled=False)
+        nodes, spans = [], []
+        for at in memoryview(body)[: lower & ~1].cast("H"):
+            size, node_flags, key_bytes = _NODE.unpack(body[at : at + _NODE.size].ljust(_NODE.size, b"\0"))
+            key_at, is_far = at + _NODE.size, node_flags == 1
+            start = key_at + key_bytes + key_bytes % 2
+            stop = start + (0 if flags == BRANCH else _FAR_VALUE.size if is_far else size)
+            nodes.append(Node(body[key_at : key_at + key_bytes], size, body[start:stop], is_far, at >= upper))
+            spans.append((at, stop + stop % 2))
+        edges = [upper, *(edge for span in sorted(spans) for edge in span), len(body)]
+        return Page(kind, transaction, nodes, edges[::2] == edges[1::2])
+
+    def value(self, node: Node, transaction: int) -> bytes:
+        """The value in a leaf of this transaction; no bytes if its pages are gone, or were used again."""
+        if not node.is_far:
+            return node.data
+        if len(node.data) != _FAR_VALUE.size or node.size > _VALUE_BYTES_MAX:
+            return b""
+        [number] = _FAR_VALUE.unpack(node.data)
+        page = self.page(number)
+        return self._body(number, node.size) if page.kind == OVERFLOW and page.transaction <= transaction else b""
+
+    def row(self, node: Node, page: Page, transaction: int) -> Row:
+        key, stored = node.key, self.value(node, transaction)
+        if key and len(stored) >= 4 and crc32c(key + stored) == RESIDUE:
+            return Row(key, stored, "good")
+        if page.is_tiled and stored and (right := _corrected(key + stored)):
+            return Row(right[: len(key)], right[len(key) :], "corrected")
+        is_wiped = page.is_tiled and node.is_far and (_SECTOR in stored or not any(stored[-4:]))
+        return Row(key, b"", "wiped" if is_wiped else "bad")
+
+    def _numbered_pages(self, page_bytes: int) -> int:
+        return sum(_HEADER.unpack(self._read(one * page_bytes, _HEADER.size))[0] == one for one in range(1, 256))
+
+    def _body(self, number: int, size: int) -> bytes:
+        return self._read(number * self._page_bytes + _HEADER.size, size)
+
+    def _read(self, offset: int, size: int) -> bytes:
+        try:
+            return os.pread(self._descriptor, size, offset).ljust(size, b"\0")
+        except (OSError, OverflowError):
+            return bytes(size)
+
+
+def _corrected(data: bytes) -> bytes:
+    """The bytes without the one flipped bit that explains their wrong checksum; no bytes if there is no such bit."""
+    error, effect = crc32c(data) ^ RESIDUE, 1
+    for bit in reversed(range(8 * len(data) if len(data) <= _CORRECTED_BYTES_MAX else 0)):
+        effect = effect >> 1 ^ _POLYNOMIAL * (effect & 1)
+        if effect == error:
+            return (int.from_bytes(data, "little") ^ 1 << bit).to_bytes(len(data), "little")
+    return b""

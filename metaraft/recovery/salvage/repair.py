@@ -1,0 +1,84 @@
+"""Turns rows with gaps into a consistent database, by `metaraft.recovery.salvage.rules`. Blocking."""
+
+from metaraft.protocol.clock import Clock
+from metaraft.protocol.model import DEFAULT_SPACE
+from metaraft.recovery.salvage.access import repair_access
+from metaraft.recovery.salvage.buckets import find_buckets, repair_features, rows_of
+from metaraft.recovery.salvage.counts import count_anew
+from metaraft.recovery.salvage.draft import Draft
+from metaraft.recovery.salvage.findings import Closed, Report, Surroundings, name_gaps
+from metaraft.recovery.salvage.gaps import below
+from metaraft.recovery.salvage.objects import hide_outdated, sort_out
+from metaraft.recovery.salvage.replay import skip_revisions
+from metaraft.recovery.salvage.rules import Loss, kinds_with
+from metaraft.recovery.salvage.snapshots import repair_snapshots
+from metaraft.rows.lookups import decode_space, decode_version, state_of
+from metaraft.rows.schema import LEVEL, STATE_KEY, Kind, Space, disk_key, prefix, space_key
+from metaraft.state.counters import Counters
+
+_SPACE_KEY = space_key(DEFAULT_SPACE)
+
+_BUCKET_IDS_SKIPPED = 1 << 20
+"""If the next id is lost, so many may belong to deleted buckets (chosen)."""
+
+
+def provide_state(rows: Draft, around: Surroundings) -> None:
+    """Write the rows that every command needs, if they are lost. They stay doubtful."""
+    if STATE_KEY in rows.gaps or _SPACE_KEY in rows.gaps:
+        state, (revision, date_ms) = state_of(rows), _latest(rows)
+        if STATE_KEY in rows.gaps:
+            state.level, state.access_revision = LEVEL, max(1, state.access_revision)
+            state.state_time_ms = max(state.state_time_ms, date_ms)
+            state.clock = state.clock or (Clock(date_ms, date_ms) if date_ms else None)
+            state.next_bucket_id = max(state.next_bucket_id, max(rows.bucket_ids(), default=0) + 1)
+            rows.store(STATE_KEY, state)
+            rows.clear(Kind.RESULTS, Kind.ACCESS_CHANGES)  # they are numbered by the state
+            rows.gaps.add(below(prefix(Kind.RESULTS)))
+        rows.store(_SPACE_KEY, Space(revision))
+        skip_revisions(rows)
+    if rows.gaps.within(below(prefix(Kind.DISK))):
+        for disk in around.disks:
+            if (key := disk_key(disk.disk_id)) in rows.gaps and rows.get(key) is None:
+                rows.store(key, disk)
+        skip_revisions(rows)  # commands read the disks from a cache
+
+
+def repair(rows: Draft, around: Surroundings, report: Report) -> None:
+    """`provide_state` must have been called."""
+    for kind in kinds_with(Loss.DROPPED) | kinds_with(Loss.INDEXED) - {Kind.NAME, Kind.USER_ID}:
+        for keys in rows.gaps.within(below(prefix(kind))):
+            for key, _ in rows.scan(*keys):
+                rows.delete(key)
+    rows.clear(Kind.RESULTS, Kind.REPAIR, Kind.SLICE_SCAN, Kind.NULL, Kind.LABEL, Kind.ENDED, Kind.KEPT)
+    skip_revisions(rows)  # the old cluster may have gone on
+    counters = Counters(rows)
+    state = counters.state
+    counters.spaces[DEFAULT_SPACE].revision = _latest(rows)[0]
+    state.next_bucket_id = max(state.next_bucket_id, max(rows.bucket_ids(), default=0) + 1)
+    state.next_bucket_id += _BUCKET_IDS_SKIPPED * (STATE_KEY in rows.gaps)
+    repair_access(rows, around.now_s, report)
+    buckets = find_buckets(rows, around, report)
+    aside = sort_out(rows, counters, buckets, report)
+    for lost in name_gaps(rows.gaps, buckets):
+        report(lost)
+    repair_features(rows, counters, buckets, report)
+    for number, bucket in buckets.items():
+        hide_outdated(rows, counters, bucket, report)
+        buckets[number] = repair_snapshots(rows, counters, bucket, report)
+        rows.store(rows_of(bucket), buckets[number])
+    if STATE_KEY in rows.gaps:  # the latest date may come from a wrong clock
+        state.clock = Clock(state.date_ms, min((one.created_ms for one in buckets.values()), default=0))
+        report(Closed("clock", "of retention and expiry", "the time that has certainly passed is lost"))
+    state.buckets, state.users = len(buckets | aside), sum(1 for _ in rows.each(Kind.USER))
+    count_anew(rows, counters, buckets | aside, around)
+
+
+def _latest(rows: Draft) -> tuple[int, int]:
+    """The highest revision and the latest date that are known."""
+    revision, date_ms = decode_space(row).revision if (row := rows.get(_SPACE_KEY)) else 0, 0
+    for _, value in rows.each(Kind.VERSION, Kind.PAST):
+        version = decode_version(value)
+        revision, date_ms = max(revision, version.revision, version.ended), max(date_ms, version.created_ms)
+    for key, _ in rows.each(Kind.SNAPSHOT, Kind.CHANGE, Kind.FORMER):
+        revision = max(revision, int.from_bytes(key[-8:]))
+    return revision, date_ms

@@ -1,0 +1,173 @@
+"""Reads the rows of one transaction from a damaged database, and finds the gaps between them. Blocking.
+
+LMDB never overwrites a page in use, so a file also has outdated pages, whose rows verify too. A page counts only if the
+tree leads to it, or if the list of free pages is whole and lacks it. The latter saves the pages below a lost branch.
+"""
+
+import heapq
+import mmap
+import tempfile
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import pairwise
+from pathlib import Path
+
+from metaraft.recovery.salvage.gaps import ALL_ROWS, Gaps, Range, only
+from metaraft.recovery.salvage.pages import BRANCH, LEAF, NO_PAGE, Meta, Page, PageFile, Row
+from metaraft.rows.schema import APPLIED_KEY
+
+_DEPTH_MAX = 32  # CURSOR_STACK of LMDB
+_FREE, _REACHED, _CHILD = 1, 2, 3
+_ANY_KEY: Range = (b"", ALL_ROWS[1])
+_END = Row(ALL_ROWS[1], b"", "good")
+
+
+@dataclass(frozen=True)
+class Tree:
+    """One state of a file. A file that `is_compact` has no outdated pages."""
+
+    file: PageFile
+    meta: Meta
+    is_compact: bool
+
+    def rows(self, gaps: Gaps, work: Path) -> Iterator[Row]:
+        """The good and the corrected rows in order. Adds to `gaps` where others may be missing."""
+        with tempfile.TemporaryFile(dir=work) as scratch:
+            for _ in range(self.file.count // mmap.PAGESIZE + 1):  # a hole would raise SIGBUS on a full drive
+                scratch.write(bytes(mmap.PAGESIZE))
+            scratch.flush()
+            with mmap.mmap(scratch.fileno(), 0) as marks:
+                start = b""
+                for row, follows in heapq.merge(*_Walk(self, marks).runs()):
+                    if not follows:
+                        gaps.add((start, row.key))
+                    if row.state != "good":
+                        gaps.add(only(row.key))
+                    if row.stored:
+                        yield row
+                    start = row.key + b"\0"
+                gaps.add((start, _END.key))
+
+
+def trees_of(file: PageFile, *, is_compact: bool) -> list[Tree]:
+    """The states that the headers name. For a lost header, the newest page that leads to the first row is the root."""
+    metas = [*file.metas()]
+    if len(metas) < 2 - is_compact:
+        found = ((file.page(one).transaction, depth, one) for one in range(file.count) if (depth := _depth(file, one)))
+        transaction, _, root = max(found, default=(0, 0, NO_PAGE))
+        if all(root != one.root for one in metas):
+            metas.append(Meta(root, -1, NO_PAGE, -1, file.count, transaction))
+    return [Tree(file, one._replace(transaction=NO_PAGE) if is_compact else one, is_compact) for one in metas]
+
+
+def any_rows(file: PageFile, gaps: Gaps) -> Iterator[tuple[int, Row]]:
+    """The rows in the gaps from all pages, outdated or not, each with the transaction that wrote its page."""
+    for page in map(file.page, range(2, file.count)):
+        for node in () if page.kind == BRANCH else page.nodes:
+            if node.key in gaps and (row := file.row(node, page, NO_PAGE)).state == "good":
+                yield page.transaction, row
+
+
+def _depth(file: PageFile, number: int) -> int:
+    """The levels from a page down to the first row of the database; 0 if it does not lead there."""
+    transaction = NO_PAGE
+    for depth in range(1, _DEPTH_MAX):
+        page = file.page(number)
+        if not page.nodes or page.transaction > transaction:
+            break
+        if page.kind != BRANCH:
+            return depth * (page.nodes[0].key == APPLIED_KEY)
+        number, transaction = page.nodes[0].size, page.transaction
+    return 0
+
+
+class _Walk:
+    """`marks` has a byte for each page. None among rows stands for any number of lost rows."""
+
+    def __init__(self, tree: Tree, marks: mmap.mmap) -> None:
+        self._file, self._meta, self._marks = tree.file, tree.meta, marks
+        self._free_pages = 0
+        self._has_holes = self._has_other_depth = False
+        self._knows_free = tree.is_compact or (
+            self._mark_free(tree.meta.free_root, 1) and self._free_pages == tree.meta.free_pages
+        )
+
+    def runs(self) -> list[Iterator[tuple[Row, bool]]]:
+        """The rows of the tree and of each part that has lost its parent, and whether each row directly follows the
+        one before it."""
+        for _ in self._below(self._meta.root, _ANY_KEY, 1):
+            pass
+        is_root = not self._has_other_depth
+        tops = self._parentless() if self._knows_free and (self._has_holes or not is_root) else []
+        return [self._run(self._meta.root, is_root=is_root), *(self._run(one, is_root=False) for one in tops)]
+
+    def _run(self, number: int, *, is_root: bool) -> Iterator[tuple[Row, bool]]:
+        follows = is_root
+        for row in self._below(number, _ANY_KEY, 1):
+            if row is not None:
+                yield row, follows
+            follows = row is not None
+        if is_root:
+            yield _END, follows
+
+    def _page(self, number: int) -> Page | None:
+        page = self._file.page(number)
+        is_usable = page.nodes and (page.kind == LEAF or (page.kind == BRANCH and page.is_tiled))
+        return page if is_usable and page.transaction <= self._meta.transaction else None
+
+    def _below(self, number: int, keys: Range, depth: int) -> Iterator[Row | None]:
+        page = self._page(number) if depth < _DEPTH_MAX and keys[0] < keys[1] else None
+        if page is not None and self._marks[number] == _FREE:  # either the pointer or the list is damaged
+            page, self._knows_free = None, False
+        if page is not None and page.kind == BRANCH:
+            self._marks[number] = _REACHED
+            bounds = pairwise([keys[0], *(node.key for node in page.nodes[1:]), keys[1]])
+            for node, (start, stop) in zip(page.nodes, bounds, strict=True):
+                yield from self._below(node.size, (max(start, keys[0]), min(stop, keys[1])), depth + 1)
+        elif page is not None and (rows := self._leaf(page, keys)):
+            self._marks[number] = _REACHED
+            self._has_other_depth |= depth != self._meta.depth
+            yield from rows
+        else:
+            self._has_holes = True
+            yield None
+
+    def _leaf(self, page: Page, keys: Range) -> list[Row | None]:
+        """Empty if the leaf does not belong at these keys."""
+        found = (self._file.row(one, page, self._meta.transaction) if one.is_in_use else None for one in page.nodes)
+        rows = [None if row is None or row.state == "bad" else row for row in found]
+        named = [*filter(None, rows)]
+        if not all(keys[0] <= row.key < keys[1] for row in named):
+            return []
+        if any(one.key >= other.key for one, other in pairwise(named)):
+            return [None, *(one for row in sorted({*named}) if row.state == "good" for one in (row, None))]
+        return rows if page.is_tiled else [*rows, None]
+
+    def _parentless(self) -> list[int]:
+        numbers = range(2, min(self._file.count, self._meta.last_page + 1))
+        for number in numbers:
+            if self._marks[number] in (0, _CHILD) and (page := self._page(number)) and page.kind == BRANCH:
+                for node in page.nodes:
+                    if node.size in numbers and not self._marks[node.size]:
+                        self._marks[node.size] = _CHILD
+        return [number for number in numbers if not self._marks[number] and self._page(number)]
+
+    def _mark_free(self, number: int, depth: int) -> bool:
+        """Mark the free pages that a part of their list names. Returns whether that part is whole."""
+        if (page := self._page(number)) is None or not page.is_tiled or self._marks[number] or depth == _DEPTH_MAX:
+            return number == NO_PAGE
+        self._marks[number] = _REACHED
+        if page.kind == BRANCH:
+            return all(self._mark_free(node.size, depth + 1) for node in page.nodes)
+        for node in page.nodes:
+            value = self._file.value(node, self._meta.transaction)
+            if not value or len(value) % 8:
+                return False
+            listed = memoryview(value).cast("Q")
+            for free in listed[1 : listed[0] + 1]:
+                if not 2 <= free <= self._meta.last_page or (free < self._file.count and self._marks[free]):
+                    return False
+                if free < self._file.count:
+                    self._marks[free] = _FREE
+                self._free_pages += 1
+        return True

@@ -1,0 +1,215 @@
+"""A long history with most kinds of rows, and what must hold for any salvage of it."""
+
+import random
+from contextlib import closing
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from cluster.config import FILE_NAME, load
+from metaraft.check.references import compare
+from metaraft.protocol.check import WrongCounters
+from metaraft.protocol.commands import bucket_snapshots, buckets, chunks, locks, objects, sign_outs, steward
+from metaraft.protocol.iam import commands as iam
+from metaraft.protocol.iam.model import ACCESS_SETTINGS, AccessKey, Entity, Group, ManagedPolicy, User
+from metaraft.protocol.iam.queries import GetIdentity
+from metaraft.protocol.locks import BucketLock
+from metaraft.protocol.model import DeleteMarker, Which
+from metaraft.protocol.results import Failed
+from metaraft.raft.log import Entry
+from metaraft.recovery.rebuild import entries_after
+from metaraft.recovery.salvage.findings import Lost, Surroundings
+from metaraft.recovery.salvage.objects import NOBODY
+from metaraft.recovery.sources import Position, Source, copy_compact
+from metaraft.rows.bucket_snapshots.snapshots import snapshots_of
+from metaraft.rows.bucket_snapshots.view import View
+from metaraft.rows.lookups import decode_bucket, decode_chunk, decode_version, disks_of, rows_below, state_of
+from metaraft.rows.memory import MemoryRows
+from metaraft.rows.schema import Kind, bucket_key, object_key_of, prefix, setting_key
+from metaraft.rows.sign_outs import sign_outs_in_force
+from metaraft.state.machine import rehearse
+from metaraft.storage.database import Store
+from tests.metaraft.metadata import COPIES, ask, batch, envelope, key_of, put, results
+from tests.stored import unpack
+
+DENY = '{"Statement":[{"Effect":"Deny","Action":"s3:DeleteObject","Resource":"*"}]}' + " " * 400
+SESSION = sign_outs.SignOut(b"o" * 16, b"s" * 16, 2**33)
+
+
+@dataclass
+class Copy(Source):
+    """A database in the file `path`, with a log in memory."""
+
+    log: tuple = ()
+
+    @property
+    def database(self):
+        return self.path
+
+    def entries(self, since):
+        return (one for one in self.log if one.index >= since.entry)
+
+
+def in_memory(rows):
+    found = MemoryRows()
+    for key, value in rows.scan(b"\x01", b"\xff"):
+        found.put(key, value)
+    return found
+
+
+def each(rows, kind):
+    return [*rows_below(rows, prefix(kind))]
+
+
+class History:
+    """The log of a stored cluster, continued. `base` and `member` are an index with the bytes of a database."""
+
+    def __init__(self, folder):
+        unpack("cluster-3", folder)
+        level = load(folder / FILE_NAME).founding_level
+        self.log = [*entries_after([Source("member", folder / "meta-1")], Position())]
+        Store.create(folder / "new", cluster_id="c", founding_level=level)
+        self.random, self.versions = random.Random(1), []
+        with closing(Store.open(folder / "new", cluster_id="c")) as self.store:
+            self.store.apply(self.log)
+            self._set_up()
+            self._work(300)
+            index = self.store.applied
+            (folder / "copy").write_bytes((folder / "new" / "data.mdb").read_bytes())
+            copy_compact(folder / "copy", folder / "base")
+            self.base = index, (folder / "base").read_bytes()
+            self._work(60)
+            self.member = self.store.applied, (folder / "new" / "data.mdb").read_bytes()
+            self._work(15)
+            with self.store.reader() as rows:
+                self.rows = in_memory(rows)
+        held = [(disk, key[-32:]) for key, row in each(self.rows, Kind.CHUNK) for disk in decode_chunk(row).holders]
+        self.around = Surroundings("root", 3, level, tuple(disks_of(self.rows)), lambda: held, 2**32)
+
+    def _do(self, command, *, may_fail=False):
+        index, now_ms = len(self.log) + 1, self.store.state_time_ms + 3000
+        self.log.append(Entry(index, self.log[-1].term, batch(now_ms, [envelope(command, key_of(index), now_ms)])))
+        [result] = results(self.store.apply(self.log[-1:])[0])
+        assert may_fail or not isinstance(result, Failed), result
+        return result
+
+    def _set_up(self):
+        self._do(steward.RaiseLevel(4))
+        self.ids = {
+            name: self._do(buckets.CreateBucket(name, "root", COPIES, lock=lock)).bucket.bucket_id
+            for name, lock in (("flat", None), ("deep", None), ("held", BucketLock()))
+        }
+        self._do(buckets.SetVersioning("deep", "enabled"))
+        self._do(SESSION)
+        for name in "uvwxyz":
+            user, group, policy = (Entity(kind, "root", name) for kind in ("user", "group", "policy"))
+            self._do(iam.CreateUser(User(name, "AIDA" + name.upper() * 17, "", "", account="root")))
+            self._do(iam.AddAccessKey(AccessKey(name.upper() * 20, name, bytes(60))))
+            self._do(iam.CreateGroup(Group("AGPA" + name.upper() * 17, "root", name)))
+            self._do(iam.CreatePolicy(ManagedPolicy("ANPA" + name.upper() * 17, "root", name), DENY))
+            self._do(iam.SetMembership("root", name, name, True))
+            self._do(iam.SetBoundary(user, policy) if name < "x" else iam.AttachPolicy(group, policy, True))
+
+    def _work(self, count):
+        choice = self.random.choice
+        for _ in range(count):
+            bucket, key, draw = choice([*self.ids]), f"k{self.random.randrange(25):02}", self.random.random()
+            if draw < 0.6 or not self.versions:
+                data = self.random.randbytes(choice((10, 300, 900, 900, 4096)))
+                done = self._do(put(key, data, bucket=bucket, bucket_id=self.ids[bucket]))
+                self.versions += [(bucket, key, Which(done.revision))] * (bucket != "flat")
+                continue
+            old_bucket, old_key, which = choice(self.versions[-9:])
+            label = str(len(self.log))
+            commands = [
+                *[objects.DeleteObject(bucket, key)] * 3,
+                objects.DeleteObject(old_bucket, old_key, which=which),
+                locks.SetLegalHold("held", old_key, True, which if old_bucket == "held" else None),
+                buckets.SetBucketSetting(bucket, choice(ACCESS_SETTINGS), label.encode() * 100),
+                iam.SetInlinePolicy(Entity(choice(("user", "group")), "root", choice("uvwxyz")), "p", DENY + label),
+                iam.ChangeAccessKey(choice("UVWXYZ") * 20, active=choice((True, False))),
+                bucket_snapshots.AddSnapshot("deep", label),
+            ]
+            self._do(choice(commands), may_fail=True)
+
+
+def check(truth, rows, findings):
+    """`rows` is changed."""
+    assert compare(rows) == WrongCounters()
+    assert state_of(rows).passed_ms <= state_of(truth).state_time_ms
+    assert all(chunk.holders for _, row in each(rows, Kind.CHUNK) if (chunk := decode_chunk(row)).count)
+    _check_rights(truth, rows)
+    for key, row in each(truth, Kind.BUCKET):
+        if (new := rows.get(key)) is None:
+            assert any(one[0] == "whole buckets" for one in findings)
+        else:
+            _check_bucket(truth, rows, decode_bucket(row), decode_bucket(new), findings)
+    for key, row in each(rows, Kind.BUCKET):
+        assert truth.get(key) or (one := decode_bucket(row)).owner == NOBODY or _is_closed(rows, one)
+    _delete_all(rows)
+    assert compare(rows) == WrongCounters()
+
+
+def _check_rights(truth, rows):
+    for key, _ in each(rows, Kind.ACCESS_KEY):
+        old, new = (ask(one, GetIdentity(key[1:].decode())) for one in (truth, rows))
+        assert replace(new.key, used=None) == replace(old.key, used=None)
+        if not any('"Deny","Action":"*"' in one.document for one in filter(None, (*new.policies, new.boundary))):
+            assert (new.user, new.policies, new.boundary) == (old.user, old.policies, old.boundary)
+    ended = sign_outs_in_force(rows, SESSION.owner)
+    assert ended.has(SESSION.session, SESSION.expires_s) or ended.has_all_issued_at(2**32)
+    assert not ended.has_all_issued_at(2**32 + 1)
+
+
+def _is_closed(rows, bucket):
+    return b"ClosedByRecovery" in (rows.get(setting_key(1, bucket.bucket_id, "policy")) or b"")
+
+
+def _essence(version):
+    is_object = version is not None and not isinstance(version.body, DeleteMarker)
+    return (version.etag, version.created_ms, version.lock, version.acl, version.tags) if is_object else None
+
+
+def _current(rows, bucket, key, revision=None):
+    row = View(rows, bucket, revision).current(key.encode())
+    return _essence(row and decode_version(row[1]))
+
+
+def _versions(rows, bucket):
+    found = rows_below(rows, bucket_key(1, bucket.bucket_id, Kind.VERSION))
+    return [(object_key_of(key), _essence(decode_version(row))) for key, row in found]
+
+
+def _check_bucket(truth, rows, old, new, findings):
+    if _is_closed(rows, new):
+        assert any(one[:2] == ("bucket", new.name) for one in findings)
+    else:
+        fields = ("name", "owner", "lock", "encryption", "versioning", "history_ms")
+        assert [getattr(new, one) for one in fields] == [getattr(old, one) for one in fields]
+        assert all(truth.get(key := setting_key(1, old.bucket_id, one)) == rows.get(key) for one in ACCESS_SETTINGS)
+    before, after = _versions(truth, old), _versions(rows, new)
+    assert [one for one in after if one[1] and one not in before] == [], "nothing returns, and no lock differs"
+    ranges = [one for one in findings if isinstance(one, Lost) and one[:2] == ("objects", new.name)]
+    points = {one.label: one.revision for one in snapshots_of(truth, old)}
+    kept = snapshots_of(rows, new)
+    for key in {key for key, _ in before}:
+        current, right = _current(rows, new, key), _current(truth, old, key)
+        assert current in (None, right), "no older version is the newest"
+        if current != right or any(one not in after for one in before if one[0] == key):
+            assert any(one.first <= key <= (one.last or key) for one in ranges), "each loss is named"
+        for one in kept:
+            assert _current(rows, new, key, one.revision) in (None, _current(truth, old, key, points[one.label]))
+
+
+def _delete_all(rows):
+    """The state machine asserts what `compare` does not check."""
+    for _, row in each(rows, Kind.BUCKET):
+        bucket = decode_bucket(row)
+        for one in snapshots_of(rows, bucket):
+            rehearse(rows, 1, bucket_snapshots.RemoveSnapshot(bucket.name, one.label))
+        for key, value in [*rows_below(rows, bucket_key(1, bucket.bucket_id, Kind.VERSION))]:
+            which = Which(None if (version := decode_version(value)).null else version.revision)
+            rehearse(rows, 1, objects.DeleteObject(bucket.name, object_key_of(key), which=which))
+        rehearse(rows, 1, bucket_snapshots.TendSnapshots(bucket.name, 0))
+        rehearse(rows, 1, buckets.DeleteBucket(bucket.name, with_uploads=True))
+    assert not isinstance(rehearse(rows, 1, chunks.Dereference(1000, 0)), Failed)
