@@ -76,6 +76,7 @@ class ChunkServer:
             Method.STAT: self._stat,
             Method.RENEW: self._renew,
             Method.DELETE: self._delete,
+            Method.UNDELETE: self._undelete,
             Method.LIST: self._list,
             Method.COPY_FROM: self._background.copy_from,
             Method.COPY_MANY: self._background.copy_many,
@@ -172,6 +173,12 @@ class ChunkServer:
         if any(deleted):
             self._upkeep.wake_compaction()
         return _results(deleted)
+
+    async def _undelete(self, request: Request) -> bytes:
+        body = decode(request, messages.HaveRequest)
+        check_disk(self._node, self._store, body.disk_id)
+        names, until = chunk_names(request, body.ids), part_of(request.deadline, WAIT_SHARE)
+        return _results(await self._threads.in_turn(self._store.undelete, names, until=until))
 
     async def _list(self, request: Request) -> bytes:
         body = decode(request, messages.ListRequest)

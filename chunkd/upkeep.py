@@ -15,6 +15,10 @@ UPKEEP_S = 60.0
 GATHER_S = 0.2
 """Compaction waits this long after a deletion, so that it does not copy what the next call deletes (chosen)."""
 
+GRACE_S = 600.0
+"""After a start, a disk with a trash and with room erases nothing for this time (chosen). It may be an old copy whose
+metadata still needs deleted chunks (`chunkd.store.undelete`)."""
+
 _log = get_logger("chunkd")
 
 
@@ -26,6 +30,7 @@ class Upkeep:
         self._store = store
         self._threads = threads
         self._woken = trio.Event()
+        self._grace_until = trio.current_time() + min(GRACE_S, store.packs.table.trash_s)
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -42,9 +47,12 @@ class Upkeep:
         """Records may have expired."""
         self._woken.set()
 
+    async def _may_erase(self) -> bool:
+        return trio.current_time() >= self._grace_until or await self._threads.read(self._store.is_low)
+
     async def _empty_trash(self) -> None:
         try:
-            if count := await self._threads.write(self._store.empty_trash):
+            if await self._may_erase() and (count := await self._threads.write(self._store.empty_trash)):
                 _log.info("trash_emptied", files=count)
         except Unavailable as error:
             _log.error("trash_not_emptied", reason=error.message)
@@ -64,7 +72,7 @@ class Upkeep:
             await trio.sleep(GATHER_S)
             self._woken = trio.Event()
             try:
-                while await self._threads.in_turn(self._store.compact):
+                while await self._may_erase() and await self._threads.in_turn(self._store.compact):
                     pass
             except Unavailable as error:
                 _log.error("compaction_failed", reason=error.message)

@@ -2,15 +2,17 @@
 
 Rules:
 * All three run in turns of the disk's budget (`chunkd.budget`).
+* After a start, the headers of chunk files are compared with the files' sizes, which finds those that are cut short.
 * A corrupt replica goes to quarantine, where the steward finds it and has it replaced.
 * Reads cause one verification of a replica in `REMEMBERED_S`, and `limits.verified_after_read_max` verifications in
   all. Further replicas are left to the scrub. A restart forgets which replicas were verified.
 """
 
+import random
 import time
 from collections import OrderedDict, deque
-from collections.abc import Iterable, Sequence
-from itertools import islice
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice, product
 from pathlib import Path
 
 import trio
@@ -33,6 +35,9 @@ REMEMBERED_S = 86_400.0
 
 BATCH = 1000
 """The most replicas in a turn after reads."""
+
+MEASURED_S = 10.0
+"""The time of all turns that look for cut files after a start (chosen). The scrub finds those among the other files."""
 
 _log = get_logger("chunkd")
 
@@ -57,6 +62,7 @@ class Verifier:
         """Scrub, and verify the replicas that were read, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._scrub_forever)
+            nursery.start_soon(self._find_cut_files)
             nursery.start_soon(self._verify_read_forever)
 
     def status(self) -> VerifierStatus:
@@ -101,6 +107,17 @@ class Verifier:
                 _log.warning("scrub_interrupted", reason=error.message)
                 wait_s = IDLE_S
 
+    async def _find_cut_files(self) -> None:
+        while self._store.is_loading:  # noqa: ASYNC110 - a thread loads, and has no event
+            await trio.sleep(1)
+        names, left_s = self._files(), MEASURED_S if self._store.count > self._store.packs.table.count else 0
+        try:
+            while left_s > 0 and (took_s := await self._threads.in_turn(self._measure_some, names)):
+                left_s -= took_s
+                await trio.sleep(REST_AFTER_READ * took_s)
+        except Unavailable as error:
+            _log.warning("verification_interrupted", reason=error.message)
+
     async def _verify_read_forever(self) -> None:
         while True:
             await self._queued.wait()
@@ -127,6 +144,24 @@ class Verifier:
         return took_s
 
     # ---- in the thread of a turn
+
+    def _files(self) -> Iterator[Name]:
+        """All chunk files. Each start takes the folders in another order."""
+        for space, first in product(self._store.spaces(), random.sample(range(256), 256)):
+            after = bytes([first])
+            while ids := self._store.file_page(space, after, BATCH, first):
+                yield from ((space, chunk_id) for chunk_id in ids)
+                after = ids[-1]
+
+    def _measure_some(self, names: Iterator[Name]) -> float | None:
+        """The duration of one turn; None after the last file."""
+        began = time.monotonic()
+        for name in names:
+            if self._store.is_file_suspect(name):
+                self._verify(name)
+            if (took_s := time.monotonic() - began) >= TURN_S:
+                return took_s
+        return None
 
     def _verify_some(self, names: Sequence[Name]) -> tuple[list[Verdict], float]:
         """The verdicts of one turn, and its duration."""

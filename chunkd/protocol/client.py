@@ -462,6 +462,10 @@ class ChunkClient:
             Method.HAVE, messages.HaveRequest(tuple(ids), self.disk_id), deadline, trace_id, space
         )
 
+    async def undelete(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> Bools:
+        """As `have`, after storing the deleted chunks again whose bytes are still on the disk. Raises as `verify`."""
+        return await self._results(Method.UNDELETE, messages.HaveRequest(tuple(ids), self.disk_id), deadline, "", space)
+
     async def stat(self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1) -> ChunkStat:
         """A chunk's verified length and hash list. Raises Refused (NoSuchChunk), Corrupt (BadHeader)."""
         stat = await self._call(Method.STAT, messages.ChunkRequest(chunk_id), ChunkStat, deadline, trace_id, space)

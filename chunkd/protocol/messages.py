@@ -94,6 +94,7 @@ class Method(IntEnum):
     COPY_MANY = 24
     GET_MANY = 25
     RELAY = 26
+    UNDELETE = 27
 
 
 class PutRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -166,7 +167,7 @@ class SmallGetResponse(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HaveRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Which of these chunks exist."""
+    """Which of these chunks exist. UNDELETE first stores the deleted ones again whose bytes are still on the disk."""
 
     ids: ChunkIds
     disk_id: bytes | None = None
@@ -403,7 +404,7 @@ class VerifierStatus(msgspec.Struct):
 
 class PackUsage(msgspec.Struct, frozen=True):
     """The packs of a disk. Of their `bytes`, the `trash_bytes` can be restored, and the `expired_bytes` wait for
-    compaction. `compactions` counts the packs removed since the start. `error` says why a pack was not compacted."""
+    compaction. `compactions` counts the packs emptied since the start. `error` says why a pack was not compacted."""
 
     packs: int = 0
     chunks: int = 0

@@ -4,7 +4,9 @@ Rules:
 * A record is verified before it is copied, and its copy is durable before the table names it.
 * A record is given up only if it has a mark. A pack with a corrupt record or an unreadable sector stays, and only the
   pages of its marked records are freed. The same frees room for the copies on a disk without any free space.
-* Records in the trash are copied too, unless the disk is nearly full.
+* A pack stays unchanged for `KEPT_S` after its records were copied, because a program that copies the disk may have
+  read the open pack before. A second pass then copies the records that are in the trash, and removes the pack.
+* A nearly full disk keeps neither such packs nor the trash.
 """
 
 import time
@@ -13,12 +15,12 @@ from dataclasses import dataclass
 from itertools import islice
 
 from chunkd.protocol.messages import PackUsage
-from chunkd.store.pack_format import Fate, Mark, Record, valid_content
+from chunkd.store.pack_format import Mark, Record, valid_content
 from chunkd.store.pack_reader import PackContents, PackFile
 from chunkd.store.pack_table import Pack
 from chunkd.store.pack_writer import Chunk
 from chunkd.store.packs import Packs
-from chunkd.store.trash import HOUR_S
+from chunkd.store.trash import HOUR_S, is_expired
 from cluster.errors import Unavailable
 from cluster.limits import MIB
 from cluster.log import get_logger
@@ -29,6 +31,9 @@ EXPIRED_SHARE_LOW = 0.1
 
 OVERDUE_S = 28 * 86_400.0
 """A pack is compacted at the latest when a record has been expired for this time. The manual promises 30 days."""
+
+KEPT_S = 86_400.0
+"""The longest time that tar or rsync may take for a disk (chosen). With `OVERDUE_S` it stays below 30 days."""
 
 SMALL_BYTES = 2 * MIB
 SMALL_PACKS_MAX = 8
@@ -53,6 +58,7 @@ class _Job:
     deleted: dict[Record, Mark]
     log_bytes: int  # the part of the log that is in `deleted`
     must_stay: bool
+    is_first_pass: bool
 
 
 class Compaction:
@@ -64,6 +70,7 @@ class Compaction:
         self._table = packs.table
         self._job: _Job | None = None
         self._retries: dict[int, tuple[float, float, str]] = {}  # by pack: when, the last wait, and the error
+        self._emptied: set[int] = set()  # the packs after their first pass
         self._done = 0
         self._usage = PackUsage()
         self._usage_until = self._idle_until = 0.0
@@ -130,6 +137,9 @@ class Compaction:
         with table.guard:
             table.expire()
             packs = [pack for number, pack in table.packs.items() if self._retries.get(number, (now,))[0] <= now]
+            packs = [pack for pack in packs if is_low or pack.id.number not in self._emptied or not self._is_kept(pack)]
+            if emptied := [pack for pack in packs if pack.id.number in self._emptied]:
+                return min(emptied, key=lambda pack: pack.id)
             if due := [pack for pack in packs if gain(pack) >= max(1, share * pack.record_bytes) or is_overdue(pack)]:
                 return max(due, key=lambda pack: (not is_low and is_overdue(pack), gain(pack)))
             small = [pack for pack in packs if pack.size < SMALL_BYTES and pack is not self._packs.writer.open_pack]
@@ -138,9 +148,12 @@ class Compaction:
     def _begin(self, pack: Pack) -> _Job:
         self._packs.writer.close(pack)
         contents, deleted = self._packs.loader.read(pack)
-        return _Job(
-            pack, pack.size, contents, deque(contents.records), deleted, pack.log_bytes, contents.has_unreadable
-        )
+        records = deque(contents.records)
+        is_first = pack.id.number not in self._emptied and (self._is_kept(pack) or not deleted.keys() >= {*records})
+        return _Job(pack, pack.size, contents, records, deleted, pack.log_bytes, contents.has_unreadable, is_first)
+
+    def _is_kept(self, pack: Pack) -> bool:
+        return bool(pack.moved_to.keys() - {pack.id}) and not is_expired(pack.moved_hour, KEPT_S, self._table.wall())
 
     def _continue(self, job: _Job, *, is_low: bool) -> _Job | None:
         """Returns the job if it is not finished."""
@@ -155,14 +168,18 @@ class Compaction:
             self._copy_some(job, is_low=True)
         if job.records:
             return job
-        if job.must_stay:
+        number = job.pack.id.number
+        self._done += number not in self._emptied and not job.must_stay
+        if not is_low and (job.is_first_pass or self._is_kept(job.pack)):
+            self._emptied.add(number)
+        elif job.must_stay:
             self._punch(job)
-            is_repeated = job.pack.id.number in self._retries  # repair has had time to replace the record
+            is_repeated = number in self._retries  # repair has had time to replace the record
             self._postpone(job.pack, f"pack {job.pack.id} has a damaged record" if is_repeated else "")
         else:
             self._folder.remove(job.pack)
-            self._retries.pop(job.pack.id.number, None)
-            self._done += 1
+            self._retries.pop(number, None)
+            self._emptied.discard(number)
         return None
 
     def _copy_some(self, job: _Job, *, is_low: bool) -> None:
@@ -174,7 +191,7 @@ class Compaction:
         with PackFile(folder.disk, folder.layout.pack(pack.id)) as file:
             for record in islice(job.records, STEP_RECORDS):
                 mark = job.deleted.get(record)
-                if mark is None or (not is_low and self._is_wanted_trash(mark)):
+                if mark is None or (not is_low and not job.is_first_pass and self._is_wanted_trash(mark)):
                     if (room := room - record.size) < 0 and handled:
                         break
                     if content := valid_content(record, file.read(record.offset, record.size)):
@@ -194,7 +211,7 @@ class Compaction:
 
     def _read_new_marks(self, job: _Job) -> None:
         marks = self._folder.marks(job.pack, min(job.log_bytes, job.pack.log_bytes))
-        job.deleted |= {mark.record: mark for mark in marks if mark.fate != Fate.CORRUPT}
+        job.deleted |= {mark.record: mark for mark in marks if mark.is_deletion}
         job.log_bytes = job.pack.log_bytes
 
     def _punch(self, job: _Job) -> None:

@@ -117,7 +117,11 @@ class PackFolder:
         with self._writing("removing a pack"):
             self._erase(self.layout.pack(pack.id))
             self.table.forget(pack)
+            for source in self.table.packs.copy().values():
+                if pack.id in source.moved_to:
+                    self.table.note_move(source, pack.id, 0)
             self._remove_leftovers()
+        self.write_marks()
 
     def _remove_leftovers(self) -> None:
         """Erase the indexes and logs of the packs that are gone. Raises OSError."""

@@ -7,18 +7,20 @@ All numbers are little endian. Every checksum is a CRC32C that also covers the r
   a pack that is stored inside an object is never mistaken for records.
 * An index is the pack's size as u64, `space u16, chunk id, offset u32, length u32` for each record, and a checksum.
 * A log is a sequence of marks. A mark is an entry as in the index, `fate u16, hour u32`, and a checksum.
+  The entry of a MOVED mark has the salt, number and size of another pack as its id, offset and length. Earlier releases
+  take such a mark for damage, and write the log again without it.
 """
 
 import re
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from enum import IntEnum
 from itertools import product
 from typing import NamedTuple
 
 from awscrt.checksums import crc32c
 
-from chunkd.protocol.chunk_format import HASH_BYTES, block_count, first_wrong, invalid, name_chunk
+from chunkd.protocol.chunk_format import HASH_BYTES, ID_BYTES, block_count, first_wrong, invalid, name_chunk
 from chunkd.store.seen_revisions import Name
 from cluster.disk import Bytes
 from cluster.limits import KIB
@@ -78,6 +80,7 @@ class Fate(IntEnum):
     TRASHED = 1
     DROPPED = 2  # deleted without a time in the trash, or replaced by another record
     CORRUPT = 3
+    MOVED = 4  # not about one record: another pack has replaced some of the records that are dropped next
 
 
 class Mark(NamedTuple):
@@ -86,6 +89,20 @@ class Mark(NamedTuple):
     record: Record
     fate: Fate
     hour: int
+
+    @property
+    def is_deletion(self) -> bool:
+        return self.fate in (Fate.TRASHED, Fate.DROPPED)
+
+
+def encode_move(source: int, target: PackId, size: int) -> Record:
+    """The entry of a MOVED mark. The new records lie in the first `size` bytes of `target`; 0: it has none any more."""
+    return Record(source, target.number, size, (0, target.salt.ljust(ID_BYTES, b"\0")))
+
+
+def decode_move(entry: Record) -> tuple[PackId, int]:
+    """The target and the size of `encode_move`."""
+    return PackId(entry.offset, entry.name[1][:SALT_BYTES]), entry.length
 
 
 def parse_pack_id(stem: str) -> PackId | None:
@@ -194,6 +211,14 @@ def decode_marks(pack: PackId, data: bytes) -> Iterator[Mark]:
         space, chunk_id, offset, length, fate, hour = _MARK.unpack(body)
         if data.startswith(_checksum(pack, body), start + _MARK.size) and fate in Fate:
             yield Mark(Record(pack.number, offset, length, (space, chunk_id)), Fate(fate), hour)
+
+
+def marked_records(pack: PackId, data: bytes, names: Set[Name]) -> list[Record]:
+    """The records of these chunks that have a mark in a log. This decodes no other marks."""
+    ids = {chunk_id for _, chunk_id in names}
+    starts = (at for at in range(0, len(data), MARK_BYTES) if data[at + 2 : at + 2 + ID_BYTES] in ids)
+    marks = decode_marks(pack, b"".join(data[at : at + MARK_BYTES] for at in starts))
+    return [mark.record for mark in marks if mark.record.name in names]
 
 
 def _checksum(pack: PackId, data: bytes) -> bytes:

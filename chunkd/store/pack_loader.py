@@ -2,15 +2,19 @@
 
 Records that are gone or deleted leave the table before any record enters it. Otherwise they could displace the only
 usable record of their chunk.
+
+The files of a copied disk may be of different times. A record that was dropped for a record in another pack returns at
+the start, if that pack is missing or too short.
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 
 from chunkd.store.capacity import file_size
 from chunkd.store.health import OUT_OF_RESOURCES
 from chunkd.store.pack_folder import PackFolder
-from chunkd.store.pack_format import Fate, Mark, Record, encode_entry
-from chunkd.store.pack_reader import PackContents, pack_ids, read_contents
+from chunkd.store.pack_format import Fate, Mark, Record, encode_entry, valid_content
+from chunkd.store.pack_reader import PackContents, PackFile, pack_ids, read_contents
 from chunkd.store.pack_table import Pack
 from chunkd.store.pack_writer import PackWriter
 from chunkd.store.saved_table import SavedTable
@@ -55,10 +59,31 @@ class PackLoader:
         for pack in saved.summary.packs:
             if self._table.packs.get(pack.id.number) is pack:
                 for mark in self._folder.marks(pack, pack.log_bytes):
-                    if self._table.has(mark.record):
+                    if mark.fate == Fate.MOVED or self._table.has(mark.record):
                         self._table.apply(mark)
             yield
         yield from self._read_new()
+        for _, pack in sorted(self._table.packs.copy().items(), reverse=True):
+            if lacking := [one for one, size in pack.moved_to.items() if file_size(self._layout.pack(one)) < size]:
+                with self._reading(pack):
+                    self._take_back(pack)
+                    for target in lacking:
+                        self._table.note_move(pack, target, file_size(self._layout.pack(target)))
+                yield
+
+    def _take_back(self, pack: Pack) -> None:
+        """Enter the valid dropped records of the chunks that have no intact record. Deleted ones become orphans."""
+        table = self._table
+        dropped = sorted({mark.record for mark in self._folder.marks(pack) if mark.fate == Fate.DROPPED})
+        needed = (one for one in dropped if table.find(one.name) is None or one.name in table.corrupt)
+        with PackFile(self._disk, self._layout.pack(pack.id)) as file:
+            valid = {one for one in needed if valid_content(one, file.read(one.offset, one.size))}
+        if valid:
+            self._folder.discard_log(pack)
+            with table.guard:
+                pack.unlogged = [mark for mark in pack.unlogged if mark.record not in valid]
+            _log.warning("records_taken_back", pack=str(pack.id), chunks=len(valid))
+        self.read(pack)
 
     def refresh(self) -> None:
         """Notice packs that were deleted, cut, or put back. This takes `changing` itself."""
@@ -84,8 +109,9 @@ class PackLoader:
         """Enter the records of a closed pack. Returns them, and the marks of the records that are deleted."""
         table, size = self._table, max(pack.size, self._layout.pack(pack.id).stat().st_size)
         marks = self._folder.marks(pack)
-        deleted = {mark.record: mark for mark in marks if mark.fate != Fate.CORRUPT}
-        corrupt = {mark.record for mark in marks if mark.record not in deleted and mark.record.offset < size}
+        deleted = {mark.record: mark for mark in marks if mark.is_deletion}
+        corrupt = {mark.record for mark in marks if mark.fate == Fate.CORRUPT and mark.record.offset < size}
+        corrupt.difference_update(deleted)
         contents = self._contents(pack, size, corrupt)
         for record in contents.corrupt:
             if record not in corrupt and record not in deleted and record.name not in table.corrupt:
@@ -95,7 +121,7 @@ class PackLoader:
         with table.guard:
             pack.trash, pack.expired_bytes, pack.expired_hour = {}, 0, None
             pack.size, pack.record_bytes = size, max(pack.record_bytes, contents.record_bytes)
-        for mark in deleted.values():
+        for mark in (*deleted.values(), *(mark for mark in marks if mark.fate == Fate.MOVED)):
             table.apply(mark)
         for record in contents.records:
             if record not in deleted:
@@ -147,13 +173,15 @@ class PackLoader:
             if pack.id != pack_id:
                 _log.error("pack_not_read", pack=str(pack_id), reason=f"pack {pack.id} has the same number")
             elif pack.is_unread or pack.size < file_size(self._layout.pack(pack_id)):
-                self._try_read(pack)
+                with self._reading(pack):
+                    self.read(pack)
             yield
 
-    def _try_read(self, pack: Pack) -> None:
+    @contextmanager
+    def _reading(self, pack: Pack) -> Iterator[None]:
         pack.is_unread = True
         try:
-            self.read(pack)
+            yield
         except OSError as error:
             if error.errno in OUT_OF_RESOURCES:
                 raise

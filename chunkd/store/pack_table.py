@@ -4,6 +4,7 @@ Rules:
 * A chunk has at most one record in the table. Among several, an intact record wins, and then the newest.
 * A record that leaves the table gets a mark for its pack's log, unless its bytes have vanished from the disk.
 * A mark names a record and not a chunk, because the chunk may be stored again.
+* Before an intact record is dropped for another one, its log names the other pack, which a copy of the disk may lack.
 """
 
 import struct
@@ -14,7 +15,7 @@ from itertools import islice
 import msgspec
 
 from chunkd.protocol.chunk_format import ID_BYTES
-from chunkd.store.pack_format import Fate, Mark, PackId, Record
+from chunkd.store.pack_format import Fate, Mark, PackId, Record, decode_move, encode_move
 from chunkd.store.seen_revisions import Name
 from chunkd.store.sorted_entries import Entries, ids_after, locate
 from chunkd.store.trash import HOUR_S, is_expired
@@ -28,7 +29,8 @@ _ENTRY = struct.Struct("=32sIII")  # chunk id, pack, offset, length
 class Pack(msgspec.Struct, array_like=True):
     """One pack with `size` durable bytes. `record_bytes` omits the padding. `trash` has the bytes by the
     hour of their deletion. `expired_hour` is the earliest such hour of the `expired_bytes`. The log has `log_bytes`,
-    and lacks the marks that are `unlogged`. `is_unread`: the table may lack records of the pack."""
+    and lacks the marks that are `unlogged`. `is_unread`: the table may lack records of the pack. `moved_to` has
+    the packs that have replaced records of this pack, each with its size then, last in `moved_hour`."""
 
     id: PackId
     size: int = 0
@@ -39,6 +41,13 @@ class Pack(msgspec.Struct, array_like=True):
     log_bytes: int = 0
     unlogged: list[Mark] = []
     is_unread: bool = False
+    moved_to: dict[PackId, int] = {}
+    moved_hour: int = 0
+
+    def add_move(self, target: PackId, size: int, hour: int) -> None:
+        moved_to = self.moved_to | {target: size}  # a new dictionary, because a table that is being saved shares it
+        self.moved_to = {one: size for one, size in moved_to.items() if size}
+        self.moved_hour = max(self.moved_hour, hour if size else 0)
 
     def add_expired(self, size: int, hour: int) -> None:
         self.expired_bytes += size
@@ -117,17 +126,28 @@ class PackTable:
             if other == record:
                 return
             if other is not None and (name not in self.corrupt, other) > (not is_corrupt, record):
-                self.mark(record, Fate.DROPPED)
+                self._drop(record, None if is_corrupt else other)
                 return
             entries[place] = _ENTRY.pack(name[1], record.pack, record.offset, record.length)
             self.changes += 1
-            self.corrupt.pop(name, None)
+            was_corrupt = self.corrupt.pop(name, None) is not None
             if is_corrupt:
                 self.corrupt[name] = record
             if other is None:
                 self._entries += 1
             else:
-                self.mark(other, Fate.DROPPED)
+                self._drop(other, None if was_corrupt else record)
+
+    def _drop(self, record: Record, successor: Record | None) -> None:
+        if successor is not None:
+            source, target = self.packs[record.pack], self.packs[successor.pack]
+            if source.moved_to.get(target.id, 0) < successor.end:
+                self.note_move(source, target.id, max(target.size, successor.end))
+        self.mark(record, Fate.DROPPED)
+
+    def note_move(self, source: Pack, target: PackId, size: int) -> None:
+        """Apply and keep a MOVED mark (`encode_move`)."""
+        self.mark(encode_move(source.id.number, target, size), Fate.MOVED)
 
     def enter_group(self, group: int, entries: bytearray) -> None:
         """Add the saved entries of a group to the records that were stored since the start."""
@@ -164,9 +184,12 @@ class PackTable:
             self.unlogged.add(record.pack)
 
     def apply(self, mark: Mark) -> None:
-        """Move a record to the quarantine, or remove it and count its bytes as deleted."""
+        """Note a move, put a record into the quarantine, or remove it and count its bytes as deleted."""
         record = mark.record
         with self.guard:
+            if mark.fate == Fate.MOVED:
+                self.packs[record.pack].add_move(*decode_move(record), mark.hour)
+                return
             if mark.fate == Fate.CORRUPT:
                 if self.has(record):
                     self.corrupt[record.name] = record

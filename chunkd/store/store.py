@@ -42,6 +42,7 @@ from chunkd.store.packs import Packs
 from chunkd.store.reader import FileChunk, OpenChunk, verify_replica
 from chunkd.store.seen_revisions import Name, Seen
 from chunkd.store.trash import Trash
+from chunkd.store.undelete import find_deleted
 from chunkd.store.writer import ChunkWriter, FileWriter, MemoryWriter, check_blocks, check_header
 from cluster.disk import FULL, Disk, lock_folder
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
@@ -430,7 +431,7 @@ class Store:
             raise Refused("NoSuchChunk", f"chunk {name[1].hex()} of space {name[0]} is not on this disk")
         return chunk
 
-    def _open_file(self, name: Name, path: Path) -> FileChunk | None:
+    def _open_file(self, name: Name, path: Path, *, remember: bool = True) -> FileChunk | None:
         try:
             fd = self._disk.open_readonly(path)
         except (FileNotFoundError, NotADirectoryError):
@@ -444,7 +445,8 @@ class Store:
         except BaseException:
             self._disk.close(fd)
             raise
-        self._note_opened(name)
+        if remember:
+            self._note_opened(name)
         return chunk
 
     def open_nowait(self, name: Name) -> OpenChunk | None:
@@ -547,7 +549,7 @@ class Store:
             allowed = [self.seen.of(name) < horizon for name in names]
             if old := list(compress(names, allowed)):
                 try:
-                    self._delete(old, erase=self._is_low() or not self._try_mend())
+                    self._delete(old, erase=self.is_low() or not self._try_mend())
                 except OSError as error:
                     raise self.health.classify_error(error, "deleting chunks") from error
             return allowed
@@ -560,6 +562,24 @@ class Store:
                 with self._files.changing(name, exists=False), suppress(FileNotFoundError):  # already gone
                     self._trash.take(name, erase=erase)
             self._clear_fault(name)
+
+    def undelete(self, names: Sequence[Name]) -> list[bool]:
+        """Store the deleted chunks again whose bytes are still here, and then answer as `have`. Raises as `put`."""
+        self.health.check_writable()
+        lacking = set(names).difference(compress(names, self.have(names)))
+        for chunk in find_deleted(self._disk, self._layout, lacking):
+            self.put(chunk.name, chunk.data, chunk.hashes, 0)  # no commit relies on this acknowledgement
+        return self.have(names)
+
+    def is_file_suspect(self, name: Name) -> bool:
+        """Whether a chunk's file has a damaged header, or is shorter than its header says. Raises Unavailable."""
+        try:
+            if (chunk := self._open_file(name, self._layout.chunk(name), remember=False)) is None:
+                return False
+            with closing(chunk):
+                return chunk.is_derived or chunk.is_cut
+        except (Corrupt, OSError):
+            return True
 
     def report(self, name: Name) -> Verdict:
         """Verify a replica in full; a corrupt one goes to quarantine. Raises Unavailable if it cannot be moved
@@ -614,13 +634,13 @@ class Store:
         if self.health.state == "read_only":
             return 0
         try:
-            return self._trash.empty_old() + self._trash.empty_until(lambda: not self._is_low())
+            return self._trash.empty_old() + self._trash.empty_until(lambda: not self.is_low())
         except OSError as error:
             raise self.health.classify_error(error, "emptying the trash") from error
 
     def upkeep(self) -> None:
         """Notice changed packs, and save what shortens the next start. Raises OSError."""
-        self.packs.upkeep(has_room=self._try_mend() and not self._is_low())
+        self.packs.upkeep(has_room=self._try_mend() and not self.is_low())
         self.capacity.save_used()
 
     def relist(self) -> bool:
@@ -629,18 +649,19 @@ class Store:
 
     def compact(self) -> bool:
         """Do one step of compaction. False: none is due. Raises OSError."""
-        return self.compaction.step(is_low=self._is_low())
+        return self.compaction.step(is_low=self.is_low())
 
     def _can_free_space(self) -> bool:
         return not self._trash.is_empty() or self.compaction.is_due(is_low=True)
 
-    def _is_low(self) -> bool:
+    def is_low(self) -> bool:
+        """Whether the disk is so full that it keeps no deleted chunks. Raises OSError."""
         return self._limits.is_nearly_full(*self.capacity.space())
 
     def is_nearly_full(self) -> bool:
         """Whether the disk needs its garbage deleted soon: space is low, and the trash is empty."""
         try:
-            return self.health.state == "ok" and self._is_low() and not self._can_free_space()
+            return self.health.state == "ok" and self.is_low() and not self._can_free_space()
         except OSError as error:
             self.health.classify_error(error, "reading free space")
             return False

@@ -10,7 +10,7 @@ _PACKS: tuple[Row[PackUsage], ...] = (
     ("trilith_disk_pack_bytes", "Size of all packs.", lambda one: one.bytes),
     ("trilith_disk_pack_trash_bytes", "Deleted bytes in packs that can be restored.", lambda one: one.trash_bytes),
     ("trilith_disk_pack_expired_bytes", "Deleted bytes that wait for compaction.", lambda one: one.expired_bytes),
-    ("trilith_disk_compactions_total", "Packs that compaction has removed.", lambda one: one.compactions),
+    ("trilith_disk_compactions_total", "Packs that compaction has emptied.", lambda one: one.compactions),
 )
 
 

@@ -54,6 +54,11 @@ class Packed:
         assert self.store.count == len(names)
         assert all(read(self.store, name) == self.data[name] for name in names)
 
+    def compact_for_a_day(self):
+        compact(self.store)
+        self.now += DAY_S + 3600
+        compact(self.store)
+
     def files(self, pattern="*.pack"):
         return sorted((self.root / "disk" / "packs").glob(pattern))
 
@@ -149,7 +154,7 @@ def test_a_corrupt_record_is_in_quarantine_until_it_is_stored_again(packed):
     place = packed.place(bad)
     flip(place.path, place.offset + BLOCK_BYTES)
     store.delete(deleted, 9)
-    compact(store)
+    packed.compact_for_a_day()
     assert not any(map(packed.has_content, deleted))
     for _ in range(3):
         assert (store.quarantined(), store.renew([bad], 2), store.report(bad)) == ([bad], [False], "bad")
@@ -232,7 +237,8 @@ def test_compaction_gives_up_nothing_that_it_cannot_read(packed, has_index):
         packed.files("*.index")[0].unlink()
     compact(packed.start(BadSector()))
     packed.check(names[1:2])
-    compact(packed.start())
+    packed.start()
+    packed.compact_for_a_day()
     packed.check(names[:2])
     assert not first.exists()
 
@@ -311,7 +317,7 @@ def test_the_space_of_deleted_chunks_returns_after_the_trash(packed, monkeypatch
     assert not store.compact()
     assert store.compaction.usage().trash_bytes > 270 * 5000
     packed.now += 3600
-    compact(store)
+    packed.compact_for_a_day()
     assert 50_000 * MIB - store.capacity.space()[1] == packed.size() < 0.2 * before
     packed.check(names[::10])
 
@@ -321,10 +327,10 @@ def test_deleted_content_leaves_within_30_days_and_the_trash_survives_that(packe
     packed.store.delete([old], 9)
     packed.now += 2 * DAY_S
     assert not packed.store.compact()
-    packed.now += 28 * DAY_S
-    store = packed.start()
+    packed.now += 27.5 * DAY_S
+    store = packed.start(timings=Timings(trash_s=1.25 * DAY_S))
     store.delete([recent], 9)
-    compact(store)
+    packed.compact_for_a_day()
     store.upkeep()
     assert not packed.has_content(old)
     packed.check(others)
@@ -361,7 +367,7 @@ def test_the_small_packs_of_many_starts_are_merged(packed):
     for _ in range(12):
         packed.start()
         packed.fill(1)
-    compact(packed.store)
+    packed.compact_for_a_day()
     assert len(packed.files()) == compaction.SMALL_PACKS_MAX + 1
     packed.check(packed.data)
 

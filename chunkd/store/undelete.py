@@ -1,0 +1,48 @@
+"""Finds the bytes of deleted chunks that a disk still has, and changes nothing.
+
+In a copy of a running cluster's folder, the metadata may be older than the deletions on its disks.
+"""
+
+from collections.abc import Iterator, Set
+from contextlib import suppress
+from os import stat_result
+
+from chunkd.protocol.chunk_format import DATA_OFFSET, name_chunk
+from chunkd.store.layout import Layout, flat, names_in
+from chunkd.store.pack_format import PackId, marked_records, valid_content
+from chunkd.store.pack_reader import PackFile, pack_ids
+from chunkd.store.pack_writer import Chunk
+from chunkd.store.seen_revisions import Name
+from cluster.disk import Disk
+from cluster.limits import CHUNK_BYTES, MIB
+
+LOGS_MAX = 2000
+LOG_BYTES_MAX = 256 * MIB
+"""One search reads the latest logs up to these limits (chosen: five million deletions, in a few seconds)."""
+
+
+def find_deleted(disk: Disk, layout: Layout, names: Set[Name]) -> Iterator[Chunk]:
+    """The valid ones of these chunks in the trash or in marked records, some perhaps twice. Raises OSError."""
+    for hour in names_in(disk, layout, layout.trash):
+        for name in names:
+            with suppress(OSError), PackFile(disk, layout.trash / hour / flat(name)) as file:
+                chunk_id, hashes = name_chunk(data := file.read(DATA_OFFSET, CHUNK_BYTES))
+                if chunk_id == name[1]:
+                    yield Chunk(name, data, hashes)
+    for pack in _latest_logs(disk, layout):
+        with suppress(OSError):  # compacted meanwhile
+            for record in marked_records(pack, layout.pack(pack, ".log").read_bytes(), names):
+                with PackFile(disk, layout.pack(pack)) as file:
+                    if content := valid_content(record, file.read(record.offset, record.size)):
+                        yield Chunk(record.name, *content)
+
+
+def _latest_logs(disk: Disk, layout: Layout) -> Iterator[PackId]:
+    logs: dict[PackId, stat_result] = {}
+    for pack in pack_ids(disk, layout, ".log"):
+        with suppress(FileNotFoundError):
+            logs[pack] = layout.pack(pack, ".log").stat()
+    left = LOG_BYTES_MAX
+    for pack in sorted(logs, key=lambda pack: -logs[pack].st_mtime)[:LOGS_MAX]:
+        if (left := left - logs[pack].st_size) >= 0:
+            yield pack
