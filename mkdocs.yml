@@ -73,6 +73,7 @@ nav:
           - apply.md
           - containers.md
           - minio-server.md
+          - drives.md
           - monitoring.md
           - upgrade.md
           - disks.md

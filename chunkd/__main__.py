@@ -19,7 +19,7 @@ from chunkd.server import ChunkServer, DiskGone
 from chunkd.store import layout
 from chunkd.store.health import Health
 from chunkd.store.store import Store
-from cluster.config import FILE_NAME, ChunkdConfig, Config, load
+from cluster.config import FILE_NAME, ChunkdConfig, Config, load, refuse_missing
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
@@ -50,6 +50,7 @@ def main() -> int:
         node = config.role(options.node)
         if not isinstance(node, ChunkdConfig):
             raise Refused("WrongRole", f"{options.node} is not a chunk daemon in {options.config}")
+        refuse_missing(node)
         if options.prepare:
             _prepare(node, config)
         else:

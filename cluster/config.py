@@ -34,6 +34,9 @@ CODING = re.compile(r"auto|([0-9]{1,2})\+([0-9]{1,2})")
 
 FILE_NAME = "cluster.toml"
 
+MISSING = "missing"
+"""`trilith server` sets the folder of a node to `missing/NAME` while no given folder that responds has the node."""
+
 _DOMAIN = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 KEY_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 """The name of a named key."""
@@ -285,6 +288,13 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
                 return node
         known = ", ".join(node.name for node in nodes)
         raise Refused("UnknownNode", f"no node is called {name!r} in {FILE_NAME}; there are: {known}")
+
+
+def refuse_missing(node: MemberConfig | ChunkdConfig) -> None:
+    """Raises Refused (BadFolder) if a node has no folder in which it could run or be replaced."""
+    if node.directory == f"{MISSING}/{node.name}":
+        advice = "give it to `trilith server`, or an empty drive in its place"
+        raise Refused("BadFolder", f"the folder of {node.name} hangs or was not given; {advice}")
 
 
 def address(text: str, base: str = "") -> Address:

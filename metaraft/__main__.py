@@ -14,7 +14,7 @@ from pathlib import Path
 
 import trio
 
-from cluster.config import FILE_NAME, Config, MemberConfig, load
+from cluster.config import FILE_NAME, Config, MemberConfig, load, refuse_missing
 from cluster.disk import FULL
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import RoleExit
@@ -64,6 +64,7 @@ def main() -> int:
         node = config.role(options.node)
         if not isinstance(node, MemberConfig):
             raise Refused("WrongRole", f"{options.node} is not a metadata member in {options.config}")
+        refuse_missing(node)
         if options.prepare:
             with failing_disk():
                 _prepare(options.snapshot, config, node)

@@ -25,7 +25,7 @@ from api.cli.options import config_of, dir_option
 from api.cli.output import say
 from api.cli.session import administer
 from chunkd.prepare import prepare_replacement
-from cluster.config import ChunkdConfig, Config
+from cluster.config import ChunkdConfig, Config, refuse_missing
 from cluster.errors import Refused, Unavailable
 from cluster.local.hints import status, stop_process
 from cluster.local.hosts import local_nodes_only
@@ -60,6 +60,7 @@ def replace(name: str, directory: str | None, disk_id: str | None, lose_chunks: 
     node = config.role(name)
     if not isinstance(node, ChunkdConfig):
         raise Refused("WrongRole", f"{name} is not a chunk daemon; `trilith member replace` is for members")
+    refuse_missing(node)
     started = not plan_only and _start(config, node)
 
     async def examine(admin: Admin) -> Replacement:

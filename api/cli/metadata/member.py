@@ -10,7 +10,7 @@ from api.cli.output import confirm, print_json, say
 from api.cli.session import operate_members
 from api.cli.sharing import certify_node
 from api.client.progress import shown
-from cluster.config import FILE_NAME, MEMBER, Config, MemberConfig, TcpAddress
+from cluster.config import FILE_NAME, MEMBER, Config, MemberConfig, TcpAddress, refuse_missing
 from cluster.errors import Refused, Unavailable
 from cluster.identity import speaks_tcp
 from cluster.local.hosts import is_this_host, local_nodes_only
@@ -109,6 +109,8 @@ def replace_member(
     node = _member(config, name)
     if address:
         new_address(config, address)
+    if not other_host:
+        refuse_missing(node)
     if other_host and not address:
         raise Refused("NoAddress", "--other-host needs --socket: where the other members reach the successor")
     if len(with_members(config, remembered(config)).member) == 1:

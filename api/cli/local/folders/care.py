@@ -138,8 +138,9 @@ class Care:
             children = [child for child in self._supervisor.children if isinstance(child.node, kind)]
             lost = [child for child in children if _has_given_up(child) or child.failed_starts >= EXITS_MAX]
             if lost and len(children) - len(lost) <= (len(children) // 2 if kind is MemberConfig else 0):
-                advice = [f"If the metadata is lost, run {self._folders.recovery()}"] * (kind is MemberConfig)
-                return "\n  ".join(["this server cannot serve:", *(child.failure for child in lost), *advice])
+                causes = "; ".join(f"{child.name}: {child.log.last_reason() or child.failure}" for child in lost)
+                advice = f". If the metadata is lost, run {self._folders.recovery()}" * (kind is MemberConfig)
+                return f"this server cannot serve. {causes}{advice}"
         return ""
 
     def _show(self, fatal: str) -> None:

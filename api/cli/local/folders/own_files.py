@@ -19,7 +19,6 @@ from cluster.config import FILE_NAME, Config, Identity, checked, parse_toml
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Refused
 from cluster.identity import Credentials
-from cluster.local.public import AUTHORITY, AUTHORITY_KEY
 from cluster.local.settings import SHARED
 from cluster.local.setup import is_inside, named_files
 from cluster.sealing import ClusterKeys
@@ -31,6 +30,7 @@ type Files = dict[str, bytes]
 
 KEYS = CLUSTER_KEY, ROOT_KEY = Identity().cluster_key, Identity().credentials
 
+_NEVER_DELETED = (FILE_NAME, *KEYS, "recipient.secret", "variables.applied", "restored.json")
 _LINK = b"\0link:"
 _CHECKSUM_BYTES = 32
 
@@ -118,8 +118,7 @@ def is_damaged(name: str, before: bytes | None, found: bytes | None, *, was_writ
     if before is None or (found or b"").startswith(_LINK):
         return False
     if found is None:  # commands delete the other files on purpose
-        is_of_node = name.startswith("tls/") and not name.endswith((AUTHORITY, AUTHORITY_KEY))
-        return is_of_node or name in (FILE_NAME, *KEYS, "recipient.secret", "variables.applied", "restored.json")
+        return name.startswith("tls/") or name in _NEVER_DELETED
     flips = [a ^ b for a, b in zip(before, found, strict=True) if a != b] if len(before) == len(found) else []
     is_flipped = len(flips) == 1 and flips[0].bit_count() == 1
     is_cut, has_zeros = before.startswith(found), b"\0\0\0\0" in found

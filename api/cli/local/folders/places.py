@@ -13,12 +13,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from cluster.config import ChunkdConfig, MemberConfig
+from cluster.config import MISSING, ChunkdConfig, MemberConfig
 
 type Server = MemberConfig | ChunkdConfig
-
-MISSING = "missing"
-"""The configured folder of a missing node is `missing/NAME`, which does not exist."""
 
 
 class Mount(msgspec.Struct, frozen=True):

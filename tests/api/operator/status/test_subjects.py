@@ -33,6 +33,7 @@ from cluster.ldap import LdapConfig
 from cluster.limits import Limits
 from cluster.local.public import CERTIFICATE
 from cluster.sealing import Sealer
+from cluster.work_folder import FINDINGS_FILE
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.backups import (
     BackupProgress,
@@ -449,6 +450,14 @@ async def a_host_lacks_the_password_for_the_directory(_patch):
     ldap = LdapConfig(urls=("ldaps://127.0.0.1",), bind_password_file="missing", policies={"cn=a": ("typo",)})
     async with watched(ldap=ldap) as w:
         await w.shows("degraded", 0, "names the policy typo, which does not exist")
+        yield w
+
+
+@breaks("folders", "the folder /d1 is empty", "disk replace chunk-1")
+async def the_supervisor_finds_an_empty_mount_point(_patch):
+    async with watched() as w:
+        (run := w.cluster.config.path(w.cluster.config.run)).mkdir(exist_ok=True)
+        (run / FINDINGS_FILE).write_text('[["degraded", "the folder /d1 is empty", ["disk", "replace", "chunk-1"]]]')
         yield w
 
 

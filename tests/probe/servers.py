@@ -1,0 +1,133 @@
+"""`trilith server` as a real process, and contents for it."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from functools import cached_property
+from http.client import IncompleteRead
+from pathlib import Path
+from random import Random
+
+from api.client.endpoint import Access
+from cluster.ports import free_ports
+from tests.polling import PATIENCE_S, block_until
+from tests.probe.conftest import Http
+from tests.stored.make import client_at
+from tests.stored.volumes import ROOT, VARIABLES
+
+TRILITH = [sys.executable, "-P", "-m", "api.cli.main"]
+
+SIZES = {"inline": 900, "packed": 20_000, "file": 300_000, "encrypted": 5000}
+
+
+def contents(count):
+    """So many objects of each kind."""
+    return {f"{kind}-{n}": Random(f"{kind}{n}").randbytes(size) for kind, size in SIZES.items() for n in range(count)}
+
+
+def trilith(*words, enter=()):
+    """Run a command. Its `stdout` also has the errors."""
+    line = [*enter, *TRILITH, *words]
+    output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    return subprocess.run(line, **output, text=True, check=False, timeout=PATIENCE_S)
+
+
+def refusal(*folders, enter=()):
+    """The output of a server that ends by itself with an error."""
+    done = trilith("server", *folders, "--address", "127.0.0.1:0", enter=enter)
+    assert done.returncode > 0, done.stdout
+    assert "Traceback" not in done.stdout
+    return done.stdout
+
+
+class Server(ExitStack):
+    """A server that has reported its start. Only a `new` one gets the root key by variables."""
+
+    def __init__(self, *folders, enter=(), new=False):
+        super().__init__()
+        addresses = [f"127.0.0.1:{port}" for port in free_ports(2)]
+        self.url = f"http://{addresses[0]}"
+        self.http, self._operator = (Http(Access(f"http://{one}", *ROOT)) for one in addresses)
+        self._line = [
+            *enter,
+            *TRILITH,
+            "server",
+            *folders,
+            "--address",
+            addresses[0],
+            "--console-address",
+            addresses[1],
+        ]
+        self._variables = VARIABLES | {"MINIO_DEFAULT_BUCKETS": "files"} if new else {}
+
+    def __enter__(self):
+        with ExitStack() as stack:
+            self._output = stack.enter_context(tempfile.NamedTemporaryFile())
+            stack.callback(lambda: sys.stderr.write(self.said))
+            self.process = subprocess.Popen(self._line, env=os.environ | self._variables, stderr=self._output)
+            stack.enter_context(self.process)
+            stack.callback(self.process.terminate)
+            outcomes = ("Trilith is ready", "Trilith serves")
+            block_until(lambda: any(map(self.said.__contains__, outcomes)) or self.process.poll() is not None)
+            assert self.process.returncode is None, self.said
+            self.push(stack.pop_all())
+        return self
+
+    @property
+    def said(self):
+        return Path(self._output.name).read_text()
+
+    @cached_property
+    def s3(self):
+        return client_at(self.url, "s3", ROOT)
+
+    def status(self):
+        return self._operator("GET", "/status").json
+
+    def compactions(self):
+        lines = self._operator("GET", "/metrics").body.decode().splitlines()
+        return int(sum(float(line.split()[-1]) for line in lines if re.match(r"trilith_\w*compactions_total", line)))
+
+    def findings(self):
+        return "\n".join(one["text"] for one in self.status()["findings"])
+
+    def wait_ok(self):
+        block_until(lambda: self.status()["state"] == "ok", logs=self.findings, retried=(OSError,))
+
+    def put(self, objects):
+        for key, content in objects.items():
+            options = {"ServerSideEncryption": "AES256"} if key.startswith("encrypted") else {}
+            self.s3.put_object(Bucket="files", Key=key, Body=content, **options)
+
+    def add_user(self):
+        """The key of a user who may only read."""
+        iam = client_at(self.url, "iam", ROOT)
+        iam.create_user(UserName="app")
+        policy = {"Version": "2012-10-17", "Statement": {"Effect": "Allow", "Action": "s3:GetObject", "Resource": "*"}}
+        iam.put_user_policy(UserName="app", PolicyName="read", PolicyDocument=json.dumps(policy))
+        made = iam.create_access_key(UserName="app")["AccessKey"]
+        return made["AccessKeyId"], made["SecretAccessKey"]
+
+    def lacks(self, objects, key=ROOT):
+        """The keys that give a server error or a cut response. Any other answer must be the right one."""
+        http, lacking = Http(Access(self.url, *key)), set()
+        for name, content in objects.items():
+            try:
+                reply = http.s3("GET", f"/files/{name}")
+            except IncompleteRead as error:
+                reply, begun = None, error.partial
+            except ConnectionResetError:
+                reply, begun = None, b""
+            if reply is not None and reply.status < 500:
+                assert (reply.status, reply.body == content) == (200, True), name
+            else:
+                assert reply is not None or content.startswith(begun), name
+                lacking.add(name)
+        return lacking
+
+    def wait_whole(self, objects, key=ROOT):
+        block_until(lambda: self.lacks(objects, key), lambda lacking: not lacking, retried=(OSError,))
