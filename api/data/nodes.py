@@ -27,6 +27,7 @@ from typing import Self
 import msgspec
 import trio
 
+from api.data.freeing import Freeing
 from api.data.space import (
     SpaceView,
     added_daemons,
@@ -126,6 +127,7 @@ class Nodes:
         self.disks_changed = trio.Event()  # set and replaced at each change
         self._timings = config.timings
         self.space = SpaceView(meta, config)
+        self.freeing = Freeing()
         self.workers = WorkerStates()  # of this process; each poll carries them
         self.traced = trio.lowlevel.ParkingLot()  # woken by each status that shows a reader of a trace
         self.polls = PollSchedule(config.timings.reconnect_s, self._skip_poll)

@@ -152,7 +152,7 @@ class DeletionQueues:
 
     async def _delete(self, node: ChunkClient, queue: dict[_Row, Mark], horizon: int, rows: list[_Row]) -> None:
         deadline = trio.current_time() + self._timings.request_deadline_s
-        results = await node.delete([chunk_id for _, chunk_id in rows], horizon, deadline=deadline)
+        results = await self._nodes.freeing.delete(node, [chunk_id for _, chunk_id in rows], horizon, deadline=deadline)
         for row, is_gone in zip(rows, results, strict=True):
             mark = queue.pop(row)
             if is_gone:

@@ -160,7 +160,7 @@ class OrphanSweep:
         if not chunk_ids:
             return 0
         deadline = trio.current_time() + self._timings.request_deadline_s  # a page takes seconds on a spinning disk
-        return sum(await node.delete(chunk_ids, found.horizon, deadline=deadline))
+        return sum(await self._nodes.freeing.delete(node, chunk_ids, found.horizon, deadline=deadline))
 
     async def _short(self, needed: Mapping[bytes, tuple[int, tuple[bytes, ...]]]) -> set[bytes]:
         """The chunks in `needed` that have too few replicas on the disks that their rows name."""

@@ -104,6 +104,7 @@ async def run_steward(
     """Work, or wait for the lease, until cancelled. Started when the first connections are attempted."""
     meta = MetaClient(config, me, direct=DirectReader(config, me))
     nodes = Nodes.of(config, me, meta)
+    nodes.freeing.members = meta.status
     keys = KeyService(meta, FileSealer(config.path(config.identity.cluster_key)))
     buffers, object_keys = BufferPool(config.limits, wait_s=config.timings.memory_wait_s), ObjectKeys(meta, keys)
     reader, writer = Reader(nodes, meta, buffers, config), Writer(nodes, meta, buffers, config)

@@ -12,6 +12,7 @@ import trio
 from api.data.nodes import Nodes
 from cluster.config import Config
 from cluster.errors import TrilithError
+from cluster.keep_marks import clear_marks
 from cluster.local.hosts import local_nodes_only
 from cluster.log import get_logger
 from cluster.mirror_folders import MirrorFolder, mirror_folders, own_disk_id
@@ -43,6 +44,7 @@ async def remove_once(config: Config, meta: MetaClient, nodes: Nodes) -> None:
             for node in local_nodes_only(reloaded(config)).chunkd:
                 with suppress(TrilithError, OSError):  # the status shows such a disk
                     own_disk_id(disk := config.place(node.directory), config.cluster_id)
+                    clear_marks(disk, config.cluster_id)
                     found += mirror_folders(disk)
         return found
 

@@ -46,6 +46,7 @@ from chunkd.store.undelete import find_deleted
 from chunkd.store.writer import ChunkWriter, FileWriter, MemoryWriter, check_blocks, check_header
 from cluster.disk import FULL, Disk, lock_folder
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
+from cluster.keep_marks import is_kept
 from cluster.limits import CHUNK_BYTES, Limits, Timings
 from cluster.log import get_logger
 
@@ -88,6 +89,7 @@ class Store:
         self._disk = disk or Disk()
         self._layout = Layout(directory)
         self._limits = limits
+        self._is_kept = lambda: is_kept(directory, cluster_id)
         self.health = health or Health()
         self.seen = Seen(os.urandom(16))
         self.capacity = Capacity(self._disk, self._layout)
@@ -395,10 +397,11 @@ class Store:
         try:
             if reserve():
                 return
-            self._trash.empty_until(enough)
-            end = time.monotonic() + COMPACT_FOR_PUT_S
-            while not enough() and time.monotonic() < end and self.compaction.step(is_low=True):
-                pass
+            if not self._is_kept():
+                self._trash.empty_until(enough)
+                end = time.monotonic() + COMPACT_FOR_PUT_S
+                while not enough() and time.monotonic() < end and self.compaction.step(is_low=True):
+                    pass
             if reserve():
                 return
         except OSError as error:
@@ -545,6 +548,8 @@ class Store:
         DiskFailed, ...); chunks deleted before the error stay deleted.
         """
         self.health.check_writable()
+        if names and self._is_kept():
+            return [False] * len(names)
         with self._locks.hold(*names):
             allowed = [self.seen.of(name) < horizon for name in names]
             if old := list(compress(names, allowed)):
@@ -634,6 +639,8 @@ class Store:
         if self.health.state == "read_only":
             return 0
         try:
+            if self._trash.is_empty() or self._is_kept():
+                return 0
             return self._trash.empty_old() + self._trash.empty_until(lambda: not self.is_low())
         except OSError as error:
             raise self.health.classify_error(error, "emptying the trash") from error
@@ -649,10 +656,10 @@ class Store:
 
     def compact(self) -> bool:
         """Do one step of compaction. False: none is due. Raises OSError."""
-        return self.compaction.step(is_low=self.is_low())
+        return not self._is_kept() and self.compaction.step(is_low=self.is_low())
 
     def _can_free_space(self) -> bool:
-        return not self._trash.is_empty() or self.compaction.is_due(is_low=True)
+        return (not self._trash.is_empty() or self.compaction.is_due(is_low=True)) and not self._is_kept()
 
     def is_low(self) -> bool:
         """Whether the disk is so full that it keeps no deleted chunks. Raises OSError."""

@@ -16,10 +16,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 import trio
+from msgspec.structs import replace
 
 from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, load
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.idle import doze, tick
+from cluster.keep_marks import clear_marks, set_mark
 from cluster.limits import CHUNK_BYTES, MIB
 from cluster.local.hosts import local_nodes_only
 from cluster.local.setup import pack_setup, setup_stamp
@@ -28,6 +30,7 @@ from cluster.mirror_folders import MirrorFolder
 from metaraft.journal.journal import Journal
 from metaraft.mirror.database_copy import copy_database
 from metaraft.mirror.drive import REMOVAL_S, Drive, device_of
+from metaraft.mirror.newer_state import NewerState
 from metaraft.mirror.placement import Place, choose
 from metaraft.mirror.reader import BASE, Mirror
 from metaraft.mirror.verification import verify, verify_in_child
@@ -105,13 +108,15 @@ class MirrorKeeper:
         self._mends = False
         self._mended: Mended | None = None
         self._has_all_members = False
-        self._index_at_start = journal.last_index
+        self._newer = NewerState(self._folder, journal.last_index)
+        self._marked: dict[Drive, tuple[bool, set[int]]] = {}
         self._stamp: object = None
         self._resolved: object = None
         self._local_slots = {node.slot}
         self._setup = b""
         self._disk_states: dict[str, str] = {}
         self._is_paused = True
+        self._nodes: dict[str, bool] = {}  # whether each daemon has a disk in use
         self._drives: dict[Path, Drive] = {}
         self._configured: set[tuple[str, Path]] = set()
         self._unread: set[Drive] = set()
@@ -144,10 +149,15 @@ class MirrorKeeper:
         return needed
 
     def status(self) -> MirrorStatus:
+        awaited = self._newer.awaited if self._config.mirror.enabled else ()
+        missed = tuple(one.name for one in self._drives.values() if one.name in awaited and one not in self._unread)
+        return replace(self._status(), awaited=missed, is_looking=self._stamp is None or len(missed) < len(awaited))
+
+    def _status(self) -> MirrorStatus:
         job, mirror = self._job, self._current
         building = "" if job is None else job.drive.name
         present = (one for drive in self._drives.values() for one in drive.folders)
-        ahead = tuple(str(one.path) for one in present if one in self._ahead)
+        ahead = tuple(sorted({*self._newer.ahead, *(str(one.path) for one in present if one in self._ahead)}))
         if mirror is None:
             return MirrorStatus(self._state, self._problem, building, ahead, mended=self._mended)
         return MirrorStatus(
@@ -175,10 +185,14 @@ class MirrorKeeper:
                 with failing_disk(), self._store.reader() as rows:
                     self._disk_states = {one.disk_id.hex(): one.state for one in disks_of(rows)}
                     self._is_paused = is_paused(rows)
+                    self._nodes = {one.node: False for one in disks_of(rows)}
+                    self._nodes |= {one.node: True for one in disks_of(rows) if one.state != "removed"}
                 if before != (self._stamp, self._disk_states, self._is_paused):
                     self._wake_drives()
                 self._decide()
                 await (tick if self._job or self._problem or self._state == "starting" else doze)(INTERVAL_S)
+                self._newer.keep_only([one.name for one in self._drives.values() if self._is_in_use(one)])
+                await self._newer.save()
 
     async def complete(self) -> None:
         """Write all that is committed, for a clean stop. A first base gets time to finish."""
@@ -217,6 +231,8 @@ class MirrorKeeper:
 
         if (changed := await trio.to_thread.run_sync(read)) is None:
             return
+        if self._stamp is None:
+            self._newer.expect([node.name for node in changed[2]])
         self._resolved = occasion
         self._stamp, self._config, disks, self._local_slots = changed
         self._has_all_members = membership.assignments.keys() <= self._local_slots
@@ -243,6 +259,10 @@ class MirrorKeeper:
         if (drive.name, drive.folder) not in self._configured:
             return "removed"
         return self._disk_states.get(drive.disk_id, "active")
+
+    def _is_in_use(self, drive: Drive) -> bool:
+        """An unread drive has no id yet."""
+        return self._disk_state(drive) != "removed" and self._nodes.get(drive.name, True)
 
     def _is_allowed(self, drive: Drive) -> bool:
         may_share = self._mends and self._has_all_members and self._slot == min(self._local_slots)
@@ -464,6 +484,7 @@ class MirrorKeeper:
                     if drive.works and self._is_interrupted(folder):
                         await self._maybe_continue(drive, folder)
                 self._unread.discard(drive)
+                await self._note_newer(drive)
                 for folder in folders:
                     if drive.works and self._is_stale(folder):
                         await drive.call(folder.remove, extra_s=REMOVAL_S)
@@ -478,6 +499,21 @@ class MirrorKeeper:
                 await changed.wait()
         self._unread.discard(self._drives.pop(drive.folder))
 
+    async def _note_newer(self, drive: Drive) -> None:
+        before, cluster_id = self._newer.ahead, self._config.cluster_id
+        if drive.works:
+            self._newer.note_read(drive.name, [one.path for one in drive.folders if one in self._ahead])
+        if self._newer.ahead != before:
+            self._wake_drives()
+        if not self._unread:
+            await self._newer.save()
+        if drive.works and self._marked.get(drive) != (wanted := (bool(self._newer.ahead), self._local_slots)):
+            if self._newer.ahead:
+                await drive.call(set_mark, drive.folder, cluster_id, self._slot)
+            else:
+                await drive.call(clear_marks, drive.folder, cluster_id, self._local_slots - {self._slot})
+            self._marked[drive] = wanted
+
     async def _maybe_continue(self, drive: Drive, folder: MirrorFolder) -> None:
         try:
             mirror = Writer(drive, folder, await drive.call(read_stored, folder), self._journal)
@@ -486,13 +522,15 @@ class MirrorKeeper:
             raise
         _, index, term = mirror.end
         is_earlier = mirror.header.incarnation == self._journal.incarnation and folder.random not in self._written
-        if mirror.notes.is_ahead or (is_earlier and index > self._index_at_start):
+        if mirror.notes.is_ahead or (is_earlier and self._newer.is_ahead(drive.name, folder.path, index)):
             # The member's folder was set back, such as to an image of its drive. Only the mirror may have the rest.
             self._ahead.add(folder)
             await mirror.note(is_ahead=True)
         elif self._journal.term_at(index) != term:
             self._useless.add(folder)
         elif self._current is None and self._is_allowed(drive) and self._disk_state(drive) != "removed":
+            if is_earlier and not self._is_shared(drive):
+                self._newer.note_continued()
             await mirror.cut_torn_end()
             self._written.add(folder.random)
             await mirror.catch_up(self._commit(), self._setup)

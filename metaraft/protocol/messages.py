@@ -269,6 +269,10 @@ class MirrorStatus(msgspec.Struct, frozen=True):
     verified_ms: int = 0
     shares_drive: bool = False
     mended: Mended | None = None
+    awaited: tuple[str, ...] = ()
+    """The disks that cannot be read since a start, and may have a mirror that is ahead."""
+    is_looking: bool = False
+    """Whether the member has yet to try some disk."""
 
     def fault(self, member: str) -> str:
         """What is wrong, as a sentence; empty if nothing is."""

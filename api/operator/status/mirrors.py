@@ -6,6 +6,7 @@ from typing import get_args
 from api.data.layout import grouped
 from api.http.counters import Row
 from api.operator.schema import MemberFacts
+from api.operator.status import newer_state
 from api.operator.status.report import FAILING_S, Report, Survey
 from metaraft.protocol.messages import MirrorState, MirrorStatus
 
@@ -22,6 +23,7 @@ def read(survey: Survey, report: Report) -> None:
     for member in members:
         if member.mirror is not None:
             _report_faults(member, member.mirror, report)
+    newer_state.read(survey, report)
     names = grouped(list(mirrors), lambda name: mirrors[name].state)
     current = {name: mirrors[name] for name in names.get("current", ())}
     if current:
@@ -47,8 +49,3 @@ def _report_faults(member: MemberFacts, mirror: MirrorStatus, report: Report) ->
     elif mirror.behind_s >= FAILING_S:
         behind = f"the mirror of {name} is {mirror.behind_s:.0f} s behind"
         add(f"{behind}: the drive of {mirror.disk} is slow or hangs", "disk", "list")
-    for folder in mirror.ahead:
-        add(
-            f"the folder of {name} was set back, and the mirror {folder} has later changes: to get them, stop the "
-            f"cluster and run `trilith recover DIRECTORY --from {folder}`; otherwise delete that mirror"
-        )

@@ -1,0 +1,45 @@
+"""The one way in which replicas are deleted. It deletes none while a drive may have a newer state of the metadata
+(`metaraft.mirror.newer_state`), which may need any of them."""
+
+import math
+from collections.abc import Awaitable, Callable, Sequence
+
+import trio
+
+from chunkd.protocol.client import ChunkClient
+from cluster.log import get_logger
+from metaraft.protocol.messages import MemberStatus
+
+_VALID_S = 1.0
+"""How long the answers of the members are used (chosen)."""
+
+_log = get_logger("steward")
+
+
+def may_free(members: Sequence[MemberStatus]) -> bool:
+    """A state is lost only if a majority of the members was set back. So a majority must know that it was not."""
+    voters = [one for one in members if not one.is_learner]
+    mirrors = [one.mirror for one in voters if one.role != "unreachable"]
+    sure = sum(one is None or not (one.is_looking or one.awaited) for one in mirrors)
+    return 2 * sure > len(voters) and not any(one.mirror and one.mirror.ahead for one in members)
+
+
+class Freeing:
+    """The `members` are asked only when there is something to delete. A simulation has none."""
+
+    def __init__(self) -> None:
+        self.members: Callable[[], Awaitable[Sequence[MemberStatus]]] | None = None
+        self._is_allowed, self._valid_until = True, -math.inf
+        self._asking = trio.Lock()
+
+    async def delete(self, node: ChunkClient, ids: Sequence[bytes], horizon: int, *, deadline: float) -> Sequence[bool]:
+        """As `ChunkClient.delete`."""
+        if self.members is not None:
+            async with self._asking:
+                if (began := trio.current_time()) >= self._valid_until:
+                    was_allowed, self._is_allowed = self._is_allowed, may_free(await self.members())
+                    if was_allowed and not self._is_allowed:
+                        _log.warning("nothing_freed", reason="a drive may have a newer state of the metadata")
+                    now = trio.current_time()
+                    self._valid_until = now + max(_VALID_S, 4 * (now - began))  # a silent member takes its timeout
+        return await node.delete(ids, horizon, deadline=deadline) if self._is_allowed else [False] * len(ids)

@@ -1,0 +1,138 @@
+"""Real processes on metadata that was set back, or that is damaged in all its copies."""
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import pytest
+
+from api.client.endpoint import Access
+from chunkd.store.contents import live_names
+from cluster.errors import Unavailable
+from cluster.identity import read_credentials
+from cluster.local.create import Shape
+from cluster.local.endpoints import read_endpoints
+from cluster.ports import free_ports
+from tests import folders
+from tests.patience import be_patient, patient
+from tests.polling import block_until
+from tests.probe.conftest import Http
+from tests.seeded import random_bytes
+
+pytestmark = pytest.mark.probe
+
+TRILITH = [sys.executable, "-P", "-m", "api.cli.main"]
+
+
+def trilith(*words, code=0):
+    done = subprocess.run([*TRILITH, *map(str, words)], capture_output=True, text=True, check=False)
+    sys.stdout.write(f"$ {words}\n{done.stdout}{done.stderr}")
+    assert code in (None, done.returncode)
+    return done.stdout + done.stderr
+
+
+@contextmanager
+def started(folder, *words, code=0):
+    """Yields a client and the output of a command that starts the cluster."""
+    try:
+        output = trilith(*words or ("up", folder, "--detach"), code=code)
+        root = read_credentials(folder / "credentials.json")
+        yield Http(Access(read_endpoints(folder).object, root.access_key, root.secret_key)), output
+    finally:
+        trilith("down", folder, code=None)
+
+
+def status_with(folder, text):
+    return block_until(lambda: trilith("status", folder, code=None), lambda status: text in status)
+
+
+def wait_refused_deletion(folder):
+    log = folder / "run" / "steward-1.log"
+    block_until(lambda: "nothing_freed" in log.read_text().rpartition('"ready"')[2])
+
+
+@pytest.mark.parametrize("case", [pytest.param("recovered", marks=pytest.mark.guarantee), "late", "given up"])
+def test_an_older_image_of_the_system_drive_frees_nothing(case):
+    with folders.short_folder(folders.DISK) as system, folders.short_folder("/dev/shm") as drives:
+        disks, objects = [drives / "a", drives / "b"], {f"/default/{n}": random_bytes(9000 << 4 * n) for n in range(3)}
+        folder = patient(system / "c", Shape(members=3, chunkds=2, apis=1, disks=tuple(map(str, disks))))
+        subprocess.run(["cp", "-a", folder, system / "image"], check=True)
+        with started(folder) as (http, _):
+            assert {http.s3("PUT", name, content).status for name, content in objects.items()} == {200}
+            block_until(lambda: len([*drives.glob("*/mirrors/*[0-9a-f]/base")]) == 3)
+        stored = [{*live_names(disk)} for disk in disks]
+        shutil.rmtree(folder)
+        (system / "image").rename(folder)
+        be_patient(folder, horizon_s=0.5, trash_s=0.0)
+        if case == "late":
+            for mirror in disks[1].glob("mirrors/*"):
+                mirror.rename(disks[0] / "mirrors" / mirror.name)
+            disks[0].rename(drives / "away")
+            with started(folder, code=None) as (http, _):
+                for number in range(100):  # the journal passes the mirrors
+                    assert http.s3("PUT", f"/default/small-{number}", b"x").status == 200
+                wait_refused_deletion(folder)
+                status_with(folder, "no space is freed for up to a day")
+            (drives / "away").rename(disks[0])
+        with started(folder, code=None) as (http, _):
+            wait_refused_deletion(folder)
+            status = status_with(folder, "so no space is freed")
+            if case == "given up":
+                trilith("check", folder, "--repair", code=None)
+                assert [{*live_names(disk)} for disk in disks] == stored
+                for mirror in {*re.findall(r"the mirror (/\S+)", status_with(folder, "meta-3 was set back"))}:
+                    shutil.rmtree(mirror)
+                block_until(lambda: not any(name for disk in disks for name in live_names(disk)), retried=(OSError,))
+                return
+        assert [{*live_names(disk)} for disk in disks] == stored
+        with started(folder, *shlex.split(re.search(r"trilith (recover .*)", status)[1]), "--yes") as (http, _):
+            assert {name: http.s3("GET", name).body for name in objects} == objects
+
+
+@contextmanager
+def server(*words):
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    environment = os.environ | {"MINIO_ROOT_USER": "shop", "MINIO_ROOT_PASSWORD": "long-secret"}
+    with subprocess.Popen([*TRILITH, *words, "--address", address], env=environment) as process:
+        try:
+            http = Http(Access(f"http://{address}", "shop", "long-secret"))
+            block_until(lambda: process.poll() is not None or http.s3("GET", "/").status == 200, retried=(OSError,))
+            assert process.poll() is None
+            yield http
+        finally:
+            process.terminate()
+
+
+@pytest.mark.parametrize(("count", "has_root_key"), [(1, True), (1, False), (4, True)])
+def test_the_advice_of_a_salvage_leads_back_to_the_server(folder, count, has_root_key):
+    volumes = [folder, *(folder.with_name(f"d{number}") for number in range(2, count + 1))]
+    objects = {f"/photos/{n:02}": b"<%02d>" % n * (225 if n % 2 else 5000) for n in range(60)}
+    with server("server", *volumes) as http:
+        block_until(lambda: read_endpoints(folder), retried=(Unavailable,))
+        trilith("bucket", "add", "photos", "--versioning", "--dir", folder)
+        trilith("bucket", "add", "public", "--access", "public-read", "--dir", folder)
+        trilith("user", "add", "anna", "--bucket", "photos/of-anna", "--rights", "read", "--dir", folder)
+        http.s3("PUT", "/photos/31", b"older")
+        assert {http.s3("PUT", name, content).status for name, content in objects.items()} == {200}
+    for file in (one for name in ("data.mdb", "base", "*.segment") for one in folder.parent.rglob(name)):
+        file.write_bytes(re.sub(rb"<31>|of-anna|:::public", lambda found: bytes(len(found[0])), file.read_bytes()))
+    for file in () if has_root_key else (folder / "credentials.json",):
+        file.unlink()
+    del objects["/photos/31"]
+    ports = [word for pair in zip(("--port", "--admin-port"), free_ports(2), strict=True) for word in pair]
+    with started(folder, "recover", folder, "--yes", *ports, code=8) as (http, report):
+        losses = (folder / "before-recovery-1" / "losses.txt").read_text()
+        assert "objects in the bucket photos from '30' up to '31'" in losses
+        assert all(line in report for line in losses.splitlines())
+        assert [http.s3("GET", name).status for name in ("/photos/31", "/public")] == [404, 403]
+        trilith("check", folder)
+        for command in re.findall(r"To open: `\S+ (.*?)`", losses):
+            trilith(*shlex.split(command))
+        assert (http.s3("GET", "/photos/31").body, http.s3("GET", "/public").status) == (b"older", 200)
+        trilith("resume", "--yes", "--dir", folder)
+    with server(*shlex.split(re.search(r"trilith (server .*)", report)[1])) as http:
+        assert {name: http.s3("GET", name).body for name in objects} == objects
