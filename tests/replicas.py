@@ -90,8 +90,9 @@ class Replica(NamedTuple):
         """Lose the replica, unknown to the metadata. Only a daemon in this process can lose a single record."""
         if missing_ok and not self.exists():
             return
-        if self.locate().is_packed:
+        if (place := self.locate()).is_packed:
             OPEN_STORES[self.disk].packs.delete([(DEFAULT_SPACE, bytes.fromhex(self.name))], erase=True)
+            overwrite(place.path, place.offset, b"\xaa" * place.length)  # or the steward would bring it back
         else:
             self._file.unlink()
 

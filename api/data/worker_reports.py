@@ -12,7 +12,7 @@ import msgspec
 import trio
 
 from api.data.nodes import Nodes
-from api.workers.states import GarbageState, Phase, WorkerState, WorkerStates
+from api.workers.states import GarbageState, LostObjects, Phase, WorkerState, WorkerStates
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.failure_detector import DOWN_S
 from chunkd.protocol.messages import WorkerReport
@@ -38,6 +38,7 @@ class ClusterWorkers:
     phases: dict[str, Phase] = field(default_factory=dict)
     restarts_stalled: bool = False
     removed_disks: dict[str, str] = field(default_factory=dict)  # by chunk daemon, a steward of its host
+    lost: LostObjects | None = None  # as `steward` has found
 
 
 async def read_workers(nodes: Nodes) -> ClusterWorkers:
@@ -65,7 +66,8 @@ async def read_workers(nodes: Nodes) -> ClusterWorkers:
     stalled = any(one.restarts_stalled for one in found.values())
     removed = {disk: name for name, one in found.items() for disk in one.removed_disks}
     garbage = found[steward].garbage if epoch else None
-    return ClusterWorkers(by_process, steward if epoch else None, garbage, limited, phases, stalled, removed)
+    lost = found[steward].lost if epoch else None
+    return ClusterWorkers(by_process, steward if epoch else None, garbage, limited, phases, stalled, removed, lost=lost)
 
 
 async def publish_workers(nodes: Nodes) -> None:

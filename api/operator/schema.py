@@ -152,6 +152,15 @@ class ApiFacts(msgspec.Struct):
     connections: int
 
 
+class LostObjectsFacts(msgspec.Struct):
+    """The versions and uploads with lost chunks. `names` has the first ones as `BUCKET/KEY`, with a remark in
+    parentheses for a version or an upload. With `at_least`, the search continues."""
+
+    count: int
+    names: list[str]
+    at_least: bool
+
+
 class UnderReplicatedFacts(msgspec.Struct):
     """Chunks with fewer reachable replicas than their bucket requires.
 
@@ -491,6 +500,7 @@ class StatusFacts(msgspec.Struct):
     backups: list[BackupFacts] | None = None
     paused: bool | None = None
     backlogs: list[BacklogFacts] = []
+    lost_objects: LostObjectsFacts | None = None
 
 
 class HostList(msgspec.Struct):

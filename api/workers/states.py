@@ -61,6 +61,14 @@ class GarbageState(msgspec.Struct, array_like=True):
     skipped_disks: list[bytes] = []
 
 
+class LostObjects(msgspec.Struct, array_like=True):
+    """The number of versions and uploads with lost chunks, and the first `names`. A search may not be complete yet."""
+
+    count: int = 0
+    names: list[str] = []
+    is_complete: bool = False
+
+
 class WorkerStates(msgspec.Struct, array_like=True):
     """The workers of one process. `epoch` is that of the steward's lease, or 0 if the process does not hold it."""
 
@@ -75,6 +83,7 @@ class WorkerStates(msgspec.Struct, array_like=True):
     """Whether this process waits for its restart, and the restarts before it have stopped advancing."""
     removed_disks: list[str] = []
     """The chunk daemons that a steward's host keeps although their disks were removed."""
+    lost: LostObjects | None = None
 
     def add(self, name: str) -> WorkerState:
         self.states.append(WorkerState(name))

@@ -1,21 +1,29 @@
 """The chunk daemons and their disks in the status, and whether they are enough for a write."""
 
+import os
+
+import trio
+
 from api.data.layout import name_order
 from api.data.nodes import Nodes, NodeState
 from api.data.space import awaited_disks, disks_in_use, host_of_disk, is_absent, was_removed
 from api.http.counters import Row
 from api.operator.schema import ChunkdFacts, Severity
 from api.operator.status.hosts import nodes_of_down_hosts, tcp_host
-from api.operator.status.report import Report, Survey
+from api.operator.status.report import Memory, Report, Survey
 from api.operator.status.scrub import report_scrub, scrub_backlog
 from chunkd.protocol.messages import NodeStatus, VerifierStatus
-from cluster.config import Config, address
+from cluster.config import ChunkdConfig, Config, address
 from cluster.local.hints import replace_disk
 from cluster.ports import host_of
 from cluster.text import plural
+from cluster.twin_files import has_format
 from cluster.volumes import Capacity
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo
 from metaraft.protocol.zones import Zones
+
+_LOOK_S = 1.0
+"""The wait for the folder of a daemon that is down (chosen)."""
 
 _STATES = ("ok", "starting", "down", "new_disk", "full", "failed", "read_only")
 
@@ -64,7 +72,8 @@ def read(survey: Survey, report: Report) -> None:
         if disk.state != "ok" and disk.name not in covered:
             elsewhere = "; its replicas are made on other disks" if disk.absent else ""
             text = f"{disk.name} is {disk.state.replace('_', ' ')}{disk.reason and ': '}{disk.reason}{elsewhere}"
-            report.add("degraded", text, *_remedy(disk), host=disk.host, node=disk.name, since_ms=disk.down_since_ms)
+            advice, words = _remedy(disk, is_only=len(disks) == 1)
+            report.add("degraded", text + advice, *words, host=disk.host, node=disk.name, since_ms=disk.down_since_ms)
         if disk.loading and report.is_failing("loading", disk.name, age_s=0):
             report.add("advice", f"{disk.name} is still listing its chunks", host=disk.host, node=disk.name)
     for name, steward in sorted(survey.workers.removed_disks.items()):
@@ -83,12 +92,47 @@ def read(survey: Survey, report: Report) -> None:
     report_scrub(survey, report)
 
 
-def _remedy(disk: ChunkdFacts) -> tuple[str, ...]:
-    if disk.state in ("down", "read_only"):
-        return "process", "restart", disk.name
-    if disk.state in ("failed", "new_disk"):
-        return "disk", "replace", disk.name
-    return ("disk", "add", "NEW_FOLDER") if disk.state == "full" else ()
+def _remedy(disk: ChunkdFacts, *, is_only: bool) -> tuple[str, tuple[str, ...]]:
+    """The advice after a disk's finding, and its command. Nothing could fill a replacement of the only disk."""
+    replace = "disk", "replace", disk.name
+    if disk.state == "failed" or (disk.state == "down" and disk.reason):
+        mend = (
+            "Mount the drive again" if disk.state == "down" else "Stop the daemon, check the drive, and mount it again"
+        )
+        return (f". {mend}. If it is lost, restore a backup", ()) if is_only else (f". {mend}, or replace it", replace)
+    if disk.state == "read_only":
+        return ". It takes writes again once its drive does; `dmesg` shows whether an error has caused this", ()
+    commands = {"down": ("process", "restart", disk.name), "new_disk": replace, "full": ("disk", "add", "NEW_FOLDER")}
+    return "", commands.get(disk.state, ())
+
+
+async def explain_down(chunkds: list[ChunkdFacts], config: Config, memory: Memory) -> None:
+    """Give a reason to each daemon of this host that is down and whose drive is gone."""
+    down = {disk.name: disk for disk in chunkds if disk.state == "down"}
+
+    async def explain(node: ChunkdConfig) -> None:
+        limiter = memory.probing.setdefault(node.name, trio.CapacityLimiter(1))
+        fault = await trio.to_thread.run_sync(_folder_fault, config, node, abandon_on_cancel=True, limiter=limiter)
+        down[node.name].reason = fault
+
+    with trio.move_on_after(_LOOK_S):
+        async with trio.open_nursery() as nursery:
+            for node in config.chunkd:
+                if node.name in down and node.directory:
+                    nursery.start_soon(explain, node)
+
+
+def _folder_fault(config: Config, node: ChunkdConfig) -> str:
+    if not node.listen.startswith("unix:") and not os.path.exists(config.log_file(node.name)):
+        return ""  # the daemon may run in another container, with other mounts
+    folder = os.path.realpath(config.path(node.directory))
+    try:
+        os.listdir(folder)
+    except FileNotFoundError:
+        return f"{folder} is missing"
+    except OSError as error:
+        return f"{folder} cannot be read ({error.strerror})"
+    return "" if has_format(folder) else f"{folder} is emptied or not mounted"
 
 
 def too_few_disks(chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: int) -> tuple[Severity, str] | None:

@@ -200,6 +200,7 @@ class Status:
         memory.disk_drives |= {node.name: node.status.volume.drive_name for node in daemons if node.status}
         for one in chunkds:
             one.folder, one.drive = memory.folders.get((one.host, one.name), ""), memory.disk_drives.get(one.name, "")
+        await disks.explain_down(chunkds, config, memory)
         facts = StatusFacts(
             cluster_id=config.cluster_id,
             state="",

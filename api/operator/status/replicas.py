@@ -20,7 +20,7 @@ from api.data.chunk_rows import read_named
 from api.data.layout import Layout
 from api.data.space import disks_in_use, is_absent
 from api.http.counters import Row
-from api.operator.schema import UnderReplicatedFacts
+from api.operator.schema import LostObjectsFacts, UnderReplicatedFacts
 from api.operator.status.codings import read_codings
 from api.operator.status.repair import repair_command, report_repair
 from api.operator.status.report import Report, Survey
@@ -45,6 +45,11 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     if source := restoring_from(Path(survey.config.base)):
         report.add("degraded", "the restore has not finished storing the content", "backup", "restore", source)
     facts.under_replicated = short = await _read_short(survey, space)
+    if short is not None and short.lost:
+        if (lost := survey.workers.lost) and lost.count:
+            facts.lost_objects = LostObjectsFacts(lost.count, lost.names, at_least=not lost.is_complete)
+        lack = "no replica, or too few fragments to be read" if has_codings else "no replica"
+        report.add("degraded", f"{chunks_have(short.lost)} {lack}; {_describe_lost(facts.lost_objects)}", "check")
     if short is not None:
         are_disks_up = len(survey.serving) == len(survey.daemons)  # otherwise the finding of the disk has the remedy
         _report_short(short, report, repair_command(survey) if are_disks_up else (), has_codings=has_codings)
@@ -62,11 +67,18 @@ def chunks_have(count: int) -> str:
     return plural(count, "chunk has", "chunks have")
 
 
+def _describe_lost(lost: LostObjectsFacts | None) -> str:
+    if lost is None:
+        return "a check names the affected objects"
+    names = ", ".join(name if name.isprintable() else repr(name) for name in lost.names)
+    more = f" and {lost.count - len(lost.names):,} more" if lost.count > len(lost.names) else ""
+    which = "it" if lost.count == 1 else "them"
+    count = "at least " * lost.at_least + plural(lost.count, "object is", "objects are")
+    return f"{count} lost: {names}{more}. Upload {which} again, or delete {which}"
+
+
 def _report_short(short: UnderReplicatedFacts, report: Report, repair: tuple[str, ...], *, has_codings: bool) -> None:
     files, about = "replicas or fragments" if has_codings else "replicas", "at least " if short.at_least else ""
-    if short.lost:
-        lack = "no replica, or too few fragments to be read" if has_codings else "no replica"
-        report.add("degraded", f"{chunks_have(short.lost)} {lack}; a check names the affected objects", "check")
     if short.unreachable:
         chunks, which = plural(short.unreachable, "chunk"), "it" if short.unreachable == 1 else "them"
         report.add("degraded", f"{about}{chunks} cannot be read until a disk that has {which} is back")

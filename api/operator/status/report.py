@@ -68,6 +68,7 @@ class Memory:
     hosts: dict[str, str] = field(default_factory=dict)  # by chunk daemon
     folders: dict[tuple[str, str], str] = field(default_factory=dict)  # by host and node; without a node, the cluster's
     looking: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))  # for the own address
+    probing: dict[str, trio.CapacityLimiter] = field(default_factory=dict)  # for the folder of each chunk daemon
     quorum_since_s: float = 0.0  # Unix time of the first reading after an outage; infinite during one
     schemes: tuple[float, dict[Scheme, list[str]]] = (-math.inf, {})  # until when they are fresh, and their buckets
     ldap: tuple[float, list[str], list[str]] = (-math.inf, [], [])  # until when, missing policies, failing servers

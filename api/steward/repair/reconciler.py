@@ -6,7 +6,7 @@ Rules (`api.steward.repair.replica_plan` and `api.steward.repair.stripe_plan` de
 * A replica counts if the chunk's row names the disk and the disk's daemon has the replica. A daemon that does not
   respond is expected to return, so its replicas count until its disk is absent.
 * If a daemon reports a corrupt or missing replica, the chunk is repaired within seconds. If no replica is left, the
-  steward counts all chunks, so that the status shows the loss.
+  steward counts all chunks, so that the status shows the loss. `api.steward.repair.lost_objects` names the objects.
 * A chunk that a writer has stored on too few disks is restored within seconds
   (`api.steward.repair.short_reports`).
 * The steward checks all chunks after three kinds of event. The disks have changed: one was added, replaced, removed or
@@ -39,6 +39,7 @@ from api.steward.repair import scanner
 from api.steward.repair.count import add_plan
 from api.steward.repair.count_triggers import CountTriggers
 from api.steward.repair.located import Located
+from api.steward.repair.lost_objects import LostSearch
 from api.steward.repair.progress import Progress
 from api.steward.repair.repair import Repair
 from api.steward.repair.replica_plan import DiskSet
@@ -120,7 +121,7 @@ class Reconciler:
         self._scan_shared = trio.Event()
         self._tried: dict[bytes, float] = {}
         self._progress = self._new_progress(0)
-        self._lost = 0  # chunks without a replica, by the last count
+        self._lost = LostSearch(self._meta, nodes, self._replicas, 0, self.check_soon)
         self._unanswered: tuple[str, ...] = ()
         self._check_soon = False
         self._triggers = CountTriggers()
@@ -134,11 +135,13 @@ class Reconciler:
         # Forget the progress of an interrupted pass. Storing it would use the old epoch, and the metadata's refusal
         # would end the new lease.
         self._progress = self._new_progress(epoch)
+        self._lost = LostSearch(self._meta, self._nodes, self._replicas, epoch, self.check_soon)
         return [
             Worker("watch_disks", self._watch_nodes, POLL_S),
             Worker("repair_all", partial(self._repair_if_due, epoch, _Attempt()), POLL_S),
             Worker("repair_short", self._restore_short, POLL_S),
             Worker("repair_reported", self._restore_reported, POLL_S),
+            Worker("lost_objects", self._name_lost, POLL_S),
         ]
 
     def share_worker(self, share: Share) -> Worker:
@@ -174,6 +177,10 @@ class Reconciler:
 
     async def _restore_reported(self) -> float:
         await self.repair_reported()
+        return POLL_S
+
+    async def _name_lost(self) -> float:
+        await self._lost.step()
         return POLL_S
 
     async def _repair_if_due(self, epoch: int, tried: _Attempt) -> float:
@@ -221,12 +228,11 @@ class Reconciler:
         if not chunk_ids:
             return 0
         self._tried |= dict.fromkeys(chunk_ids, now)
-        made = lost = 0
+        made = 0
         for batch in batched(chunk_ids, QUERIED_MAX, strict=False):
             work = await self._restore_named(batch)
-            made, lost = made + work.made, lost + work.lost
-        if lost > self._lost:
-            self.check_soon()
+            made += work.made
+            self._lost.note_lost(work.lost)
         return made
 
     async def _restore_named(self, ids: Sequence[bytes]) -> Work:
@@ -439,7 +445,7 @@ class Reconciler:
     async def _report_count(self, revision: int, found: Tally) -> None:
         with suppress_refused("LevelTooLow"):
             await self._meta.commit(CountUnderReplicated(revision, found.short, found.lost, self._progress.epoch))
-        self._lost = found.lost
+        self._lost.note_count(found)
         _log.info("under_replication_counted", chunks=found.short, lost=found.lost)
 
     async def _read_space(self) -> SpaceInfo:

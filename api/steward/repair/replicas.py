@@ -8,10 +8,11 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import batched
+from itertools import batched, compress
 
 import trio
 
+from api.data.chunk_rows import Place
 from api.data.nodes import Nodes
 from api.steward.repair.located import Located, LocatedFile
 from api.steward.repair.rebuild import Quarantined
@@ -43,13 +44,13 @@ _log = get_logger("steward")
 class Work:
     """The result of work on some chunks.
 
-    `made` counts files. `lost` counts the chunks that stay lost, and `short` those that are still not
+    `made` counts files. `lost` has the chunks that stay lost, and `short` counts those that are still not
     whole. `failed` has the ids of the short chunks that a disk could have taken. `crowded` counts the chunks with
     replicas in the same zone, of which one could move to another zone, and the stripes with fragments to move or drop.
     """
 
     made: int = 0
-    lost: int = 0
+    lost: list[Place] = field(default_factory=list)
     short: int = 0
     crowded: int = 0
     failed: list[bytes] = field(default_factory=list)
@@ -126,15 +127,14 @@ class Replicas:
     ) -> list[Located]:
         """Make the missing files of chunks that are not whole. `spread` is as for `plan`."""
         located = await self.locate(chunks)
-        if lost := [one for one in located if one.expected().state == "lost"]:
-            await self._salvage(lost, on_made)
+        await self.salvage(located, on_made)
         await self._make([pair for pair in self.plan(located, disks, spread=spread) if pair[1].lacking], on_made)
         return located
 
     def judge(self, located: Sequence[Located], disks: DiskSet) -> Work:
         """What `restore` has done for these chunks, and what it has left."""
         work = Work(made=sum(len(found.made) for one in located for found in one.files))
-        work.lost = sum(one.expected().state == "lost" for one in located)
+        work.lost = [one.chunk.place for one in located if one.expected().state == "lost"]
         for one, plan in self.plan(located, disks):
             work.short += plan.lacking > 0
             if plan.lacking and plan.missing and one.confirmed().state != "lost":
@@ -145,12 +145,25 @@ class Replicas:
                 work.crowded += disks.zones.is_crowded(one.chunk.scheme, one.files[0].there)
         return work
 
-    async def _salvage(self, lost: Sequence[Located], on_made: OnMade) -> None:
-        """Store chunks again that have too few good files, but whose corrupt files may have enough valid blocks."""
+    async def salvage(self, located: Sequence[Located], on_made: OnMade | None = None) -> None:
+        """Store the lost chunks again that are in the trash, or whose corrupt files have enough valid blocks."""
+        if not (lost := [one for one in located if one.expected().state == "lost"]):
+            return
+        async with open_calls() as nursery:
+            for node in self._nodes.responding():
+                nursery.start_soon(self._undelete, lost, node)
         quarantined = Quarantined.of({state.disk_id: state.status for state in self._nodes.status() if state.status})
         for one in lost:
-            if quarantined.may_have(one.chunk):
+            if one.expected().state == "lost" and quarantined.may_have(one.chunk):
                 await self._repair.salvage(one, self._nodes.responding(), on_made)
+
+    async def _undelete(self, lost: Sequence[Located], node: ChunkClient) -> None:
+        files = [found for one in lost for found in one.files if node.disk_id in {*found.file.holders} - found.there]
+        if files:
+            with suppress(TrilithError):  # the disk takes no writes, or its daemon runs an earlier release
+                there = await node.undelete([found.file.chunk_id for found in files], deadline=self._meta.deadline())
+                for found in compress(files, there):
+                    found.add([node.disk_id], made=True)
 
     async def move(self, chunks: Sequence[ListedChunk], disks: DiskSet, epoch: int, on_made: OnMade) -> None:
         """Make files on the disks where they belong, then drop the files that have become surplus."""

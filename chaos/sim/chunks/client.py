@@ -110,6 +110,9 @@ class SimulatedClient(ChunkClient):
     async def have(self, ids: Sequence[bytes], *, deadline: float, trace_id: str = "", space: int = 1) -> list[bool]:
         return await self._deliver(partial(self._daemon.have, ids, self.disk_id), deadline)
 
+    async def undelete(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> list[bool]:
+        return await self.have(ids, deadline=deadline)  # a simulated disk has no trash
+
     async def renew(
         self, ids: Sequence[bytes], seen: int, *, deadline: float, trace_id: str = "", space: int = 1
     ) -> list[bool]:

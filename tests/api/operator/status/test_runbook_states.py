@@ -55,7 +55,13 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
         await w.shows("ok", 0)
         shutil.rmtree(Path(w.cluster.config.base, "chunk-3"))
         await w.cluster.stop("chunk-3")  # as the daemon does within a second
-        await w.shows("degraded", 8, "  chunk-3 is down\n", "  4 chunks have too few replicas\n")
+        await w.shows(
+            "degraded",
+            8,
+            "chunk-3 is missing. Mount the drive",
+            "disk replace chunk-3",
+            "  4 chunks have too few replicas\n",
+        )
 
 
 @state("A disk is lost, and cannot be replaced in place")

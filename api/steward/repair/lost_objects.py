@@ -1,0 +1,147 @@
+"""Finds the objects that have lost chunks, so that the status can name them.
+
+Rules:
+* Nothing is read unless a count or a daemon's report has found a lost chunk.
+* A chunk is lost only if neither corrupt files nor the trash can supply it.
+* No index leads from chunks to objects, so a search reads all references, throttled. It is repeated when other chunks
+  are lost, and after a long rest if the metadata has changed.
+* When a loss has shrunk, all chunks are counted again. Only that count ends the finding.
+"""
+
+import math
+from collections.abc import Callable, Iterable, Set
+from dataclasses import dataclass
+
+import trio
+
+from api.data.chunk_rows import Place, batches, read_rows
+from api.data.nodes import Nodes
+from api.http.version_ids import version_id
+from api.steward.repair.replicas import Replicas
+from api.steward.repair.scanner import REMEMBERED_MAX
+from api.workers.states import LostObjects
+from api.workers.throttle import throttled
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.commands.chunks import Dereference
+from metaraft.protocol.queries.chunks import ListReferences, Reference
+from metaraft.protocol.scans import Tally
+
+NAMED_MAX = 5
+"""Each poll of a daemon carries the names."""
+
+REST_PER_SEARCH = 10
+"""The rest before the same chunks are searched for again, in multiples of the search's duration (chosen)."""
+
+_REFERENCES = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class _Search:
+    """A search for `chunks` that began at `revision`, and found so many `references` to lost chunks."""
+
+    chunks: Set[Place] | None = None
+    revision: int = -1
+    references: int | None = None
+    rests_until: float = -math.inf
+
+
+class LostSearch:
+    """The losses that one term of a steward knows. `count_soon` asks for a count of all chunks."""
+
+    def __init__(
+        self, meta: MetaCalls, nodes: Nodes, replicas: Replicas, epoch: int, count_soon: Callable[[], None]
+    ) -> None:
+        self._meta = meta
+        self._nodes = nodes
+        self._replicas = replicas
+        self._epoch = epoch
+        self._count_soon = count_soon
+        self._new: set[Place] = set()  # may be lost, and were not examined yet
+        self._lost: set[Place] = set()
+        self._counted = 0
+        self._has_unlisted = False  # the count has found more than it could list
+        self._last = _Search()
+        nodes.workers.lost = None
+
+    def note_count(self, found: Tally) -> None:
+        """All chunks were counted."""
+        names = found.names.get(0, []) if found.lost else []
+        self._counted, self._has_unlisted = found.lost, bool(found.lost) and len(names) < found.by_spare[0]
+        self._new.update(names)
+
+    def note_lost(self, chunks: Iterable[Place]) -> None:
+        """Daemons have reported the last replicas of these chunks."""
+        if (new := set(chunks) - self._lost - self._new) and len(self._lost) + len(self._new) < REMEMBERED_MAX:
+            self._new |= new
+            self._count_soon()
+
+    async def step(self) -> None:
+        """Bring the names up to date, if that is due. Raises what the metadata raises."""
+        await self._examine()
+        if not self._lost and not self._has_unlisted:
+            self._nodes.workers.lost, self._last = None, _Search()
+            return
+        began, last = trio.current_time(), self._last
+        revision = (await self._nodes.space.read(since=began)).revision
+        chunks = None if self._has_unlisted else frozenset(self._lost)
+        if chunks == last.chunks and (revision == last.revision or began < last.rests_until):
+            return
+        references = await self._search(chunks)
+        rests_until = trio.current_time() + REST_PER_SEARCH * (trio.current_time() - began)
+        if references < (max(self._counted, len(self._lost)) if last.references is None else last.references):
+            await self._dereference()
+            self._count_soon()
+        self._last = _Search(chunks, revision, references, rests_until)
+
+    async def _examine(self) -> None:
+        new = self._new.copy()
+        lost = await self._among(new, salvage=True) | await self._among(self._lost - new, salvage=False)
+        if not lost >= self._lost or (not self._has_unlisted and len(lost) < self._counted):
+            self._counted = 0
+            self._count_soon()
+        self._new -= new
+        self._lost = lost
+
+    async def _among(self, chunks: Iterable[Place], *, salvage: bool) -> set[Place]:
+        """The chunks that are referenced and lost."""
+        lost: set[Place] = set()
+        for scheme, chunk_ids in batches(sorted(chunks, key=lambda place: place[1])):
+            async with throttled():
+                located = await self._replicas.locate(await read_rows(self._meta, scheme, chunk_ids))
+                if salvage:
+                    await self._replicas.salvage(located)
+            lost.update(one.chunk.place for one in located if one.expected().state == "lost")
+        return lost
+
+    async def _search(self, chunks: Set[Place] | None) -> int:
+        """Publish the objects with these chunks, or with any lost ones. Returns the number of such references."""
+        found, references, last = LostObjects(), 0, None
+        if self._nodes.workers.lost is None:  # the first names appear during the search
+            self._nodes.workers.lost = found
+        async for page in self._meta.pages(ListReferences(), throttled):
+            places = [{(one.scheme, chunk_id) for chunk_id in one.chunk_ids} for one in page.references]
+            lost = await self._among(set().union(*places), salvage=True) if chunks is None else chunks
+            for one, hits in zip(page.references, (len(some & lost) for some in places), strict=True):
+                references += hits
+                if hits and last != (version := (one.bucket, one.key, one.revision, one.upload_id)):
+                    found.count, last = found.count + 1, version
+                    found.names = [*found.names, _name(one)][:NAMED_MAX]
+        found.is_complete = True
+        self._nodes.workers.lost = found
+        return references
+
+    async def _dereference(self) -> None:
+        """The chunks of deleted objects count until their references are removed, which garbage collection delays."""
+        more = True
+        while more:
+            async with throttled():
+                more = (await self._meta.commit(Dereference(_REFERENCES, self._epoch))).more
+
+
+def _name(reference: Reference) -> str:
+    path = f"{reference.bucket}/{reference.key}"
+    if reference.upload_id:
+        return f"{path} (upload in progress)"
+    if reference.ended:
+        return f"{path} (in a snapshot or the history)"
+    return path if reference.null else f"{path} (version {version_id(reference.revision, reference.null)})"
