@@ -2,6 +2,7 @@
 wait for an fsync never block readers. So have listings, which may wait for the locks of writers."""
 
 import math
+import time
 from collections.abc import Awaitable, Callable
 
 import trio
@@ -28,11 +29,17 @@ class Threads:
         self._reads = trio.Semaphore(READ_THREADS)
         self._listings = trio.Semaphore(READ_THREADS)
         self._writes = trio.Semaphore(WRITE_THREADS)
+        self._write_began_at = 0.0
 
     @property
     def can_write(self) -> bool:
         """Whether a write would begin at once."""
         return self._writes.value > 0
+
+    @property
+    def stalled_s(self) -> float:
+        """For how long the same writes have occupied all their threads, as on a frozen file system."""
+        return 0.0 if self.can_write else time.monotonic() - self._write_began_at
 
     def read[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
         return _in_thread(self._reads, call, *arguments)
@@ -41,7 +48,13 @@ class Threads:
         return _in_thread(self._listings, call, *arguments)
 
     def write[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
-        return _in_thread(self._writes, call, *arguments)
+        def begin() -> T:
+            self._write_began_at = time.monotonic()
+            return call(*arguments)
+
+        if self.can_write:
+            self._write_began_at = time.monotonic()
+        return _in_thread(self._writes, begin)
 
     def start_write[T](self, call: Callable[[], T], take: Callable[[Outcome[T]], None]) -> None:
         """Begin a write for clients, without a task that waits. `take` gets the outcome on the event loop, and must not
@@ -57,6 +70,7 @@ class Threads:
         token = trio.lowlevel.current_trio_token()
         trio.lowlevel.start_thread_soon(call, lambda result: token.run_sync_soon(end, result))
         self._writes.acquire_nowait()
+        self._write_began_at = time.monotonic()
         self.budget.add_client()
 
     async def in_turn[*A, T](self, call: Callable[[*A], T], *arguments: *A, until: float = math.inf) -> T:

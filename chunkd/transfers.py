@@ -50,6 +50,7 @@ class Transfers:
         self._config = config
         self._limits = config.limits
         self._threads = ClientThreads(threads)
+        self._all_threads = threads
         self._small = SmallPuts(store, threads)
         self._background = background
         self._transfer_ended = trio.Event()
@@ -253,6 +254,9 @@ class Transfers:
     def _check_room(self, *, is_get: bool = False) -> None:
         if self._draining:
             raise Unavailable("ShuttingDown", "the daemon is shutting down")
+        if not is_get and self._all_threads.stalled_s > self._config.timings.transfer_idle_s / 2:
+            # A put that waits here would occupy one of the connections that its API process needs for gets.
+            raise Unavailable("Overloaded", "the disk completes no writes", retry_after_s=1.0)
         if self.count >= self._limits.transfers_max and not (is_get and self._gets < self._limits.transfers_max // 2):
             raise Unavailable(
                 "Overloaded",

@@ -19,7 +19,7 @@ async def test_lost_objects_are_named_until_they_are_gone(monkeypatch, listed):
     async with watched(stewards=1) as w:
 
         async def names(*keys):
-            lost = {"count": len(keys), "names": [f"objects/{key}" for key in keys], "at_least": False}
+            lost = {"count": len(keys), "names": [f"default/{key}" for key in keys], "at_least": False}
             await until(w.facts, lambda facts: facts["lost_objects"] == lost)
 
         for key, body in bodies.items():
@@ -37,7 +37,7 @@ async def test_lost_objects_are_named_until_they_are_gone(monkeypatch, listed):
         await names("cut", "missing")
         assert (await w.cluster.call("GET", "/objects/trashed")).body == bodies["trashed"]
         assert (await w.cluster.call("GET", "/objects/flipped")).status >= 500
-        await w.shows("degraded", 8, "3 objects are lost: objects/cut, objects/flipped, objects/missing. Upload them")
+        await w.shows("degraded", 8, "3 objects are lost: default/cut, default/flipped, default/missing. Upload them")
         await w.cluster.put("/objects/cut", bodies["cut"])
         await w.cluster.put("/objects/flipped", b"new")
         await names("missing")
