@@ -1,17 +1,20 @@
 """`python -P -m metaraft --config FILE --node NAME [--prepare [--snapshot FILE] | --check]`: one metadata member.
 
 Exit codes: 0 ended by SIGTERM or SIGINT (or the member is prepared), 70 internal failure, 74 the journal or database
-failed, is corrupt or differs from the other members', 75 a snapshot is to be installed or the drive is back, 78
-wrong configuration or folder (also: a folder without a journal). The last log line says what the operator must do.
+failed, is corrupt or differs from the other members', 75 the next start installs a snapshot or mends damage, or the
+drive is back, 78 wrong configuration or folder (also: a folder without a journal).
+The last log line says what the operator must do.
 """
 
 import argparse
 import contextlib
+import errno
 import gc
 import signal
 import sys
 from pathlib import Path
 
+import lmdb
 import trio
 
 from cluster.config import FILE_NAME, Config, MemberConfig, load, refuse_missing
@@ -25,6 +28,7 @@ from cluster.outside_proxy import set_proxy
 from cluster.process import leaves, notify_ready, start_role
 from cluster.rpc.catch_up import catch_up
 from metaraft.backup.restore import prepare_from
+from metaraft.mending.start import is_lone, mended_files, note_start, note_stop, request_mending
 from metaraft.raft.log import LostEntries
 from metaraft.server.crash_marker import check_last_crash, note_crash
 from metaraft.server.member import Member
@@ -58,6 +62,7 @@ def main() -> int:
     options = start_role("metaraft", parser)
     if options.snapshot is not None and not options.prepare:
         parser.error("--snapshot needs --prepare")
+    config = None
     try:
         config = load(options.config)
         set_proxy(config.outbound)
@@ -74,25 +79,55 @@ def main() -> int:
         else:
             return _serve(config, node)
     except Exception as error:  # noqa: BLE001 - each error becomes an exit code and a log line
-        return _explain(error, options.node)
+        return _explain(error, options.node, is_alone=config is not None and is_lone(config))
     return RoleExit.DONE
 
 
 def _serve(config: Config, node: MemberConfig) -> int:
     """Run the member, and go on with reads alone if its drive takes no writes."""
-    try:
-        return _start(config, node)
-    except Exception as error:
-        if (fault := passing_fault(error, config, node)) is None:
-            raise
-    return trio.run(serve_reads, node, config, fault)
+    with contextlib.ExitStack() as held:
+        try:
+            with failing_disk():
+                held.enter_context(mended_files(config, node))
+            return _start(config, node)
+        except Exception as error:
+            damage = _damage_in(error)
+            if damage and _restarts_to_mend(config, node, damage):
+                return RoleExit.AGAIN
+            if damage or (fault := passing_fault(error, config, node)) is None:
+                raise
+        return trio.run(serve_reads, node, config, fault)
+
+
+def _damage_in(error: Exception) -> str:
+    """What an error shows to be wrong with the content of the member's files, unless mending has just failed."""
+    for failure in leaves(error):
+        match failure.__cause__ if isinstance(failure, DiskFailed) else None:
+            case Corrupt(code=code) if code != "NotMended":
+                return str(failure)
+            case OSError(errno=errno.ENOENT):
+                return str(failure)
+            case OSError(errno=errno.EIO, __cause__=lmdb.Error() as cause) if cause.code != errno.EIO:
+                return str(failure)  # LMDB has found a contradiction, and the drive has reported nothing
+            case _:
+                pass
+    return ""
+
+
+def _restarts_to_mend(config: Config, node: MemberConfig, damage: str) -> bool:
+    if restarts := is_lone(config) and request_mending(config.path(node.directory), damage):
+        _log.error("damage_found", reason=f"{damage}. {node.name} restarts, and mends itself")
+    return restarts
 
 
 def _start(config: Config, node: MemberConfig) -> int:
     folder = config.path(node.directory)
     checking = [sys.executable, "-P", "-m", "metaraft", *sys.argv[1:], "--check"]
+    advice = _start_again(node.name, is_alone=is_lone(config))
     with failing_disk():
-        code = check_last_crash(folder, store_directory(config, node), checking, _start_again(node.name))
+        code = check_last_crash(folder, store_directory(config, node), checking, advice)
+    if code == RoleExit.DISK and _restarts_to_mend(config, node, "its process has crashed"):
+        return RoleExit.AGAIN
     if code == RoleExit.DONE:
         note_crash(folder)
         trio.run(run, node, config)
@@ -104,8 +139,8 @@ def _prepare(snapshot: Path | None, config: Config, node: MemberConfig) -> None:
     if made.exists():  # while a cluster is being created, its file has another name
         raise Refused(
             "ClusterExists",
-            f"the cluster of {made} exists, and so do its members: replace a lost one with a new incarnation by "
-            f"`trilith member replace {node.name}`",
+            f"the cluster of {made} exists, and so do its members. If {node.name} is lost: "
+            + _remedy(node.name, is_alone=is_lone(config)),
         )
     if snapshot is None:
         prepare(config, node)
@@ -142,6 +177,8 @@ async def run(node: MemberConfig, config: Config) -> None:
         _log.warning("unsafe_file_system", folder=node.directory, reason=reason)
     with failing_disk():
         member = await trio.to_thread.run_sync(Member, config, node, me)
+    folder = config.path(node.directory)
+    member.mirror.serve_mending(await trio.to_thread.run_sync(note_start, folder))
     gc.freeze()  # objects that live as long as the process are not scanned again
     gc.set_threshold(20_000, 20, 50)
     try:
@@ -158,17 +195,22 @@ async def run(node: MemberConfig, config: Config) -> None:
                 nursery.cancel_scope.cancel()
     finally:
         member.close()
+    journal, store = member.journal, member.store
+    synced = store.applied if journal.dirty else journal.last_index
+    note_stop(folder, last_index=synced, applied=store.applied, used_bytes=store.used_bytes)
 
 
-def _explain(error: Exception, name: str) -> int:
+def _explain(error: Exception, name: str, *, is_alone: bool) -> int:
     """Log why the process ends and what the operator must do; return the exit code."""
     errors = list(leaves(error))
     reason = "; ".join(map(str, errors))
-    replace = f"`trilith member replace {name}`"
+    replace = _remedy(name, is_alone=is_alone)
     untrusted = (
         "This member must not vote or serve with what it has: keep its folder for inspection, check the disk, then "
         + replace
     )
+    if is_alone:
+        untrusted = f"{name} cannot mend itself: keep its folder, check the drive, then {replace}"
 
     def has(kind: type[Exception]) -> bool:
         return any(isinstance(one, kind) for one in errors)
@@ -187,7 +229,9 @@ def _explain(error: Exception, name: str) -> int:
         return RoleExit.INTERNAL
     if has(DiskFailed):
         corrupt = any(isinstance(one.__cause__, Corrupt) for one in errors)
-        _log.critical("disk_failed", reason=f"{reason}. {untrusted if corrupt else _start_again(name)}")
+        _log.critical(
+            "disk_failed", reason=f"{reason}. {untrusted if corrupt else _start_again(name, is_alone=is_alone)}"
+        )
         return RoleExit.DISK
     if all(isinstance(one, RestartToInstall) for one in errors):
         _log.info("ending", reason=str(errors[0]))
@@ -200,6 +244,8 @@ def _explain(error: Exception, name: str) -> int:
         return RoleExit.INTERNAL
     if all(isinstance(one, Refused) for one in errors):
         lost = f". If it was there before, it is lost, and with it what {name} promised: {replace}"
+        if is_alone:
+            lost = f". Mount its drive; if that is lost or replaced, {replace}"
         for one in errors:
             code = getattr(one, "code", "")
             _log.error("refused", code=code, reason=f"{one}{lost if code in LOST else ''}")
@@ -208,8 +254,13 @@ def _explain(error: Exception, name: str) -> int:
     return RoleExit.INTERNAL
 
 
-def _start_again(name: str) -> str:
-    return f"Check the disk and start {name} again; if it cannot be trusted, `trilith member replace {name}`"
+def _remedy(name: str, *, is_alone: bool) -> str:
+    """What brings back a member whose files are useless."""
+    return "`trilith recover DIRECTORY` saves what is left" if is_alone else f"`trilith member replace {name}`"
+
+
+def _start_again(name: str, *, is_alone: bool) -> str:
+    return f"Check the disk and start {name} again; if it cannot be trusted, {_remedy(name, is_alone=is_alone)}"
 
 
 if __name__ == "__main__":

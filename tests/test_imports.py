@@ -37,6 +37,7 @@ metaraft.journal, metaraft.state, metaraft.query < metaraft.storage < metaraft.s
 metaraft.state < metaraft.check < metaraft.recovery
 metaraft.query, metaraft.state < metaraft.query.dispatch < metaraft.storage
 metaraft.backup < metaraft.mirror < metaraft.recovery, metaraft.server < metaraft
+metaraft.server < metaraft.mending < metaraft
 metaraft.query < metaraft.direct < metaraft.storage
 metaraft.storage < metaraft.members
 chunkd.protocol < chunkd.store < chunkd

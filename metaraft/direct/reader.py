@@ -47,10 +47,11 @@ from metaraft.protocol.messages import SERVICE, Method, encode
 from metaraft.protocol.queries import QueryRequest
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.query.objects import get_in_bucket
-from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, LmdbReader
+from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
 from metaraft.rows.lock_table import linked_folder
 from metaraft.rows.lookups import access_changes_since, bucket_row
 from metaraft.rows.schema import APPLIED_KEY, LEVEL, SCHEMA
+from metaraft.rows.verified_gaps import GapVerifyingReader
 
 HEARTBEATS_MAX = 3
 """Greatest age of a notice that still counts, in heartbeats (chosen)."""
@@ -108,7 +109,7 @@ class DirectReader:
             return None
         try:
             with members[position].database.begin() as transaction:
-                rows = LmdbReader(transaction)
+                rows = GapVerifyingReader(transaction)
                 # Reads of one bucket share these rows until the applied index or the hash of all rows changes.
                 if (shared_by := (transaction.get(APPLIED_KEY), query.bucket, known)) != self._shared_by:
                     self._shared = bucket_row(rows, query.bucket), *access_changes_since(rows, known)

@@ -142,11 +142,16 @@ class MirrorKeeper:
         """The log from this entry on spares a new base."""
         if self._stamp is None or self._unread:
             return 0
-        needed = min((writer.end.last_index for writer in self._writers), default=self._journal.last_index)
+        return min((writer.end.last_index for writer in self._writers), default=self._journal.last_index)
+
+    def kept_for_copies(self, free_bytes: int, bytes_max: int) -> int:
+        """The index to keep the log from for a program that copies the volume. It may read the journal long after the
+        mirror, which then lacked the last second. `free_bytes` are those of the member's drive."""
+        limits = self._config.limits
+        wanted = max(2 * limits.journal_segment_bytes, limits.journal_tail_bytes or 0)
         if self._mends and self._has_all_members and self._current is not None:
-            # A copy of the volume may read the journal long after the mirror, which then lacked the last second.
-            return min(needed, self._journal.tail_from(self._spare_bytes(self._current.drive)))
-        return needed
+            return self._journal.tail_from(min(wanted, bytes_max, free_bytes // SPARE_SHARE))
+        return self._journal.last_index
 
     def status(self) -> MirrorStatus:
         awaited = self._newer.awaited if self._config.mirror.enabled else ()

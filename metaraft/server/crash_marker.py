@@ -38,6 +38,7 @@ FAULTS = (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGILL, signal.S
 """Signals that a process gets for its own errors."""
 
 _NAMES = {(signal.strsignal(number) or number.name).lower(): number.name for number in FAULTS}
+_FATAL = "Fatal Python error:"
 _BYTES_MAX = 16 * 1024
 
 _FREE_BYTES_MIN = 64 * MIB
@@ -60,7 +61,7 @@ def check_last_crash(folder: Path, store: Path, check: Sequence[str], advice: st
     (NoSpace), OSError."""
     note, before = folder / FILE, folder / BEFORE
     text = _text(note)
-    if not text:
+    if not text.startswith(_FATAL):  # empty, or damaged
         return RoleExit.DONE
     name = _signal_name(text)
     no_room = name == signal.SIGBUS.name and unsafe_when_full(folder)
@@ -103,5 +104,5 @@ def _text(note: Path) -> str:
 
 def _signal_name(text: str) -> str:
     """The signal that the first line of a marker describes."""
-    words = text.partition("\n")[0].removeprefix("Fatal Python error:").strip()
+    words = text.partition("\n")[0].removeprefix(_FATAL).strip()
     return _NAMES.get(words.lower(), words)

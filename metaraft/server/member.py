@@ -471,12 +471,13 @@ class Member:
             total=space.total,
         )
         needed_from = partial(self._retention.cut_below, journal, allowance, self.mirror.needed_index)
-        if now < self._cut_at or journal.bytes_from(min(needed_from(), applied)) >= journal.bytes:
+        highest = min(applied, self.mirror.kept_for_copies(space.free, allowance.most))
+        if now < self._cut_at or journal.bytes_from(min(needed_from(), highest)) >= journal.bytes:
             return
         self._cut_at = now + CUT_EVERY_S
         with failing_disk():
             durable = await trio.to_thread.run_sync(self.store.sync)
-        self.ready_loop.cut(min(needed_from(), applied, durable))  # a hold may have begun meanwhile
+        self.ready_loop.cut(min(needed_from(), highest, durable))  # a hold may have begun meanwhile
 
     # ---- requests of clients
 

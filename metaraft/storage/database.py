@@ -47,6 +47,7 @@ from metaraft.rows.lmdb import (
 )
 from metaraft.rows.lock_table import create_lock_table, linked_folder
 from metaraft.rows.schema import APPLIED_KEY, MEMBERSHIP_KEY, SCHEMA, Reader, Rows
+from metaraft.rows.verified_gaps import GapVerifyingReader
 from metaraft.state import machine
 from metaraft.state.machine import Machine
 from metaraft.storage import inspect
@@ -370,7 +371,7 @@ class Store:
         elapsed_ms = 1000 * int(time.monotonic() - self._applied_at)
         try:
             with self._env.begin() as txn:
-                answer = dispatch.run_query(LmdbReader(txn), ask, self._scan_rows_max, elapsed_ms)
+                answer = dispatch.run_query(GapVerifyingReader(txn), ask, self._scan_rows_max, elapsed_ms)
         except lmdb.Error as error:
             raise translated(error, self._directory) from error
         if answer.needs_entry:

@@ -1,7 +1,7 @@
 """A marker file that stops a corrupt database from being opened again.
 
 Without it, a restarted supervisor would start the member again, and it could serve corrupt rows until they are detected
-again. The file is in the database's folder and goes with it when the member is replaced.
+again. The file is in the database's folder and goes with it when the member is replaced or mended.
 """
 
 import contextlib
@@ -35,10 +35,16 @@ def is_quarantined(store: Path) -> bool:
     return (store / FILE).exists()
 
 
+def quarantine_reason(store: Path) -> str:
+    """Why a database is quarantined; empty if it is not."""
+    if not is_quarantined(store):
+        return ""
+    return (store / FILE).read_text(errors="replace").strip("\0") or "the database is corrupt"
+
+
 def refuse_quarantined(store: Path) -> None:
     """Raises Corrupt (StoreCondemned) for a database that is quarantined."""
-    if is_quarantined(store):
-        why = (store / FILE).read_text(errors="replace")
+    if why := quarantine_reason(store):
         raise Corrupt("StoreCondemned", f"{why} (found earlier; the database is quarantined by {store / FILE})")
 
 

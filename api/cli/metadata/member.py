@@ -116,8 +116,8 @@ def replace_member(
     if len(with_members(config, remembered(config)).member) == 1:
         raise Refused(
             "LastMember",
-            f"{name} is the only member: there is no other to copy the metadata from. Create a new cluster from a "
-            "snapshot: `trilith backup restore FILE DIRECTORY`",
+            f"{name} is the only member: there is no other to copy the metadata from. It mends itself when it "
+            "starts. If it cannot, run `trilith recover DIRECTORY`, or `trilith backup restore FILE DIRECTORY`",
         )
     with sole_command(config, node):
         _replace(config, node, address=address, other_host=other_host, new_successor=new_successor, yes=yes)

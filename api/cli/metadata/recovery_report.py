@@ -176,7 +176,7 @@ def _lost_changes(findings: Findings) -> Iterator[str]:
     for one in own:
         if one.kind != "member" and one.end.entry > state.index and not one.damage:
             yield f"{one.path} has changes that this state lacks, as after a return to an old image. --from chooses it."
-    if "member" in kinds:
+    if "member" in kinds and len(latest.assignments) != 1:
         yield "The other members may have acknowledged changes without this one."
     elif any(one.mirror and not one.damage and one.mirror.stopped_cleanly() for one in newest):
         yield "The mirror ends with a clean stop. If the whole cluster has not run since, there are no such changes."

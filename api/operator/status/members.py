@@ -53,7 +53,13 @@ def read(survey: Survey, report: Report) -> None:
     """Report the quorum and the members."""
     facts = survey.facts
     leaders = [one for one in facts.members if one.name == facts.leader]
-    if survey.space is None:
+    if survey.space is None and len(facts.members) == 1:
+        report.add("unavailable", "the only member does not serve")
+        if not (facts.members[0].up or facts.members[0].is_foreign or survey.address.lost or survey.address.is_pending):
+            report.add(
+                "advice", "it mends itself when it starts; only if its log says that it cannot, recover", "recover"
+            )
+    elif survey.space is None:
         report.add("unavailable", "no leader has a majority of the members")
         is_moving = survey.address.lost or survey.address.is_pending
         has_successor = any(one.is_foreign for one in facts.members)
@@ -62,7 +68,8 @@ def read(survey: Survey, report: Report) -> None:
     elif leaders and leaders[0].refusal in ("DriveReadOnly", "DriveHangs"):
         report.add("unavailable", f"only reads work, because {leaders[0].shortage}")
     elif any(one.refusal for one in survey.members if one.name == facts.leader):
-        report.add("unavailable", "too few members have room, so changes that need space are refused")
+        who = "the member has no" if len(facts.members) == 1 else "too few members have"
+        report.add("unavailable", f"{who} room, so changes that need space are refused")
     differing = {slot for one in survey.members for slot in one.differing}
     covered = nodes_of_down_hosts(facts)
     for member, own in zip(facts.members, survey.members, strict=True):

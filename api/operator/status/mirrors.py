@@ -1,5 +1,6 @@
 """The mirrors of the metadata in the status: where they are, how current, and what follows if there is none."""
 
+import time
 from functools import partial
 from typing import get_args
 
@@ -9,6 +10,9 @@ from api.operator.schema import MemberFacts
 from api.operator.status import newer_state
 from api.operator.status.report import FAILING_S, Report, Survey
 from metaraft.protocol.messages import MirrorState, MirrorStatus
+
+MENDED_S = 7 * 86400.0
+"""How long the status says that a member has mended itself (chosen: longer than a holiday weekend)."""
 
 _CURRENT: tuple[Row[MirrorStatus], ...] = (
     ("trilith_mirror_lag_seconds", "Age of the oldest change that the mirror may lack.", lambda one: one.behind_s),
@@ -26,16 +30,18 @@ def read(survey: Survey, report: Report) -> None:
     newer_state.read(survey, report)
     names = grouped(list(mirrors), lambda name: mirrors[name].state)
     current = {name: mirrors[name] for name in names.get("current", ())}
+    shared = [name for name, one in current.items() if one.shares_drive]
     if current:
         places = ", ".join(f"{name} on {one.disk}" for name, one in current.items())
-        report.add("fact", f"mirrors of the metadata: {places}")
+        limit = " (on its own drive: this mends damaged files, but only a backup outlasts that drive)" * bool(shared)
+        report.add("fact", f"mirrors of the metadata: {places}{limit}")
     if starting := names.get("starting"):
         report.add("fact", f"no mirror of the metadata yet for {', '.join(starting)}")
     without = [*names.get("none", ()), *names.get("off", ())]
     cause = "`mirror.enabled` is false" if "off" in names else "there is no disk on another drive"
     if len(without) == len(members):
         report.add("fact", f"no mirror of the metadata ({cause}): only a backup outlasts the members' drives")
-    elif without:
+    elif without and not shared:
         report.add("fact", f"no mirror of the metadata for {', '.join(without)} ({cause})")
     report.tables.append((("member",), _CURRENT, [((name,), one) for name, one in current.items()]))
     states, possible = [(name, one.state) for name, one in mirrors.items()], get_args(MirrorState.__value__)
@@ -49,3 +55,7 @@ def _report_faults(member: MemberFacts, mirror: MirrorStatus, report: Report) ->
     elif mirror.behind_s >= FAILING_S:
         behind = f"the mirror of {name} is {mirror.behind_s:.0f} s behind"
         add(f"{behind}: the drive of {mirror.disk} is slow or hangs", "disk", "list")
+    if (mended := mirror.mended) and time.time() - mended.time_ms / 1000 < MENDED_S:
+        text = mended.describe(name) + ("" if mended.is_copy else "; check its drive")
+        is_plain = mended.is_copy and not mended.doubt
+        report.add("fact" if is_plain else "advice", text, host=member.host, node=name, since_ms=mended.time_ms)

@@ -27,7 +27,8 @@ from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.messages import Method
 from metaraft.protocol.model import DEFAULT_SPACE, Inline, Replicated
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
-from metaraft.rows.lmdb import LMDB_MAJOR, LmdbReader
+from metaraft.rows.lmdb import LMDB_MAJOR
+from metaraft.rows.verified_gaps import GapVerifyingReader
 from metaraft.storage.member_folder import store_directory
 from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, identity, processes_of, soon
 from tests.metaraft.metadata import put
@@ -194,7 +195,7 @@ async def test_a_database_that_outgrows_the_limit_is_left_to_the_leader() -> Non
 async def test_a_corrupt_row_is_left_to_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running() as world:
         await world.wait_direct()
-        monkeypatch.setattr(LmdbReader, "first", lambda *_: (b"key", b"\xc1"))
+        monkeypatch.setattr(GapVerifyingReader, "first", lambda *_: (b"key", b"\xc1"))
         assert not await world.is_direct()
         assert await world.read() == b"first"
 

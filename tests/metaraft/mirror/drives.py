@@ -5,9 +5,30 @@ from pathlib import Path
 
 import trio
 
+from chunkd.store import layout
+from cluster.config import ChunkdConfig
+from cluster.disk import Disk
+from cluster.local.sections import add_section
 from metaraft.mirror import database_copy, drive, keeper, verification, writer
+from tests.metaraft.metadata import disk_id
 
 WRITE_AT = drive.write_at
+
+
+def add_disk(config, number, cluster_id=None, folder=""):
+    """Add a disk that no daemon serves, and return its folder."""
+    name, its_id = f"chunk-{number}", disk_id(number).hex()
+    (path := config.path(folder := folder or name)).mkdir(parents=True)
+    label(path, number, cluster_id or config.cluster_id)
+    add_section(config.base, ChunkdConfig(name=name, disk_id=its_id, listen=f"unix:s/{name}", directory=folder))
+    return path
+
+
+def label(folder, number, cluster_id):
+    files, paths = Disk(), layout.Layout(folder)
+    files.sync_filesystem = lambda _path: None
+    paths.temp.mkdir(exist_ok=True)
+    layout.write_format(files, paths, cluster_id, disk_id(number).hex())
 
 
 class Drives:

@@ -10,13 +10,11 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from chunkd.store import layout
 from cluster.backoff import Backoff
-from cluster.config import ChunkdConfig
 from cluster.disk import Disk as Files
 from cluster.errors import Corrupt, Refused
 from cluster.limits import KIB, MIB
-from cluster.local.sections import add_section, edit_config
+from cluster.local.sections import edit_config
 from cluster.local.settings import change_settings
 from cluster.local.setup import unpack_setup
 from cluster.mirror_folders import MirrorFolder, mirror_folders
@@ -33,7 +31,7 @@ from metaraft.storage.database import Store
 from tests.folders import short_folder
 from tests.metaraft.cluster import SMALL, cluster_folder, members_of, soon
 from tests.metaraft.metadata import disk_id
-from tests.metaraft.mirror.drives import Drives
+from tests.metaraft.mirror.drives import Drives, add_disk, label
 from tests.polling import until
 
 SHORT_LOG = replace(SMALL, journal_segment_bytes=64 * KIB, journal_tail_bytes=256 * KIB)
@@ -60,16 +58,7 @@ class Host:
         return Path(self.config.base, f"chunk-{number}")
 
     def add_disk(self, number, cluster_id=None):
-        name, its_id = f"chunk-{number}", disk_id(number).hex()
-        self.disk(number).mkdir()
-        self.label(number, cluster_id or self.config.cluster_id)
-        add_section(self.config.base, ChunkdConfig(name=name, disk_id=its_id, listen=f"unix:s/{name}", directory=name))
-
-    def label(self, number, cluster_id):
-        files, paths = Files(), layout.Layout(self.disk(number))
-        files.sync_filesystem = lambda _path: None
-        paths.temp.mkdir(exist_ok=True)
-        layout.write_format(files, paths, cluster_id, disk_id(number).hex())
+        add_disk(self.config, number, cluster_id)
 
     async def commit(self, command):
         await self.client.commit(command, deadline=soon())
@@ -263,7 +252,7 @@ async def test_the_mirror_moves_when_its_disk(cause, drives, monkeypatch):
             case "leaves":
                 edit_config(host.config.base, lambda document: document["chunkd"].pop(0))
             case "is adopted":
-                host.label(1, "another")
+                label(host.disk(1), 1, "another")
         before = mirror.base.read_bytes()
         await host.mirrored(2)
         if cause == "is adopted":
@@ -337,6 +326,26 @@ async def test_only_a_disk_of_this_cluster_on_another_drive_is_written(monkeypat
         host.add_disk(4)
         await host.mirrored(4)
         assert not any((host.disk(number) / "mirrors").exists() for number in (1, 2, 3))
+
+
+async def test_a_mirror_on_the_own_drive_makes_room_for_its_successor_and_moves_to_another_drive(monkeypatch):
+    def space(_, folder):
+        return 1 << 30, 10 * MIB - sum(one.stat().st_size for one in folder.glob("mirrors/*[!l]/base"))
+
+    monkeypatch.setattr(keeper, "device_of", lambda _folder: "chunk-1")
+    async with host_with(1) as host:
+        host.member.mirror.serve_mending(None)
+        mirror = await host.mirrored()
+        assert (host.member.mirror.status().shares_drive, mirror.setup()) == (True, b"")
+        for _ in range(3):
+            await host.commit(Touch(bytes(800 * KIB)))
+        await host.mirrored()
+        with monkeypatch.context() as patch:
+            patch.setattr(Files, "space", space)
+            await host.mirrored(instead_of=mirror.folder)
+        host.add_disk(2)
+        assert (await host.mirrored(2)).setup()
+        await until(lambda: not mirror_folders(host.disk(1)))
 
 
 async def test_members_share_a_drive_until_there_are_more():

@@ -119,7 +119,7 @@ def mislead(store: Path) -> None:
     data.write_bytes(content)
 
 
-async def test_a_crashed_member_serves_again_unless_its_database_caused_the_crash() -> None:
+async def test_a_crashed_member_serves_again_and_so_does_a_lone_one_with_damaged_pages() -> None:
     with cluster_folder(members=1) as config, processes_of(config) as processes:
         async with client_of(config) as client:
             processes.start(1)
@@ -131,11 +131,7 @@ async def test_a_crashed_member_serves_again_unless_its_database_caused_the_cras
             assert '"event": "checked"' in processes.log(1)
             processes.signal(SIGTERM, 1)
             assert await processes.wait(1) == RoleExit.DONE
-        mislead(store_directory(config, config.member[0]))
-        for end in (-SIGBUS, RoleExit.DISK, RoleExit.DISK):
+            mislead(store_directory(config, config.member[0]))
             processes.start(1)
-            assert await processes.wait(1) == end
-        words = processes.log(1).splitlines()[-1]
-        assert "StoreCondemned" in words
-        assert "killed by SIGBUS, and then the process that read all its rows by SIGBUS" in words
-        assert "`trilith member replace meta-1`" in words
+            await until(client.status, one_leader)
+            assert "mended itself from its journal (StoreRot" in processes.log(1)

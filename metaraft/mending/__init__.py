@@ -1,0 +1,1 @@
+"""A member rebuilds its damaged or copied files from what is whole (`docs/internals/corruption.md`)."""

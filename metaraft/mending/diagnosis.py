@@ -1,0 +1,155 @@
+"""Looks for damage in the files of a member that does not run, and in its mirrors. Blocking.
+
+It reads the journal's newest segment and the ends of mirrors. It reads all rows only if they are few, or if asked to.
+"""
+
+import errno
+from collections import deque
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from cluster.config import Config
+from cluster.disk import ReadingDisk
+from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.local.hosts import local_nodes_only
+from metaraft.backup.backup_file import check_bytes, read_manifest
+from metaraft.journal.segments import Owner, read_incarnation, replay_all
+from metaraft.mending.isolation import isolated
+from metaraft.mending.logs import Position
+from metaraft.mending.stamp import SMALL_BYTES, Stamp, database_of, digest_of, read_stamp
+from metaraft.mirror.drive import reason_of
+from metaraft.mirror.reader import Mirror, find_mirrors
+from metaraft.mirror.writer import Notes, read_notes, write_notes
+from metaraft.rows.lmdb import LmdbReader, tree_bytes
+from metaraft.snapshot.snapshot_file import open_snapshot
+from metaraft.storage.inspect import FORMAT_KEY, check_cluster, walk_rows
+
+NO_DAMAGE = (errno.EACCES, errno.EPERM, errno.ENODEV, errno.EMFILE, errno.ENFILE, errno.EAGAIN)
+"""Errors that say nothing about the content of a file."""
+
+
+class DatabaseFacts(msgspec.Struct, frozen=True):
+    """`applied` is None if it cannot be read. `is_corrupt`: the `damage` is certain. `has_changed`: the file is not as
+    a clean stop has left it. `is_copy`: it was copied while its member ran."""
+
+    applied: Position | None
+    damage: str = ""
+    is_corrupt: bool = False
+    has_changed: bool = False
+    is_copy: bool = False
+
+
+class JournalFacts(msgspec.Struct, frozen=True):
+    """The first entry and the last, or the `damage`."""
+
+    first_index: int = 0
+    end: Position | None = None
+    damage: str = ""
+
+
+def examine_database(folder: Path, cluster_id: str, *, bytes_max: float | None = None) -> DatabaseFacts:
+    """Verifies all rows if they take `bytes_max` at most, by default `SMALL_BYTES`. Raises Refused (WrongStore),
+    Unavailable, OSError."""
+    bytes_max = SMALL_BYTES if bytes_max is None else bytes_max
+    file, stamp = database_of(folder), read_stamp(folder)
+    found = DatabaseFacts(None, is_copy=stamp.stop is None and stamp.has_moved(folder))
+    try:
+        found = replace(found, applied=isolated(partial(_applied, file, cluster_id), Position))
+        return isolated(partial(_verified, found, folder, stamp, bytes_max), DatabaseFacts)
+    except Corrupt as error:
+        return replace(found, damage=f"{error.code}: {error.message}", is_corrupt=True)
+    except OSError as error:
+        if error.errno in NO_DAMAGE:
+            raise
+        return replace(found, damage=str(error))
+
+
+def _applied(file: Path, cluster_id: str) -> Position:
+    if not file.stat().st_size:
+        raise Corrupt("StoreRot", f"the database {file} is empty")
+    with open_snapshot(file) as txn:
+        if (rows := LmdbReader(txn)).get(FORMAT_KEY) is None:
+            raise Corrupt("StoreRot", f"the database {file} lacks the row of its format")
+        stored = check_cluster(rows, file.parent, cluster_id)
+    return Position(stored.term, stored.index)
+
+
+def _verified(found: DatabaseFacts, folder: Path, stamp: Stamp, bytes_max: float) -> DatabaseFacts:
+    file, stop = database_of(folder), stamp.stop
+    with open_snapshot(file) as txn:
+        if min(tree_bytes(txn), file.stat().st_size // 2) <= bytes_max:  # the counts of pages may be damaged
+            walk_rows(txn)
+    if stop is None or found.applied is None:
+        return found
+    if found.applied.entry > stop.applied:  # it was started after its stamp was copied, or by an earlier release
+        return replace(found, is_copy=stamp.has_moved(folder))
+    if stop.digest:
+        return replace(found, has_changed=digest_of(file, stop.used_bytes) != stop.digest)
+    return replace(found, has_changed=stamp.has_moved(folder) and int(file.stat().st_mtime) != stop.modified_s)
+
+
+def examine_journal(folder: Path, cluster_id: str, slot: int) -> JournalFacts:
+    """Raises Refused (ForeignJournal, JournalFormat), OSError."""
+    disk, directory = ReadingDisk(), folder / "journal"
+    try:
+        log = replay_all(disk, directory, Owner(cluster_id, slot, read_incarnation(disk, directory)), skim=True).index
+    except Refused as error:
+        if error.code != "NoJournal":
+            raise
+        return JournalFacts(damage=f"{directory} has no segment")
+    except (Corrupt, OSError) as error:
+        if isinstance(error, OSError) and error.errno in NO_DAMAGE:
+            raise
+        return JournalFacts(damage=reason_of(error))
+    return JournalFacts(log.first_index, Position(log.last_term, log.next_index - 1))
+
+
+def mismatch(database: DatabaseFacts, journal: JournalFacts, stamp: Stamp) -> str:
+    """Why a member cannot start with these files; empty if it can."""
+    if database.damage or database.applied is None or journal.end is None:
+        return database.damage or journal.damage
+    if journal.end.entry < (had := max(database.applied.entry, stamp.stop.last_index if stamp.stop else 0)):
+        return f"the journal ends at entry {journal.end.entry}, but it had entry {had}"
+    if database.applied.entry < journal.first_index - 1:
+        return f"the database ends at entry {database.applied.entry}, but the journal begins at {journal.first_index}"
+    return ""
+
+
+def disks_of_host(config: Config) -> list[Path]:
+    """Not resolved, because that reads the drives."""
+    return [config.place(node.directory) for node in local_nodes_only(config).chunkd]
+
+
+def mirrors_on(disk: Path, cluster_id: str) -> list[Mirror]:
+    """The mirrors of a cluster, but for those with a history that the cluster has left."""
+    with suppress(OSError):
+        own = [one for one in find_mirrors(disk) if one.cluster_id == cluster_id]
+        return [one for one in own if not (read_notes(one.folder) or Notes()).is_ahead]
+    return []
+
+
+def mirror_ends(config: Config) -> dict[int, Position]:
+    """The last entry that a mirror has, by the slot of its member."""
+    ends: dict[int, Position] = {}
+    for disk in disks_of_host(config):
+        for mirror in mirrors_on(disk, config.cluster_id):
+            with suppress(Corrupt, OSError):
+                _, last = mirror.end()
+                ends[mirror.slot] = max(Position(last.term, last.index), ends.get(mirror.slot, Position()))
+    return ends
+
+
+def verify_small_mirrors(config: Config) -> None:
+    """Note the damage of small mirrors, so that the member replaces them before it needs them."""
+    for mirror in (one for disk in disks_of_host(config) for one in mirrors_on(disk, config.cluster_id)):
+        with suppress(OSError):
+            try:
+                if mirror.base.stat().st_size <= SMALL_BYTES:
+                    check_bytes(mirror.base, read_manifest(mirror.base), lambda _count: None, lambda _piece: None)
+                    deque(mirror.entries(), maxlen=0)
+            except TrilithError as error:
+                write_notes(mirror.folder, Notes(damage=error.message))

@@ -1,0 +1,76 @@
+"""Replaces the files of a member by rebuilt ones. Blocking; all functions raise OSError.
+
+    mending/    the new database, stamp and perhaps journal, while they are written
+    mended/     the same, complete and synced
+
+The rename of that folder is the point of no return. Before it nothing has changed. After it, each start does the
+remaining steps before it opens anything.
+"""
+
+import shutil
+from contextlib import closing
+from pathlib import Path
+
+from cluster.config import Config
+from cluster.disk import Disk, sync_directory
+from metaraft.journal.journal import Journal
+from metaraft.journal.segments import SUFFIX
+from metaraft.mending import stamp
+from metaraft.mending.logs import Position
+from metaraft.server import crash_marker
+from metaraft.snapshot.install import LOCK_FILE, MARKER_FILE
+from metaraft.storage import quarantine
+
+DRAFT, READY = "mending", "mended"
+
+
+def write_journal(draft: Path, config: Config, slot: int, incarnation: str, end: Position, term: int) -> None:
+    """Create a journal that begins at `end`. An empty entry of a new `term` follows, as after an election, so that no
+    older log can replace what the database has applied."""
+    folder = draft / "journal"
+    Journal.create(folder, cluster_id=config.cluster_id, slot=slot, incarnation=incarnation)
+    with closing(Journal.open(folder, cluster_id=config.cluster_id, slot=slot, limits=config.limits)) as journal:
+        journal.set_term(term, slot)
+        if end.entry > journal.last_index:
+            journal.reset(end.entry, end.term)
+        journal.add(journal.last_index + 1, term, b"")
+        journal.sync()
+
+
+def commit(folder: Path) -> None:
+    """Make the complete draft in a member's folder the files of that member."""
+    with stamp.database_of(folder / DRAFT).open("rb") as file:
+        Disk().fsync(file.fileno())
+    sync_directory(folder / DRAFT / "store")
+    sync_directory(folder / DRAFT)
+    (folder / DRAFT).rename(folder / READY)
+    finish(folder)
+
+
+def finish(folder: Path) -> None:
+    """Complete an interrupted `commit`, or remove a draft. The caller holds the journal's lock."""
+    shutil.rmtree(folder / DRAFT, ignore_errors=True)
+    if not (ready := folder / READY).exists():
+        return
+    store, journal = folder / "store", folder / "journal"
+    for one in (store, journal):
+        one.mkdir(mode=0o700, exist_ok=True)
+    sync_directory(folder)
+    # A direct reader may still have the lock file of the old database open.
+    for file in (store / LOCK_FILE, store / quarantine.FILE, folder / MARKER_FILE, folder / crash_marker.FILE):
+        file.unlink(missing_ok=True)
+    _move(stamp.database_of(ready), store)
+    if segment := next(ready.glob(f"journal/*{SUFFIX}"), None):
+        for old in [*journal.glob(f"*{SUFFIX}")]:
+            old.unlink()
+        sync_directory(journal)
+        _move(segment, journal)
+    _move(ready / stamp.FILE, folder)
+    shutil.rmtree(ready)
+    sync_directory(folder)
+
+
+def _move(file: Path, folder: Path) -> None:
+    if file.exists():
+        file.replace(folder / file.name)
+    sync_directory(folder)

@@ -1,0 +1,70 @@
+"""Runs a function in a fork, because a damaged database can crash LMDB and a drive can hang. For a process that has no
+further threads yet. What the function reads and allocates does not stay in the member's memory."""
+
+import faulthandler
+import os
+import select
+import signal
+from collections.abc import Callable
+from typing import NoReturn
+
+import msgspec
+
+from cluster.errors import Corrupt, Refused, Unavailable
+from cluster.process import end_with_parent
+from metaraft.server.crash_marker import FAULTS
+from metaraft.state.machine import UnknownMeaning
+
+
+def isolated[T](function: Callable[[], T], result: type[T], timeout_s: float | None = None) -> T:
+    """The function's result. Raises its Refused, UnknownMeaning and OSError; Corrupt for any other error and for a
+    crash; Unavailable (NotChecked) after the timeout, or if the fork was killed."""
+    (ours, theirs), tie = os.pipe(), end_with_parent()
+    if (child := os.fork()) == 0:
+        tie()
+        _respond(function, theirs)
+    os.close(theirs)
+    with open(ours, "rb") as pipe:
+        poll = select.poll()
+        poll.register(pipe, select.POLLIN)
+        if not poll.poll(None if timeout_s is None else 1000 * timeout_s):
+            os.kill(child, signal.SIGKILL)  # not awaited: it ends only when its drive responds
+            raise Unavailable("NotChecked", "a drive does not respond")
+        response = pipe.read()
+    code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+    if -code in FAULTS:
+        raise Corrupt("StoreRot", f"the database kills the process that reads it, by {signal.Signals(-code).name}")
+    if code:
+        raise Unavailable("NotChecked", f"the process that read the metadata ended with code {code}")
+    kind, *values = msgspec.msgpack.decode(response)
+    if kind:
+        raise {"refused": Refused, "unknown": UnknownMeaning, "system": OSError, "corrupt": Corrupt}[kind](*values)
+    return msgspec.convert(values[0], result)
+
+
+def _respond(function: Callable[[], object], pipe: int) -> NoReturn:
+    code = 1
+    try:
+        faulthandler.disable()
+        for descriptor in {*map(int, os.listdir("/proc/self/fd"))} - {0, 1, 2, pipe}:
+            os.closerange(descriptor, descriptor + 1)  # a fork that hangs must hold no lock
+        with open(pipe, "wb") as opened:
+            opened.write(msgspec.msgpack.encode(_outcome(function)))
+        code = 0
+    finally:
+        os._exit(code)
+
+
+def _outcome(function: Callable[[], object]) -> tuple[object, ...]:
+    try:
+        return "", function()
+    except (Refused, Corrupt) as error:
+        return "refused" if isinstance(error, Refused) else "corrupt", error.code, error.message
+    except UnknownMeaning as error:
+        return "unknown", str(error)
+    except OSError as error:
+        return "system", error.errno, error.strerror or str(error), error.filename and str(error.filename)
+    except Unavailable:
+        raise
+    except Exception as error:  # noqa: BLE001 - damaged pages cause all kinds of errors
+        return "corrupt", "StoreRot", f"the database cannot be read: {error!r}"

@@ -1,0 +1,191 @@
+"""Finds the valid entries in journals and mirrors that may have holes, and joins them to one log. Changes nothing.
+
+An index and a term name one entry, and with it all entries before it (Raft, 5.3). So a log is joined from its end
+backwards, and each entry may come from any file that has it. Functions that read block.
+"""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import NamedTuple
+
+from cluster.disk import Disk
+from cluster.errors import Corrupt
+from cluster.limits import KIB
+from metaraft.journal.records import HEADER_BYTES, RECORD_BYTES, Header, Read, Record, RecordKind, decode_header
+from metaraft.raft.log import Entry
+
+_BLOCK_BYTES = 4 * KIB
+
+
+class Position(NamedTuple):
+    """A log entry. The log that ends at the highest position has all committed entries of the others (Raft, 5.4.1)."""
+
+    term: int = 0
+    entry: int = 0
+
+
+class SegmentFile(NamedTuple):
+    """A segment that begins at `offset` of a file."""
+
+    path: Path
+    offset: int = 0
+
+
+@dataclass(slots=True)
+class Stretch:
+    """The valid entries `first` to `last` of one term, from `position` of a segment on. `source` names the log for the
+    operator. `previous` is the term of the entry before them, if the log shows it."""
+
+    source: str
+    file: SegmentFile
+    header: Header
+    position: int
+    term: int
+    first: int
+    last: int
+    previous: int | None
+
+    @property
+    def end(self) -> Position:
+        return Position(self.term, self.last)
+
+    def has(self, position: Position) -> bool:
+        return self.term == position.term and self.first <= position.entry <= self.last
+
+    def entries(self, first: int, last: int) -> Iterator[Entry]:
+        """Raises Corrupt (JournalRot) if the file has changed; OSError."""
+        with _reading(self.file) as (read, size):
+            for record in self.header.codec.walk(read, self.position, size):
+                if record.kind == RecordKind.ENTRY and record.index >= first:
+                    yield Entry(record.index, record.term, record.data)
+                    if record.index == last:
+                        return
+        raise Corrupt("JournalRot", f"entry {last} is gone from {self.file.path}")
+
+
+class Piece(NamedTuple):
+    """The entries `first` to `last` of a stretch."""
+
+    stretch: Stretch
+    first: int
+    last: int
+
+
+@dataclass(slots=True)
+class Log:
+    """What is valid in one journal or mirror. `term` is the highest that it names. It once had the entry `last_index`.
+    `has_end`: nothing shows that it had more."""
+
+    source: str
+    stretches: list[Stretch] = field(default_factory=list)
+    incarnation: str = ""
+    term: int = 0
+    last_index: int = 0
+    has_end: bool = False
+
+    def read(self, file: SegmentFile, cluster_id: str) -> None:
+        """Add the next segment."""
+        self.has_end = False
+        with suppress(FileNotFoundError), _reading(file) as (read, size):
+            header = decode_header(read(HEADER_BYTES, 0))
+            if isinstance(header, Header) and header.cluster_id == cluster_id:
+                self.incarnation, self.last_index = header.incarnation, header.first_index - 1
+                self._read_records(file, header, read, size)
+
+    def _read_records(self, file: SegmentFile, header: Header, read: Read, size: int) -> None:
+        end, stretch, has_end = HEADER_BYTES, None, True
+        previous = header.previous_runs[-1].term if header.previous_runs else None
+        for record in _valid_records(header, read, size):
+            if record.position != end:
+                stretch, previous, has_end = None, None, False
+            end, self.term = record.end, max(self.term, record.term)
+            if record.kind == RecordKind.ENTRY:
+                if stretch is None or stretch.end != (record.term, record.index - 1):
+                    stretch = Stretch(
+                        self.source, file, header, record.position, record.term, record.index, 0, previous
+                    )
+                    self.stretches.append(stretch)
+                stretch.last = self.last_index = record.index
+                previous, has_end = record.term, True
+            elif record.kind == RecordKind.RESET:
+                stretch, previous, self.last_index = None, record.term, record.index
+            elif record.kind == RecordKind.TRUNCATE:
+                stretch, previous = None, self._truncate(file, record.index)
+            elif record.kind == RecordKind.SEAL:
+                has_end = False
+        self.has_end = has_end and end > HEADER_BYTES and read(RECORD_BYTES, end) == bytes(RECORD_BYTES)
+
+    def _truncate(self, file: SegmentFile, index: int) -> int | None:
+        """Forget the entries from `index` on, and return the term of the one before them."""
+        self.stretches = [one for one in self.stretches if one.first < index]
+        self.last_index = index - 1
+        for one in self.stretches:
+            one.last = min(one.last, index - 1)
+        return next((one.term for one in self.stretches[-1:] if (one.file, one.last) == (file, index - 1)), None)
+
+    def contradicts(self, other: "Log") -> bool:
+        """Whether it has other content for the last entries of another log. A member that was set back, and has gone on
+        from there, uses indexes and terms a second time. Raises as `Stretch.entries`."""
+        last_of_terms = {one.term: one for one in other.stretches}.values()
+        pairs = ((own, its) for its in last_of_terms for own in self.stretches if own.term == its.term)
+        return any(
+            [*own.entries(last, last)] != [*its.entries(last, last)]
+            for own, its in pairs
+            if (last := min(own.last, its.last)) >= max(own.first, its.first)
+        )
+
+
+def join(stretches: Sequence[Stretch], start: Position, end: Position) -> list[Piece] | None:
+    """The entries that lead from one position to another; None if some are missing. Pure."""
+    pieces, at = [], end
+    while at.entry > start.entry:
+        having = (one for one in stretches if one.has(at))
+        if (stretch := min(having, key=lambda one: (one.first, one.previous is None), default=None)) is None:
+            return None
+        first = max(stretch.first, start.entry + 1)
+        term = stretch.term if first > stretch.first else _term_before(stretch, stretches, start)
+        if term is None:
+            return None
+        pieces.append(Piece(stretch, first, at.entry))
+        at = Position(term, first - 1)
+    return pieces[::-1] if start in (at, (0, at.entry)) else None  # databases of the first release have no term
+
+
+def _term_before(stretch: Stretch, stretches: Sequence[Stretch], start: Position) -> int | None:
+    if stretch.previous is not None:
+        return stretch.previous
+    if (index := stretch.first - 1) == start.entry:
+        return start.term if start.term <= stretch.term else None
+    terms = {one.term for one in stretches if one.first <= index <= one.last and one.term <= stretch.term}
+    return max(terms) if stretch.term in terms or len(terms) == 1 else None
+
+
+def _valid_records(header: Header, read: Read, size: int) -> Iterator[Record]:
+    codec, position = header.codec, HEADER_BYTES
+    while (found := next(codec.search(read, position, size, 16 * _BLOCK_BYTES), None)) is not None:
+        yield found
+        position = found.end
+        for record in codec.walk(read, position, size):
+            yield record
+            position = record.end
+
+
+@contextmanager
+def _reading(file: SegmentFile) -> Iterator[tuple[Read, int]]:
+    """A function that reads the segment, and its size. A block that the drive cannot read has invalid bytes."""
+    disk = Disk()
+
+    def read(length: int, at: int) -> bytes:
+        try:
+            return disk.read(descriptor, length, file.offset + at)
+        except OSError:
+            half = length // 2
+            return b"\xff" * length if length <= _BLOCK_BYTES else read(half, at) + read(length - half, at + half)
+
+    descriptor = disk.open_readonly(file.path)
+    try:
+        yield read, disk.size(descriptor) - file.offset
+    finally:
+        disk.close(descriptor)

@@ -1,0 +1,66 @@
+"""Reads for clients, which also verify that a row is absent.
+
+A checksum guards only a row that is found. A damaged key, in a leaf or above, leads LMDB's search astray, and the rows
+that it hides would give a false 404, a short listing or an older version. So the rows on both sides of a searched key
+must be valid and in order, and so must the row that ends a range.
+"""
+
+from collections.abc import Iterator
+
+import lmdb
+
+from cluster.errors import Corrupt
+from metaraft.rows.checksums import unseal
+
+
+class GapVerifyingReader:
+    """`Reader` in one LMDB transaction. Methods raise Corrupt (RowRot, StoreRot)."""
+
+    def __init__(self, txn: "lmdb.Transaction[bytes]") -> None:
+        self._txn = txn
+        self._get = txn.get
+        self._cursor = txn.cursor()
+
+    def get(self, key: bytes) -> bytes | None:
+        if (stored := self._get(key)) is not None:
+            return unseal(key, stored)
+        if self.first(key, key + b"\0") is not None:
+            raise _out_of_order(key)
+        return None
+
+    def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
+        if not _seek(self._cursor, start):
+            return None
+        key, stored = self._cursor.item()
+        value = unseal(key, stored)
+        if key < start:
+            raise _out_of_order(key)
+        return None if key >= stop else (key, value)
+
+    def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        if not _seek(cursor := self._txn.cursor(), start):
+            return
+        for key, stored in cursor:
+            value = unseal(key, stored)
+            if key < start:
+                raise _out_of_order(key)
+            if key >= stop:
+                return
+            start = key
+            yield key, value
+
+
+def _seek(cursor: "lmdb.Cursor[bytes]", start: bytes) -> bool:
+    """As `set_range`, and verify the row before that place."""
+    is_found = cursor.set_range(start)
+    if not (cursor.prev() if is_found else cursor.last()):
+        return is_found and cursor.first()
+    key, stored = cursor.item()
+    unseal(key, stored)
+    if key >= start:
+        raise _out_of_order(key)
+    return is_found and cursor.next()
+
+
+def _out_of_order(key: bytes) -> Corrupt:
+    return Corrupt("StoreRot", f"the row {key.hex()} is not where a search expects it")
