@@ -111,6 +111,7 @@ nav:
       - internals/raft-snapshots.md
       - internals/corruption.md
       - internals/mirrors.md
+      - internals/salvage.md
       - internals/bucket-snapshots.md
       - internals/garbage-collection.md
       - internals/repair.md

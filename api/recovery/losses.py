@@ -109,9 +109,9 @@ def _opening(one: Closed, folder: Path, root: str) -> str:
             words = ["clock", "--confirm"]
         case "key":
             words = ["kms", "enable", one.name]
-        case "user" | "group" if one.account == root:
+        case "user" | "group" if root in ("", one.account):
             words = ["policy", "detach", CLOSING_POLICY, f"--{one.kind}", one.name]
-        case "policy" if one.account == root:
+        case "policy" if root in ("", one.account):
             words = ["policy", "add", one.name, "FILE", "--force"]
         case "policy":
             options = f"--policy-arn {policies}/{one.name} --policy-document file://FILE --set-as-default"

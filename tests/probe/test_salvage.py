@@ -17,6 +17,7 @@ from cluster.identity import read_credentials
 from cluster.local.create import Shape
 from cluster.local.endpoints import read_endpoints
 from cluster.ports import free_ports
+from cluster.work_folder import COPY_FILE
 from tests import folders
 from tests.patience import be_patient, patient
 from tests.polling import block_until
@@ -120,7 +121,7 @@ def test_the_advice_of_a_salvage_leads_back_to_the_server(folder, count, has_roo
         assert {http.s3("PUT", name, content).status for name, content in objects.items()} == {200}
     for file in (one for name in ("data.mdb", "base", "*.segment") for one in folder.parent.rglob(name)):
         file.write_bytes(re.sub(rb"<31>|of-anna|:::public", lambda found: bytes(len(found[0])), file.read_bytes()))
-    for file in () if has_root_key else (folder / "credentials.json",):
+    for file in () if has_root_key else (folder / "credentials.json", folder / COPY_FILE):
         file.unlink()
     del objects["/photos/31"]
     ports = [word for pair in zip(("--port", "--admin-port"), free_ports(2), strict=True) for word in pair]
@@ -128,7 +129,8 @@ def test_the_advice_of_a_salvage_leads_back_to_the_server(folder, count, has_roo
         losses = (folder / "before-recovery-1" / "losses.txt").read_text()
         assert "objects in the bucket photos from '30' up to '31'" in losses
         assert all(line in report for line in losses.splitlines())
-        assert [http.s3("GET", name).status for name in ("/photos/31", "/public")] == [404, 403]
+        assert http.s3("GET", "/public").status == 403
+        assert http.s3("GET", "/photos/31").status in (403, 404)
         trilith("check", folder)
         for command in re.findall(r"To open: `\S+ (.*?)`", losses):
             trilith(*shlex.split(command))

@@ -163,6 +163,15 @@ def test_an_intact_majority_and_the_disk_of_another_cluster_are_refused(tmp_path
     assert "OtherCluster" in recover(tmp_path, "--yes", "--force", "--disk", tmp_path / "other", code=1).stderr
 
 
+@pytest.mark.parametrize("damage", ["row", "gone"])
+def test_damaged_members_do_not_look_intact_and_a_whole_journal_brings_all_back(tmp_path, damage):
+    remains(tmp_path, members=2)
+    for file in tmp_path.glob("c/meta-*/store/data.mdb"):
+        file.unlink() if damage == "gone" else file.write_bytes(file.read_bytes().replace(b"text/plain", bytes(10)))
+    report = json.loads(recover(tmp_path, "--plan", "--json").stdout)
+    assert (report["objects"], report["losses"]["lines"]) == (6, [])
+
+
 @pytest.mark.slow
 def test_a_second_recovery_takes_a_newer_source_and_a_later_disk(tmp_path):
     old = remains(tmp_path)

@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 
 from chunkd.protocol.chunk_format import PIECE_BYTES, name_chunk
-from chunkd.store.layout import prepare
+from chunkd.store.layout import prepare, read_format
 from chunkd.store.seen_revisions import Name
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
+from cluster.keep_marks import clear_marks, set_mark
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Limits, Timings
 from tests.chunkd.chunk_files import corrupt, file_of, put, read, set_revision
 from tests.chunkd.daemon import CLUSTER, open_disk
@@ -402,4 +403,17 @@ def test_a_disk_behind_a_symbolic_link_is_used(tmp_path: Path) -> None:
     (tmp_path / "disk").symlink_to("mounted")
     store = open_disk(tmp_path)
     assert store.state()[0] == "ok"
+    store.close()
+
+
+def test_a_disk_with_the_mark_of_a_newer_state_erases_nothing(tmp_path: Path) -> None:
+    store, folder = open_disk(tmp_path), tmp_path / "disk"
+    set_revision(store, 1)
+    trashed, live = put(store, b"x"), put(store, b"y")
+    store.delete([trashed], 10)
+    store._trash._wall = lambda: 1e12
+    set_mark(folder, cluster_id := read_format(folder).cluster_id, 1)
+    assert (store.empty_trash(), store.delete([live], 10)) == (0, [False])
+    clear_marks(folder, cluster_id)
+    assert (store.empty_trash(), store.delete([live], 10)) == (1, [True])
     store.close()

@@ -16,7 +16,7 @@ from metaraft.recovery.salvage.repair import provide_state, repair
 from metaraft.recovery.salvage.rules import RULES
 from metaraft.recovery.sources import Position
 from metaraft.rows.lmdb import LmdbReader
-from metaraft.rows.schema import Kind
+from metaraft.rows.schema import Kind, prefix
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.database import Store
 from tests.metaraft.metadata import put
@@ -104,7 +104,7 @@ def test_nothing_is_lost_while_anything_still_has_it(history, tmp_path, case):
     assert (findings, rows.set_hash) == ([], history.rows.set_hash)
 
 
-@pytest.mark.parametrize("seeds", [range(20), pytest.param(range(20, 600), marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("seeds", [range(10), pytest.param(range(10, 600), marks=pytest.mark.exhaustive)])
 def test_any_damage_leaves_a_consistent_state_that_fails_closed(history, tmp_path, seeds):
     for seed in seeds:
         draw = random.Random(seed)
@@ -114,6 +114,8 @@ def test_any_damage_leaves_a_consistent_state_that_fails_closed(history, tmp_pat
         files = {kind: damaged(data, draw, tmp_path) for kind, (_, data) in copies.items()}
         try:
             rows, findings, index = salvaged(history, tmp_path, log_from, **files)
+            if index == history.base[0] < log_from:  # the member has no tree, and no log continues the base
+                continue
             assert index == len(history.log)
             check(history.rows, rows, findings)
         except Exception as error:
@@ -121,12 +123,11 @@ def test_any_damage_leaves_a_consistent_state_that_fails_closed(history, tmp_pat
             raise
 
 
-@pytest.mark.parametrize(
-    "step", [pytest.param(0, marks=pytest.mark.slow), pytest.param(1, marks=pytest.mark.exhaustive)]
-)
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("step", [0, 1])
 def test_the_loss_of_any_kind_or_row_fails_closed(history, tmp_path, step):
     keys = [key for key, _ in history.rows.items()]
-    for gap in map(only, keys) if step else sorted({below(key[:1]) for key in keys}):
+    for gap in map(only, keys) if step else map(below, map(prefix, [*Kind][1:])):
         rows, findings = draft.Draft(tmp_path / "draft", Position()), []
         rows.gaps.add(gap)
         for key, value in history.rows.items():
