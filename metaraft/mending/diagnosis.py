@@ -4,6 +4,7 @@ It reads the journal's newest segment and the ends of mirrors. It reads all rows
 """
 
 import errno
+import sys
 from collections import deque
 from contextlib import suppress
 from functools import partial
@@ -12,7 +13,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from cluster.config import Config
+from cluster.config import ChunkdConfig, Config
 from cluster.disk import ReadingDisk
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.local.hosts import local_nodes_only
@@ -22,6 +23,7 @@ from metaraft.mending.isolation import isolated
 from metaraft.mending.logs import Position
 from metaraft.mending.stamp import SMALL_BYTES, Stamp, database_of, digest_of, read_stamp
 from metaraft.mirror.drive import reason_of
+from metaraft.mirror.newer_state import NewerState
 from metaraft.mirror.reader import Mirror, find_mirrors
 from metaraft.mirror.writer import Notes, read_notes, write_notes
 from metaraft.rows.lmdb import LmdbReader, tree_bytes
@@ -119,33 +121,40 @@ def mismatch(database: DatabaseFacts, journal: JournalFacts, stamp: Stamp) -> st
     return ""
 
 
-def disks_of_host(config: Config) -> list[Path]:
-    """Not resolved, because that reads the drives."""
-    return [config.place(node.directory) for node in local_nodes_only(config).chunkd]
-
-
-def mirrors_on(disk: Path, cluster_id: str) -> list[Mirror]:
+def mirrors_on(config: Config, disk: ChunkdConfig) -> list[Mirror]:
     """The mirrors of a cluster, but for those with a history that the cluster has left."""
     with suppress(OSError):
-        own = [one for one in find_mirrors(disk) if one.cluster_id == cluster_id]
-        return [one for one in own if not (read_notes(one.folder) or Notes()).is_ahead]
+        own = [one for one in find_mirrors(config.place(disk.directory)) if one.cluster_id == config.cluster_id]
+        return [one for one in own if not _is_left(config, disk, one)]
     return []
+
+
+def _is_left(config: Config, disk: ChunkdConfig, mirror: Mirror) -> bool:
+    """Whether its member was set back, and has run since without the mirror's last entries."""
+    folders = [config.place(node.directory) for node in config.member if node.slot == mirror.slot]
+    is_known = (NewerState(one, sys.maxsize).is_ahead(disk.name, mirror.folder, _end(mirror).entry) for one in folders)
+    return (read_notes(mirror.folder) or Notes()).is_ahead or any(is_known)
+
+
+def _end(mirror: Mirror) -> Position:
+    with suppress(Corrupt, OSError):
+        _, last = mirror.end()
+        return Position(last.term, last.index)
+    return Position()
+
+
+def _mirrors_of_host(config: Config) -> list[Mirror]:
+    return [one for disk in local_nodes_only(config).chunkd for one in mirrors_on(config, disk)]
 
 
 def mirror_ends(config: Config) -> dict[int, Position]:
     """The last entry that a mirror has, by the slot of its member."""
-    ends: dict[int, Position] = {}
-    for disk in disks_of_host(config):
-        for mirror in mirrors_on(disk, config.cluster_id):
-            with suppress(Corrupt, OSError):
-                _, last = mirror.end()
-                ends[mirror.slot] = max(Position(last.term, last.index), ends.get(mirror.slot, Position()))
-    return ends
+    return dict(sorted((one.slot, _end(one)) for one in _mirrors_of_host(config)))
 
 
 def verify_small_mirrors(config: Config) -> None:
     """Note the damage of small mirrors, so that the member replaces them before it needs them."""
-    for mirror in (one for disk in disks_of_host(config) for one in mirrors_on(disk, config.cluster_id)):
+    for mirror in _mirrors_of_host(config):
         with suppress(OSError):
             try:
                 if mirror.base.stat().st_size <= SMALL_BYTES:

@@ -17,8 +17,9 @@ from metaraft.journal.journal import Journal
 from metaraft.journal.segments import SUFFIX
 from metaraft.mending import stamp
 from metaraft.mending.logs import Position
+from metaraft.rows.lock_table import LOCK_FILE
 from metaraft.server import crash_marker
-from metaraft.snapshot.install import LOCK_FILE, MARKER_FILE
+from metaraft.snapshot.install import MARKER_FILE
 from metaraft.storage import quarantine
 
 DRAFT, READY = "mending", "mended"

@@ -16,12 +16,13 @@ from typing import NamedTuple
 
 import msgspec
 
-from cluster.config import Config
+from cluster.config import ChunkdConfig, Config
 from cluster.disk import FULL, Disk
 from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.local.hosts import local_nodes_only
 from metaraft.backup.backup_file import read_manifest
 from metaraft.journal.segments import segment_path, sequences
-from metaraft.mending.diagnosis import NO_DAMAGE, disks_of_host, mirrors_on
+from metaraft.mending.diagnosis import NO_DAMAGE, mirrors_on
 from metaraft.mending.isolation import isolated
 from metaraft.mending.logs import Log, Piece, Position, SegmentFile, Stretch, join
 from metaraft.mirror.drive import HANG_S, reason_of
@@ -95,14 +96,14 @@ class Remains:
 
     def add_mirrors(self) -> None:
         """Add the mirrors on the drives that respond. Call it after `add_journal`."""
-        for disk in disks_of_host(self.config):
+        for disk in local_nodes_only(self.config).chunkd:
             with suppress(TrilithError):
                 if isolated(partial(self._count_mirrors, disk), int, HANG_S):
-                    for mirror in mirrors_on(disk, self.config.cluster_id):
+                    for mirror in mirrors_on(self.config, disk):
                         self._add_mirror(mirror)
 
-    def _count_mirrors(self, disk: Path) -> int:
-        return len(mirrors_on(disk, self.config.cluster_id))
+    def _count_mirrors(self, disk: ChunkdConfig) -> int:
+        return len(mirrors_on(self.config, disk))
 
     def _add_mirror(self, mirror: Mirror) -> None:
         log = Log(f"the mirror in {mirror.folder.parents[1].resolve()}")

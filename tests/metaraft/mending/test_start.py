@@ -14,12 +14,12 @@ from metaraft.mending import diagnosis, install, rebuild
 from metaraft.mending.isolation import isolated
 from metaraft.mending.logs import Position, Stretch, join
 from metaraft.mending.start import RESTARTS_MAX, mended_files, request_mending
+from metaraft.mirror.newer_state import NewerState
 from metaraft.mirror.writer import read_notes
 from tests.metaraft.mending.histories import history_of, started
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")  # idle threads of other tests
 
-SEEDS = range(4)
 DATABASE = "meta-1/store/data.mdb"
 
 
@@ -41,12 +41,13 @@ def newest_segment(history, member="meta-1"):
     return max(history.root.glob(f"{member}/journal/*.segment"))
 
 
+@pytest.mark.parametrize("rounds", [1, pytest.param(20, marks=pytest.mark.long)])
 @pytest.mark.parametrize("kind", ["flipped", "zeroed", "cut", "deleted"])
-def test_damage_to_any_one_file_loses_nothing(kind):
+def test_damage_to_any_one_file_loses_nothing(kind, rounds):
     with history_of() as history:
         history.stop()
-        random = Random(SEEDS[0])
-        for file in (files := history.files()):
+        random = Random(rounds)
+        for file in rounds * [*(files := history.files())]:
             history.put_back(files)
             damage(file, kind, random)
             hashes, mended = started(history.root)
@@ -101,6 +102,20 @@ def test_a_mirror_of_another_history_continues_nothing():
         history.write(5, name="former")
         history.put_back(image | {(base := history.mirror.path / "base"): base.read_bytes()})
         history.index, history.term = history.index - 5, history.term - 1
+        history.write(2, is_mirrored=False)
+        assert started(history.root) == ({history.hashes[history.index]}, None)
+
+
+async def test_a_mirror_that_was_away_while_an_older_image_ran_replaces_nothing():
+    with history_of(3) as history:
+        image, place = history.files(), (history.index, history.term)
+        history.write(9, name="former")
+        history.renew()
+        history.write(1, name="former")
+        history.put_back(image | {(base := history.mirror.path / "base"): base.read_bytes()})
+        history.index, history.term = place
+        (newer := NewerState(history.root / "meta-1", history.index)).expect(["chunk-1"])
+        await newer.save()
         history.write(2, is_mirrored=False)
         assert started(history.root) == ({history.hashes[history.index]}, None)
 
@@ -167,7 +182,8 @@ def test_damage_that_keeps_returning_ends_the_restarts():
 
 
 @pytest.mark.parametrize("members", [1, 3])
-def test_a_copy_whose_files_are_from_any_times_has_all_from_before_it(members, tmp_path):
+@pytest.mark.parametrize("copies", [3, pytest.param(100, marks=pytest.mark.long)])
+def test_a_copy_whose_files_are_from_any_times_has_all_from_before_it(members, copies, tmp_path):
     with history_of(members) as history:
         began, times = history.index, [history.files()]
         for step in range(5):
@@ -175,7 +191,7 @@ def test_a_copy_whose_files_are_from_any_times_has_all_from_before_it(members, t
             if step % 2:
                 history.renew()
             times.append(history.files())
-        for seed in SEEDS:
+        for seed in range(copies):
             random, copy = Random(seed), tmp_path / str(seed)
             for file in random.choice(times[:3]):  # as they were listed
                 first = random.randrange(len(times))

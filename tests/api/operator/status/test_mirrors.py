@@ -1,6 +1,7 @@
 """The status, the check and the steward know the mirrors of the metadata."""
 
 import threading
+import time
 from pathlib import Path
 
 from api.admin.check.mirrors import check_mirrors
@@ -8,6 +9,7 @@ from api.operator.status import mirrors
 from api.steward import stale_mirrors
 from cluster.mirror_folders import MirrorFolder
 from metaraft.mirror import keeper
+from metaraft.protocol.messages import Mended
 from tests.api.operator.scraping import scrape, value
 from tests.api.operator.status.watched import watched
 from tests.metaraft.cluster import client_of
@@ -27,6 +29,14 @@ async def shows_fact(w, text):
 async def test_a_cluster_on_one_drive_is_ok_and_says_what_follows():
     async with watched(members=1) as w:
         await shows_fact(w, "no mirror of the metadata (there is no disk on another drive): only a backup")
+
+
+async def test_a_mirror_on_the_own_drive_promises_no_more_than_it_keeps_and_a_mending_is_shown(monkeypatch):
+    run, mended = keeper.MirrorKeeper.run, Mended(int(1000 * time.time()), "a bad row", ("its journal",))
+    monkeypatch.setattr(keeper.MirrorKeeper, "run", lambda self: self.serve_mending(mended) or run(self))
+    async with watched(members=1) as w:
+        _, shown = await until(lambda: w.status("--all"), lambda shown: "only a backup outlasts that drive" in shown[1])
+        assert "meta-1 mended itself from its journal (a bad row); no change was lost; check its drive" in shown
 
 
 async def test_a_mirror_is_shown_and_so_is_its_hanging_drive(monkeypatch):
