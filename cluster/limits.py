@@ -164,6 +164,7 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     reconnect_s: float = 1.0  # longest backoff between attempts to reach a lost node
     renew_s: float = 600.0  # interval in which a writer renews its uncommitted chunks
     trash_s: float = 86400.0  # deleted chunk files are kept this long, and up to an hour more; 0: not at all
+    compacted_pack_s: float = 86400.0  # the same for a compacted pack, which a running copy of its disk may need
     horizon_s: float = 3600.0  # unreferenced chunks are kept this long, for reads in progress and for reuse
     horizon_full_s: float = 180.0  # replaces horizon_s while a disk is nearly full; writers renew 4 times in this time
     upload_abandoned_s: float = 604800.0  # age at which an incomplete upload without a lifecycle rule is aborted

@@ -40,7 +40,7 @@ class Report(msgspec.Struct):
 async def run(folder: Path, seconds: float, say: Callable[[str], None]) -> Report:
     """Overwrite objects on a new cluster in `folder`. Raises RuntimeError if a request fails."""
     roles, random, puts = Roles(folder), Random(0), itertools.count()
-    timings = msgspec.structs.replace(roles.config.timings, horizon_s=HORIZON_S, trash_s=0)
+    timings = msgspec.structs.replace(roles.config.timings, horizon_s=HORIZON_S, trash_s=0, compacted_pack_s=0)
     roles.configure(msgspec.structs.replace(roles.config, timings=timings))
     samples: list[dict[str, int]] = []
 

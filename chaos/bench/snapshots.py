@@ -61,7 +61,7 @@ async def run(folder: Path, *, objects: int, size: int, say: Callable[[str], Non
     cluster = LocalCluster(folder)
     ports = ("--apis", "1", "--port", "0", "--admin-port", "0")
     await trio.to_thread.run_sync(partial(cluster.command, "init", str(folder), *ports, env=os.environ | NO_STATE))
-    cluster.set_timings(horizon_s=5.0, horizon_full_s=5.0, trash_s=0.0)
+    cluster.set_timings(horizon_s=5.0, horizon_full_s=5.0, trash_s=0.0, compacted_pack_s=0.0)
     async with cluster.running():
         bench = _Bench(cluster, size)
         bucket, keys = await bench.new_bucket("undone"), [f"{number % 100}/{number:08d}" for number in range(objects)]

@@ -60,7 +60,7 @@ async def run(folder: Path, phases: Collection[str], objects: int, say: Callable
     """Measure these `PHASES` on new clusters in `folder`. Raises RuntimeError, trio.TooSlowError."""
     sizes = Random(0).choices(range(5 * KIB, 200 * KIB + 1), k=objects)
     roles = Roles(folder / "a")
-    timings = msgspec.structs.replace(roles.config.timings, horizon_s=HORIZON_S, trash_s=0)
+    timings = msgspec.structs.replace(roles.config.timings, horizon_s=HORIZON_S, trash_s=0, compacted_pack_s=0)
     roles.configure(msgspec.structs.replace(roles.config, timings=timings))
     async with roles.running():
         say(f"storing {objects:,} objects")

@@ -6,9 +6,10 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
+from chunkd.protocol.chunk_format import DATA_OFFSET, encode_header, name_chunk
 from chunkd.store.contents import Replica
 from chunkd.store.layout import Layout
-from chunkd.store.pack_format import PAGE_BYTES, parse_pack_id
+from chunkd.store.pack_format import PAGE_BYTES, Fate, parse_pack_id
 from chunkd.store.pack_reader import pack_ids, read_contents, read_marks
 from cluster.disk import Disk
 
@@ -31,8 +32,10 @@ class Damage(NamedTuple):
         try:
             found = path.stat()
             if (pack := parse_pack_id(path.stem)) is None:
-                return found.st_ino == self.inode
-            if any(mark.record.offset == start for mark in read_marks(Disk(), layout, pack)):
+                return found.st_ino == self.inode and not self._is_mended()
+            if any(
+                mark.record.offset == start and mark.fate != Fate.MOVED for mark in read_marks(Disk(), layout, pack)
+            ):
                 return False
             if pack_ids(Disk(), layout)[-1:] == [pack] and not layout.pack(pack, ".index").exists():
                 return True  # the pack may be open
@@ -40,6 +43,12 @@ class Damage(NamedTuple):
             return any(one.offset == start for one in read_contents(Disk(), layout, pack, found.st_size).records)
         except FileNotFoundError:
             return False
+
+    def _is_mended(self) -> bool:
+        """A daemon rewrites a damaged header in place, if the data is valid."""
+        content = self.replica.path.read_bytes()
+        chunk_id, hashes = name_chunk(data := content[DATA_OFFSET:])
+        return chunk_id == self.replica.name[1] and content.startswith(encode_header(len(data), hashes))
 
 
 def corrupt(disk: Path, replica: Replica, how: str, rng: Random) -> Damage:

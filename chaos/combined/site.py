@@ -57,6 +57,7 @@ TIMINGS = {
     "absent_after_s": ABSENT_AFTER_S,
     "renew_s": 2.0,
     "trash_s": 0.0,
+    "compacted_pack_s": 0.0,
     "lifecycle_day_s": 2.0,
     "scrub_interval_s": 15.0,
     "chunk_scrub_s": 30.0,

@@ -4,7 +4,7 @@ Rules:
 * A record is verified before it is copied, and its copy is durable before the table names it.
 * A record is given up only if it has a mark. A pack with a corrupt record or an unreadable sector stays, and only the
   pages of its marked records are freed. The same frees room for the copies on a disk without any free space.
-* A pack stays unchanged for `KEPT_S` after its records were copied, because a program that copies the disk may have
+* A pack stays unchanged for `kept_s` after its records were copied, because a program that copies the disk may have
   read the open pack before. A second pass then copies the records that are in the trash, and removes the pack.
 * A nearly full disk keeps neither such packs nor the trash.
 """
@@ -31,9 +31,6 @@ EXPIRED_SHARE_LOW = 0.1
 
 OVERDUE_S = 28 * 86_400.0
 """A pack is compacted at the latest when a record has been expired for this time. The manual promises 30 days."""
-
-KEPT_S = 86_400.0
-"""The longest time that tar or rsync may take for a disk (chosen). With `OVERDUE_S` it stays below 30 days."""
 
 SMALL_BYTES = 2 * MIB
 SMALL_PACKS_MAX = 8
@@ -64,7 +61,8 @@ class _Job:
 class Compaction:
     """The compaction of one disk. `is_low` says that the disk is nearly full. All methods are thread-safe."""
 
-    def __init__(self, packs: Packs) -> None:
+    def __init__(self, packs: Packs, kept_s: float) -> None:
+        self._kept_s = kept_s
         self._packs = packs
         self._folder = packs.folder
         self._table = packs.table
@@ -153,7 +151,8 @@ class Compaction:
         return _Job(pack, pack.size, contents, records, deleted, pack.log_bytes, contents.has_unreadable, is_first)
 
     def _is_kept(self, pack: Pack) -> bool:
-        return bool(pack.moved_to.keys() - {pack.id}) and not is_expired(pack.moved_hour, KEPT_S, self._table.wall())
+        is_needed = self._kept_s > 0 and any(target != pack.id for target in pack.moved_to)
+        return is_needed and not is_expired(pack.moved_hour, self._kept_s, self._table.wall())
 
     def _continue(self, job: _Job, *, is_low: bool) -> _Job | None:
         """Returns the job if it is not finished."""

@@ -116,12 +116,12 @@ class Store:
         except BlockingIOError:
             raise Refused("DiskInUse", f"another daemon uses {directory}") from None
         try:
-            self._start()
+            self._start(timings)
         except BaseException:
             self._disk.close(self._lock)
             raise
 
-    def _start(self) -> None:
+    def _start(self, timings: Timings) -> None:
         self.check_mount()
         try:
             if self.health.state == "ok":
@@ -137,7 +137,7 @@ class Store:
         self._spaces = set(layout.spaces(self._disk, self._layout))
         folder = PackFolder(self._disk, self._layout, self.capacity, self.health, self._table)
         self.packs = Packs(folder, self.note_missing)
-        self.compaction = Compaction(self.packs)
+        self.compaction = Compaction(self.packs, timings.compacted_pack_s)
         self._loading.start()
 
     def _empty_temp(self) -> None:

@@ -39,7 +39,7 @@ async def test_a_malformed_call_is_refused_before_the_disk_is_touched(
         with pytest.raises(Refused) as raised:
             await client._channel.call(method, msgspec.msgpack.encode(body), deadline=soon())
         assert raised.value.code == "BadRequest"
-        assert disk.calls == []
+        assert {call for call, _ in disk.calls} <= {"space"}  # the upkeep reads that after the start
 
 
 @pytest.mark.parametrize("space", [4096, 2**32 - 1])
@@ -65,7 +65,7 @@ async def test_a_malformed_transfer_is_refused(tmp_path: Path, method: Method, b
             with pytest.raises(Refused) as raised:
                 await stream.receive_response()
         assert raised.value.code == "BadRequest"
-        assert disk.calls == []
+        assert {call for call, _ in disk.calls} <= {"space"}  # the upkeep reads that after the start
         await put(client, b"still there")
 
 

@@ -96,9 +96,7 @@ def _remedy(disk: ChunkdFacts, *, is_only: bool) -> tuple[str, tuple[str, ...]]:
     """The advice after a disk's finding, and its command. Nothing could fill a replacement of the only disk."""
     replace = "disk", "replace", disk.name
     if disk.state == "failed" or (disk.state == "down" and disk.reason):
-        mend = (
-            "Mount the drive again" if disk.state == "down" else "Stop the daemon, check the drive, and mount it again"
-        )
+        mend = "Mount the drive again" if disk.state == "down" else "Stop the daemon, then check and remount the drive"
         return (f". {mend}. If it is lost, restore a backup", ()) if is_only else (f". {mend}, or replace it", replace)
     if disk.state == "read_only":
         return ". It takes writes again once its drive does; `dmesg` shows whether an error has caused this", ()

@@ -9,7 +9,8 @@ from tests.replicas import OPEN_STORES
 from tests.seeded import random_bytes
 
 
-@pytest.mark.parametrize("listed", [scanner.REMEMBERED_MAX, 1])
+@pytest.mark.parametrize("listed", [scanner.REMEMBERED_MAX, pytest.param(1, marks=pytest.mark.exhaustive)])
+@pytest.mark.slow
 async def test_lost_objects_are_named_until_they_are_gone(monkeypatch, listed):
     monkeypatch.setattr(reconciler, "SETTLE_S", 0.01)
     monkeypatch.setattr(reconciler, "POLL_S", 0.2)
