@@ -173,7 +173,7 @@ async def run(node: MemberConfig, config: Config) -> None:
     await catch_up(config, me)
     unsafe = unsafe_when_full(store_directory(config, node))
     if unsafe:
-        reason = f"{unsafe}: this member may end when its disk is full, and restarts when there is space"
+        reason = f"{unsafe}: this member may serve only reads while its disk is full"
         _log.warning("unsafe_file_system", folder=node.directory, reason=reason)
     with failing_disk():
         member = await trio.to_thread.run_sync(Member, config, node, me)

@@ -63,6 +63,7 @@ def check_last_crash(folder: Path, store: Path, check: Sequence[str], advice: st
     text = _text(note)
     if not text.startswith(_FATAL):  # empty, or damaged
         return RoleExit.DONE
+    note.open("r+b").close()  # on a read-only drive nothing can be decided, and the member only serves reads
     name = _signal_name(text)
     no_room = name == signal.SIGBUS.name and unsafe_when_full(folder)
     if no_room and free_bytes(folder) < _FREE_BYTES_MIN:

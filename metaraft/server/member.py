@@ -58,6 +58,7 @@ from metaraft.rows.schema import LEVEL
 from metaraft.server.direct_reads import DirectReads
 from metaraft.server.drive_space import DriveSpace
 from metaraft.server.health_reports import HealthReports, is_from_assigned
+from metaraft.server.journal_reserve import JournalReserve
 from metaraft.server.membership_sync import MembershipSync
 from metaraft.server.proposals import not_leader
 from metaraft.server.reads import check_size
@@ -123,6 +124,7 @@ class Member:
         self._since_ms = wall_ms()
         self._callers = PeerAuthorizer(config)
         self._reports = HealthReports(node.slot, config.limits)
+        self._reserve = JournalReserve(config.timings)
         self._leader_commit = 0
         self._slowdown = Slowdown()
         self._cut_at = 0.0
@@ -361,6 +363,8 @@ class Member:
                     quarantine(store_directory(self._config, self._node), difference.text)
                 raise StateDiverged(difference.text)
             self._weigh(report)
+            is_full = not can_preallocate(self._space.free, self.journal.preallocated.piece)
+            self._reserve.note(self.store.changes, trio.current_time(), is_full=is_full)
             await self._maybe_cut()
             await tick(NOTE_S)
 
@@ -488,7 +492,7 @@ class Member:
             reply.error(Unavailable("ShuttingDown", "this member is shutting down"))
         elif not ready_loop.leads:
             reply.error(not_leader(ready_loop.status.leader))
-        elif (refusal := self._reports.refusal_of_all or self._stall(HUNG_S)) is not None:
+        elif refusal := self._reports.refusal_of_all or self._stall(HUNG_S) or self._reserve.refusal(request.body):
             reply.error(refusal)
         else:
             ready_loop.commits.add(

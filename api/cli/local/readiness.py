@@ -74,7 +74,7 @@ def missing(facts: Facts, own: Collection[str], failed: Mapping[str, str]) -> Mi
         cluster = "" if facts["ready"] or others else _UNREGISTERED
     if not nodes and not cluster:
         return None
-    reads = any(disk["up"] and disk["state"] not in ("failed", "new_disk") for disk in facts["chunkds"])
+    reads = any(map(_is_read, facts["chunkds"]))
     serves = facts["leader"] is not None and reads and all(name in own for name in nodes)
     return Missing(serves, nodes, cluster, _is_forming(facts) or (bool(others) and not (serves and all(others))))
 
@@ -90,6 +90,12 @@ def describe(found: Missing) -> str:
     """A heading, and a line for each missing thing. Scripts look for the word "ready", so the heading avoids it."""
     heading = "Trilith serves, but something is missing:" if found.serves else "Trilith runs, but does not serve yet:"
     return "\n  ".join(filter(None, (heading, *dict.fromkeys(found.nodes.values()), found.cluster)))
+
+
+def _is_read(disk: Facts) -> bool:
+    """A failed disk still serves the chunks that its daemon has found."""
+    has_chunks = disk["state"] != "failed" or disk.get("chunks") or disk.get("loading")
+    return bool(disk["up"] and disk["state"] != "new_disk" and has_chunks)
 
 
 def _is_forming(facts: Facts) -> bool:

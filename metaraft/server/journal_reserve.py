@@ -1,0 +1,42 @@
+"""Keeps the journal's preallocated space for deletes while the drive is full. No I/O.
+
+A steward renews its lease and looks for garbage every few seconds, which would use that space up within a day. So
+these commands are refused once nothing has changed for long enough to free all garbage. The next change, such as a
+delete, lets them pass again.
+"""
+
+import msgspec
+
+from cluster.errors import UNDECODABLE, Unavailable
+from cluster.limits import Timings
+from metaraft.protocol.commands.chunks import Dereference, MarkGarbage
+from metaraft.protocol.commands.steward import RenewShare
+from metaraft.protocol.envelope import Envelope
+
+_decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
+
+
+class JournalReserve:
+    def __init__(self, timings: Timings) -> None:
+        self._quiet_s = 2 * timings.horizon_full_s + 60
+        self._changes = -1
+        self._changed_at = 0.0
+        self._is_kept = False
+
+    def note(self, changes: int, now: float, *, is_full: bool) -> None:
+        """`changes` is the count of the state machine; `is_full` says that the journal can get no more space."""
+        if changes != self._changes or not is_full:
+            self._changes, self._changed_at = changes, now
+        self._is_kept = now > self._changed_at + self._quiet_s
+
+    def refusal(self, envelope: bytes) -> Unavailable | None:
+        """Why this command must wait, or None."""
+        if not self._is_kept:
+            return None
+        try:
+            command = _decode_envelope(envelope).command
+        except UNDECODABLE:
+            return None
+        if isinstance(command, Dereference | MarkGarbage) or (isinstance(command, RenewShare) and command.is_working):
+            return Unavailable("NoSpace", "the drive of the metadata is full, so this work waits for the next delete")
+        return None

@@ -1,0 +1,130 @@
+"""Members whose drive takes no writes. `tests/probe/test_unwritable_drives.py` has real file systems."""
+
+import errno
+import threading
+from contextlib import closing
+from itertools import islice
+
+import pytest
+import trio
+
+from cluster.errors import Unavailable
+from cluster.limits import Timings
+from metaraft.protocol.commands.buckets import DeleteBucket
+from metaraft.protocol.commands.steward import RenewShare
+from metaraft.protocol.envelope import Envelope
+from metaraft.protocol.messages import LogEnd, MemberStatus, encode
+from metaraft.raft.membership import Membership, SlotAssignment
+from metaraft.rows.lmdb import DATA_FILE
+from metaraft.rows.schema import Kind
+from metaraft.server.journal_reserve import JournalReserve
+from metaraft.server.member import Member
+from metaraft.server.read_only import ReadOnlyMember, readable_index
+from metaraft.storage.latency import LatencyEstimate
+from metaraft.storage.member_folder import store_directory
+from tests.metaraft.cluster import client_of, cluster_folder, identity, members_of, soon
+from tests.metaraft.databases import new_store, run
+from tests.metaraft.server.test_member import bucket, names
+from tests.polling import until
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_preview_has_the_rows_that_the_database_gets_later(tmp_path, seed):
+    def replicated(rows):
+        return [row for row in rows.scan(b"\0", b"\xff") if row[0][0] != Kind.LOCAL]
+
+    entries = list(islice(run(seed), 90))
+    with closing(new_store(tmp_path / "s")) as store:
+        store.apply(entries[:30])
+        with closing(store.preview()) as preview:
+            for part in (entries[30:60], entries[60:]):
+                preview.apply(part)
+                store.apply(part)
+                with store.reader() as rows:
+                    assert replicated(preview.rows) == replicated(rows)
+
+
+@pytest.mark.parametrize(
+    ("others", "expected"),
+    [
+        pytest.param({}, None, id="alone"),
+        pytest.param({1: LogEnd("i", 2, 9), 3: LogEnd("i", 2, 9)}, None, id="the others can write"),
+        pytest.param({3: LogEnd("i", 2, 7, True)}, 9, id="the absent one may have the tail"),
+        pytest.param({3: LogEnd("i", 2, 7, True), 1: LogEnd("i", 2, 8)}, 8, id="no majority has the tail"),
+        pytest.param({3: LogEnd("i", 2, 10, True)}, None, id="another log is longer"),
+        pytest.param({3: LogEnd("i", 3, 8, True)}, None, id="another log is newer"),
+        pytest.param({1: LogEnd("i", 2, 9, True)}, None, id="the lower slot has an equal log"),
+        pytest.param({3: LogEnd("old", 2, 7, True)}, None, id="a replaced incarnation"),
+    ],
+)
+def test_only_the_newest_log_of_a_read_only_majority_is_read(others, expected):
+    ends = {2: LogEnd("i", 2, 9, True)} | others
+    own, *statuses = (MemberStatus(slot, "", "follower", log_end=end) for slot, end in ends.items())
+    assert readable_index(own, statuses, Membership(dict.fromkeys((1, 2, 3), SlotAssignment("i")))) == expected
+
+
+async def test_a_read_only_member_serves_what_only_its_journal_has():
+    with cluster_folder(members=1) as config:
+        (node,) = config.member
+        empty = (database := store_directory(config, node) / DATA_FILE).read_bytes()
+        async with members_of(config) as (_, client):
+            for command in (bucket("a"), bucket("b"), DeleteBucket("a")):
+                await client.commit(command, deadline=soon())
+        database.write_bytes(empty)
+        with closing(ReadOnlyMember(config, node, identity(config, node.name), OSError(errno.EROFS, ""))) as member:
+            async with trio.open_nursery() as nursery, client_of(config) as client:
+                await nursery.start(member.run)
+                assert await names(client) == ["b"]
+                with pytest.raises(Unavailable, match="Read-only file system"):
+                    await client.commit(DeleteBucket("b"), deadline=soon())
+                nursery.cancel_scope.cancel()
+        assert database.read_bytes() == empty
+
+
+@pytest.mark.parametrize("is_quick", [True, False])
+async def test_the_only_member_answers_reads_while_its_database_and_its_journal_hang(monkeypatch, is_quick):
+    def hang(owner, name):
+        def hanging(*arguments):
+            hung.append(name)
+            thawed.wait()
+            real(*arguments)
+
+        real = getattr(owner, name)
+        monkeypatch.setattr(owner, name, hanging)
+
+    monkeypatch.setattr(LatencyEstimate, "quick", is_quick)
+    thawed, hung = threading.Event(), []
+    with cluster_folder(members=1, timings=Timings(heartbeat_s=0.02)) as config:
+        (node,) = config.member
+        with closing(Member(config, node, identity(config, node.name))) as member:
+            async with trio.open_nursery() as nursery, client_of(config) as client:
+                await nursery.start(member.run)
+                assert await names(client) == []
+                try:
+                    hang(member.store.scrub, "commit")
+                    await client.commit(bucket("a"), deadline=soon())
+                    hang(member.journal, "sync")
+                    nursery.start_soon(lambda: client.commit(bucket("b"), deadline=soon()))
+                    await until(lambda: names(client), lambda _: "sync" in hung)
+                    assert await names(client) == ["a"]
+                finally:
+                    thawed.set()
+                await until(lambda: names(client), lambda found: found == ["a", "b"])
+                nursery.cancel_scope.cancel()
+
+
+def test_an_idle_steward_does_not_use_up_the_space_for_deletes():
+    def passes(command):
+        return reserve.refusal(encode(Envelope(4, 1, bytes(16), 0, command))) is None
+
+    reserve, renewal = JournalReserve(Timings()), RenewShare("steward-1", 1, 1, True)
+    steps = (
+        (0, 1, True, True),
+        (300, 1, True, True),
+        (600, 1, True, False),
+        (601, 2, True, True),
+        (9999, 2, False, True),
+    )
+    for now, changes, is_full, expected in steps:
+        reserve.note(changes, now, is_full=is_full)
+        assert (passes(renewal), passes(DeleteBucket("b"))) == (expected, True)

@@ -1,0 +1,253 @@
+"""`trilith server` on real file systems that are full, read-only, aborted, frozen or hanging."""
+
+import itertools
+import os
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+from api.client.endpoint import Access
+from cluster.limits import MIB
+from cluster.ports import free_ports
+from cluster.process import start_time
+from tests.load import load_in_threads
+from tests.polling import block_until
+from tests.probe.conftest import Http
+from tests.probe.mounted_drives import Drives
+from tests.seeded import random_bytes
+
+pytestmark = pytest.mark.probe
+
+TRILITH = [sys.executable, "-P", "-m", "api.cli.main"]
+ROOT = "shop", "first-secret"
+
+
+class Server:
+    """A server on these drives, and the objects that it has acknowledged."""
+
+    def __init__(self, drives, folders):
+        self.drives, self.folders, self.objects = drives, [one / "data" for one in folders], {}
+        self.addresses = [f"127.0.0.1:{port}" for port in free_ports(2)]
+        self.http, self.operator = (Http(Access(f"http://{address}", *ROOT)) for address in self.addresses)
+        self.output = folders[0].with_name("output")
+
+    def words(self):
+        return ["server", *self.folders, "--address", self.addresses[0], "--console-address", self.addresses[1]]
+
+    @contextmanager
+    def running(self):
+        environment = os.environ | {"MINIO_ROOT_USER": ROOT[0], "MINIO_ROOT_PASSWORD": ROOT[1]}
+        line = [*self.drives.enter, *TRILITH, *self.words()]
+        with (
+            self.output.open("w") as output,
+            subprocess.Popen(line, env=environment, stdout=output, stderr=output) as self.process,
+        ):
+            try:
+                block_until(lambda: self.process.poll() or self.probe("cluster/read") == 200, retried=(OSError,))
+                assert self.process.poll() is None
+                yield
+            finally:
+                self.process.terminate()
+                sys.stdout.write(self.output.read_text())
+
+    def kill(self):
+        pid = self.process.pid
+        self.process.send_signal(signal.SIGSTOP)
+        roles = [int(one) for one in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+        for one in (*roles, pid):
+            os.kill(one, signal.SIGKILL)
+        block_until(lambda: not any(map(start_time, roles)))
+
+    def probe(self, check):
+        return self.http("GET", f"/minio/health/{check}", key=False).status
+
+    def status(self):
+        return self.operator("GET", "/status").json
+
+    def put(self, key, size=900, bucket="plain"):
+        target, body = f"/{bucket}/{key}", random_bytes(size)
+        if (response := self.http.s3("PUT", target, body)).status == 200:
+            self.objects[target] = body
+        return response
+
+    def delete(self, key):
+        assert self.http.s3("DELETE", f"/plain/{key}").status == 204
+        assert self.http.s3("GET", f"/plain/{key}").status == 404
+        del self.objects[f"/plain/{key}"]
+
+    def populate(self):
+        block_until(lambda: self.probe("ready") == 200)
+        made = self.operator("POST", "/users", b'{"name": "ann"}', content_type="application/json").json
+        self.user = Http(Access(f"http://{self.addresses[0]}", made["access_key"], made["secret_key"]))
+        assert [self.user.s3("PUT", *one).status for one in (("/anns",), ("/anns/k", b"hers"))] == [200, 200]
+        assert [self.http.s3("PUT", name).status for name in ("/plain", "/sealed")] == [200, 200]
+        rule = "<ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm></ApplyServerSideEncryptionByDefault>"  # noqa: E501
+        setting = f"<ServerSideEncryptionConfiguration><Rule>{rule}</Rule></ServerSideEncryptionConfiguration>"
+        assert self.http.s3("PUT", "/sealed?encryption=", setting.encode()).status == 200
+        for bucket, size in itertools.product(("sealed", "plain"), (MIB, 20_000, 900)):
+            assert self.put(size, size, bucket).status == 200
+
+    def check_reads(self):
+        objects = self.objects.copy()
+        listings = {name: self.http.s3("GET", f"/{name}").body.decode() for name in ("plain", "sealed")}
+        for target, body in objects.items():
+            assert self.http.s3("GET", target).body == body
+            _, bucket, key = target.split("/")
+            assert f"<Key>{key}</Key>" in listings[bucket]
+        assert self.user.s3("GET", "/anns/k").body == b"hers"
+        assert (self.probe("live"), self.probe("cluster/read")) == (200, 200)
+
+    def wait_for_writes(self):
+        key = f"later-{len(self.objects)}"
+        block_until(lambda: self.put(key, 20_000).status == 200)
+        self.check_reads()
+
+    def wait_for_members(self):
+        block_until(self.status, lambda found: all(one["up"] and not one["refusal"] for one in found["members"]))
+
+    def check_read_only(self):
+        self.check_reads()
+        for refused in (self.put("refused"), self.put("refused", MIB), self.http.s3("DELETE", "/plain/900")):
+            assert (refused.status, b"read-only" in refused.body.lower()) == (503, True), refused.body
+        block_until(self.status, lambda found: "Read-only file system" in str(found["reasons"]))
+
+
+@pytest.fixture
+def drives(folder):
+    with Drives(folder) as made:
+        yield made
+
+
+def mounted(drives, count, kind, **options):
+    return [drives.mount(f"d{number + 1}", kind, **options) for number in range(count)]
+
+
+@pytest.mark.parametrize(
+    ("count", "kind", "is_killed"),
+    [
+        (1, "ext4", True),
+        (1, "xfs", False),
+        (1, "tmpfs", False),
+        (1, "btrfs", True),
+        (4, "ext4", False),
+        (4, "xfs", True),
+    ],
+)
+def test_a_restart_on_full_drives_serves_reads_and_deletes(drives, count, kind, is_killed):
+    folders = mounted(drives, count, kind, size=(600 if count == 1 else 4096) * MIB)
+    server = Server(drives, folders)
+    with server.running():
+        server.populate()
+        if is_killed:
+            server.kill()
+    fillers = [drives.fill(one) for one in folders]
+    with server.running():
+        server.check_reads()
+        server.delete(900)
+        server.delete(MIB)
+        assert [server.put("refused", size).status for size in (900, MIB)] == [507, 507]
+        for filler in fillers:
+            filler.unlink()
+        server.wait_for_writes()
+
+
+def test_deletes_make_room_for_writes_after_a_restart_on_a_full_drive(drives):
+    server = Server(drives, folders := mounted(drives, 1, "ext4", size=900 * MIB))
+    with server.running():
+        server.populate()
+        assert {server.put(f"large-{number}", 32 * MIB).status for number in range(12)} == {200}
+        drives.run(*TRILITH, "settings", "set", "timings.horizon_full_s=4", "--dir", server.folders[0])
+    drives.fill(folders[0])
+    with server.running():
+        assert server.put("refused").status == 507
+        for number in range(12):
+            server.delete(f"large-{number}")
+        server.wait_for_writes()
+
+
+@pytest.mark.parametrize("count", [pytest.param(1, marks=pytest.mark.guarantee), 4])
+def test_read_only_drives_serve_all_that_was_acknowledged_before_a_kill(drives, count):
+    server = Server(drives, folders := mounted(drives, count, "tmpfs"))
+    with server.running():
+        server.populate()
+        server.kill()
+    block_until(lambda: drives.remount("ro", *folders) is None, retried=(subprocess.CalledProcessError,))
+    with server.running():
+        server.check_read_only()
+        block_until(lambda: "serves, but" in server.output.read_text())
+        drives.remount("rw", *folders)
+        server.wait_for_writes()
+
+
+def test_one_read_only_drive_of_four_costs_nothing(drives):
+    server = Server(drives, folders := mounted(drives, 4, "tmpfs"))
+    with server.running():
+        server.populate()
+    drives.remount("ro", folders[0])
+    with server.running():
+        server.wait_for_writes()
+        block_until(server.status, lambda found: "DriveReadOnly" in [one["refusal"] for one in found["members"]])
+        drives.remount("rw", folders[0])
+        server.wait_for_members()
+
+
+@pytest.mark.parametrize("count", [1, 4])
+def test_reads_go_on_when_file_systems_abort(drives, count):
+    server = Server(drives, folders := mounted(drives, count, "ext4"))
+    with server.running():
+        server.populate()
+        for drive in folders[:2]:
+            server.wait_for_writes()
+            with suppress(subprocess.CalledProcessError):
+                drives.remount("abort", drive)
+        # With one folder the server restarts, to move its sockets off the drive.
+        block_until(lambda: b"Read-only" in server.put("refused").body, retried=(OSError,))
+        block_until(lambda: server.probe("cluster/read") == 200)
+        server.check_reads()
+        if count == 1:
+            block_until(lambda: "serves, but" in server.output.read_text())
+
+
+@contextmanager
+def writing(server):
+    def write(number):
+        if number < 300:
+            server.put(f"load-{number}")
+        else:
+            server.http.s3("PUT", "/sealed/again")
+
+    with load_in_threads(write) as rounds:
+        block_until(lambda: rounds[0] >= 40)
+        yield
+
+
+@pytest.mark.parametrize("kind", ["ext4", "xfs"])
+def test_the_only_drive_is_read_while_it_is_frozen(drives, kind):
+    server = Server(drives, folders := mounted(drives, 1, kind))
+    with server.running():
+        server.populate()
+        with writing(server), drives.frozen(folders[0]):
+            server.check_reads()
+            block_until(server.status, lambda found: "frozen or hangs" in str(found["reasons"]))
+            server.check_reads()
+        server.wait_for_writes()
+
+
+@pytest.mark.parametrize("kind", ["ext4", "bindfs"])
+def test_reads_and_writes_go_on_while_the_first_drive_or_the_leaders_hangs(drives, kind):
+    server = Server(drives, folders := mounted(drives, 4, kind))
+    with server.running():
+        server.populate()
+        for takes_leader in (False, True):
+            leader = block_until(lambda: server.status()["leader"])
+            with (
+                writing(server) if takes_leader else ExitStack(),
+                drives.frozen(folders[takes_leader and int(leader[-1]) - 1]),
+            ):
+                server.check_reads()
+                server.wait_for_writes()
+            server.wait_for_members()
