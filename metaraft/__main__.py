@@ -94,7 +94,7 @@ def _serve(config: Config, node: MemberConfig) -> int:
             damage = _damage_in(error)
             if damage and _restarts_to_mend(config, node, damage):
                 return RoleExit.AGAIN
-            if damage or (fault := passing_fault(error, config, node)) is None:
+            if damage or (fault := passing_fault(error, config, node, is_lone=is_lone(config))) is None:
                 raise
         return trio.run(serve_reads, node, config, fault)
 

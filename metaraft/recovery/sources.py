@@ -16,7 +16,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from cluster.disk import FULL, Disk
+from cluster.disk import FULL, ReadingDisk
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
 from cluster.limits import MIB
 from cluster.process import end_with_parent
@@ -78,13 +78,6 @@ class Changes(NamedTuple):
     is_complete: bool
 
 
-class _ReadOnly(Disk):
-    """For a drive that has turned read-only."""
-
-    def open(self, path: Path) -> int:
-        return self.open_readonly(path)
-
-
 @dataclass
 class Source:
     """`examine` fills in all but the first three fields. `start` and `revision` are those of the database, and `start`
@@ -128,7 +121,7 @@ class Source:
             self.damage = self.damage or str(error)
 
     def _journal(self, since: Position) -> Iterator[Entry]:
-        disk, folder = _ReadOnly(), self.path / "journal"
+        disk, folder = ReadingDisk(), self.path / "journal"
         self.owner = read_owner(disk, folder)
         if self.owner is None:
             raise Corrupt("JournalRot", f"{folder} has no valid journal")

@@ -21,7 +21,6 @@ from cluster.log import get_logger
 from cluster.process import leaves, notify_ready
 from cluster.tasks import in_thread
 from metaraft.journal.segments import ALLOCATE_BYTES, NEW, SUFFIX
-from metaraft.protocol.addresses import remembered, with_members
 from metaraft.server.read_only import ReadOnlyMember
 from metaraft.storage.applier import DiskFailed, failing_disk
 from metaraft.storage.member_folder import journal_directory
@@ -35,7 +34,7 @@ UNREADABLE_S_MAX = 60.0
 _log = get_logger("metaraft")
 
 
-def passing_fault(error: BaseException, config: Config, node: MemberConfig) -> OSError | None:
+def passing_fault(error: BaseException, config: Config, node: MemberConfig, *, is_lone: bool) -> OSError | None:
     """The cause of a member's failure, if the member should wait for its drive. Blocking."""
     causes = [one.__cause__ if isinstance(one, DiskFailed) else one for one in leaves(error)]
     faults = [one for one in causes if isinstance(one, OSError) and one.errno in (*FULL, errno.EROFS, errno.EIO)]
@@ -46,7 +45,7 @@ def passing_fault(error: BaseException, config: Config, node: MemberConfig) -> O
     fault = _try_write(journal_directory(config, node), 0)
     if fault is not None and fault.errno == errno.EROFS:  # the file system has aborted
         return fault
-    return faults[0] if len(with_members(config, remembered(config)).member) == 1 else None
+    return faults[0] if is_lone else None
 
 
 async def serve_reads(node: MemberConfig, config: Config, cause: OSError) -> RoleExit:

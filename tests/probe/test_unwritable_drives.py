@@ -183,6 +183,18 @@ def test_read_only_drives_serve_all_that_was_acknowledged_before_a_kill(drives, 
         server.wait_for_writes()
 
 
+def test_a_read_only_snapshot_of_a_running_server_is_read(drives):
+    server = Server(drives, folders := mounted(drives, 1, "btrfs"))
+    with server.running():
+        server.populate()
+        with writing(server):
+            acknowledged = server.objects.copy()
+            drives.run("btrfs", "subvolume", "snapshot", "-r", folders[0], folders[0] / "snapshot")
+    server.folders, server.objects = [folders[0] / "snapshot" / "data"], acknowledged
+    with server.running():
+        server.check_read_only()
+
+
 def test_one_read_only_drive_of_four_costs_nothing(drives):
     server = Server(drives, folders := mounted(drives, 4, "tmpfs"))
     with server.running():

@@ -12,6 +12,9 @@ from cluster.text import plural
 _OF_OUTSIDE_SERVICES = ("audit_webhook", "vault_tokens")
 """Their errors name the remedy. A restart does not help, and loses the audit lines that wait."""
 
+_OF_DRIVES = ("NoSpace", "DriveReadOnly", "DriveHangs")
+"""Error codes that end when the drive takes writes again."""
+
 _OF_PLAIN_PORTS = ("object_https", "operator_https")
 """They attempt nothing (`api.server.public_port`). Their error is the whole finding, with its remedy."""
 
@@ -49,7 +52,8 @@ def _report_worker(state: WorkerState, service: ServiceFacts, quorum_since_s: fl
         since_s, fault = state.stuck_since, "hangs"
     if since_s is not None:
         severity: Severity = "degraded" if is_failing or state.condition == "stuck" else "advice"
-        may_help = state.condition == "stuck" or (is_failing and state.name not in _OF_OUTSIDE_SERVICES)
+        is_outside = state.name in _OF_OUTSIDE_SERVICES or state.error.partition(":")[0] in _OF_DRIVES
+        may_help = state.condition == "stuck" or (is_failing and not is_outside)
         words: tuple[str, ...] = ("process", "restart", service.name) if may_help else ()
         text = f"the worker {state.name} of {service.name} {fault}"
         if state.name in _OF_PLAIN_PORTS:

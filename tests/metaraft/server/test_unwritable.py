@@ -10,10 +10,12 @@ import trio
 
 from cluster.errors import Unavailable
 from cluster.limits import Timings
-from metaraft.protocol.commands.buckets import DeleteBucket
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.steward import RenewShare
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.messages import LogEnd, MemberStatus, encode
+from metaraft.protocol.model import Replicated
+from metaraft.protocol.queries.buckets import ListBuckets
 from metaraft.raft.membership import Membership, SlotAssignment
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.schema import Kind
@@ -24,8 +26,16 @@ from metaraft.storage.latency import LatencyEstimate
 from metaraft.storage.member_folder import store_directory
 from tests.metaraft.cluster import client_of, cluster_folder, identity, members_of, soon
 from tests.metaraft.databases import new_store, run
-from tests.metaraft.server.test_member import bucket, names
 from tests.polling import until
+
+
+def bucket(name: str) -> CreateBucket:
+    return CreateBucket(name, "owner", Replicated(3))
+
+
+async def names(client) -> list[str]:
+    found = await client.read(ListBuckets(), deadline=soon())
+    return [bucket.name for bucket in found.buckets]  # type: ignore[union-attr]
 
 
 @pytest.mark.parametrize("seed", range(3))
