@@ -271,6 +271,12 @@ def free_bytes(directory: Path) -> int:
     return found.f_bavail * found.f_frsize
 
 
+def is_read_only(path: Path) -> bool:
+    """Whether the file system lets nobody change the path. The flags of the mount miss a snapshot of btrfs."""
+    is_refused = _libc.access(os.fsencode(path), os.W_OK) != 0 and ctypes.get_errno() == errno.EROFS
+    return is_refused or bool(os.statvfs(path).f_flag & os.ST_RDONLY)
+
+
 def inode_shortage(directory: Path) -> str:
     """A sentence if the folder's file system has too few inodes left for new files; otherwise empty."""
     if not _lacks_inodes(found := os.statvfs(directory)):

@@ -25,7 +25,7 @@ import msgspec
 
 from cluster import import_lazily
 from cluster.config import Config, NodeConfig, TcpAddress, address, role_of
-from cluster.disk import write_file
+from cluster.disk import is_read_only, write_file
 from cluster.errors import Refused
 from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys
 from cluster.text import NotJson, decode_json, decode_text
@@ -351,7 +351,7 @@ def write_credentials(path: Path, credentials: Credentials) -> None:
 def _is_exposed(file: Path, bits: int) -> bool:
     """Whether a file has any of these permissions, on a file system where its owner could remove them. A share may
     have fixed modes. Raises OSError."""
-    if not file.stat().st_mode & bits or os.statvfs(file).f_flag & os.ST_RDONLY:
+    if not file.stat().st_mode & bits or is_read_only(file):
         return False
     import tempfile  # each process would keep it in memory
 

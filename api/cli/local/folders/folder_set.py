@@ -32,6 +32,7 @@ from api.cli.local.folders.own_files import (
 from api.cli.local.folders.places import Placement, Server, place
 from api.cli.local.folders.work import set_keys, set_link, work_folder
 from cluster.config import FILE_NAME, MISSING, Config, load
+from cluster.disk import is_read_only
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import recover
@@ -383,7 +384,7 @@ def _raise_refusals(errors: Iterable[Exception | None]) -> None:
 def _require_rights(folder: Path) -> None:
     """Raises Refused (BadFolder) if this user has no right to write to a folder."""
     existing = next(one for one in (folder, *folder.parents) if os.path.exists(one))
-    if not os.access(existing, os.W_OK | os.X_OK) and not os.statvfs(existing).f_flag & os.ST_RDONLY:
+    if not os.access(existing, os.W_OK | os.X_OK) and not is_read_only(existing):
         raise Refused(
             "BadFolder",
             f"user {os.getuid()} cannot write to {existing}: give {folder} to that user, or run as its owner "
