@@ -91,9 +91,9 @@ def _lost(one: Lost) -> str:
 
 def _closed(one: Closed, folder: Path, root: str) -> str:
     if one.kind == "copy":
-        name = f"{one.name} version {version_id(one.revision, null=False)}"
-        command = _command(folder, "cp", f"s3://{one.name}", f"s3://{one.former}")
-        return f"set aside: {name}, because {one.reason}. If it is right: {command}"
+        version = version_id(one.revision, null=False)
+        command = _command(folder, "cp", f"s3://{one.name}", f"s3://{one.former}", "--version-id", version)
+        return f"set aside: {one.name}, because {one.reason}. If it is right: {command}"
     policy = f". Its policy was: {one.former.translate({9: ' ', 10: ' ', 13: ' '})}" if one.former else ""
     return f"closed: {one.kind} {one.name}, because {one.reason}. To open: {_opening(one, folder, root)}{policy}"
 

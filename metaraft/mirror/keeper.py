@@ -523,10 +523,14 @@ class MirrorKeeper:
         try:
             mirror = Writer(drive, folder, await drive.call(read_stored, folder), self._journal)
         except (Corrupt, Refused, OSError):
-            self._useless.add(folder)
+            index = 0
+            with suppress(Corrupt, OSError):  # a recovery can salvage a damaged mirror
+                header, last = await drive.call(Mirror.of(folder).end)
+                index = last.index * self._is_earlier(folder, header.incarnation)
+            (self._ahead if self._newer.is_ahead(drive.name, folder.path, index) else self._useless).add(folder)
             raise
         _, index, term = mirror.end
-        is_earlier = mirror.header.incarnation == self._journal.incarnation and folder.random not in self._written
+        is_earlier = self._is_earlier(folder, mirror.header.incarnation)
         if mirror.notes.is_ahead or (is_earlier and self._newer.is_ahead(drive.name, folder.path, index)):
             # The member's folder was set back, such as to an image of its drive. Only the mirror may have the rest.
             self._ahead.add(folder)
@@ -543,6 +547,10 @@ class MirrorKeeper:
                 self._current, self._problem, drive.failures = mirror, "", 0
                 self._start(mirror)
                 _log.info("mirror_continued", disk=drive.name, index=index)
+
+    def _is_earlier(self, folder: MirrorFolder, incarnation: str) -> bool:
+        """Whether an earlier process of this member has written the mirror."""
+        return incarnation == self._journal.incarnation and folder.random not in self._written
 
     def _is_own(self, folder: MirrorFolder) -> bool:
         return (folder.cluster_id, folder.slot) == (self._config.cluster_id, self._slot)

@@ -56,7 +56,7 @@ def wait_refused_deletion(folder):
     block_until(lambda: "nothing_freed" in log.read_text().rpartition('"ready"')[2])
 
 
-@pytest.mark.parametrize("case", [pytest.param("recovered", marks=pytest.mark.guarantee), "late", "given up"])
+@pytest.mark.parametrize("case", [pytest.param("kept", marks=pytest.mark.guarantee), "recovered", "late", "given up"])
 def test_an_older_image_of_the_system_drive_frees_nothing(case):
     with folders.short_folder(folders.DISK) as system, folders.short_folder("/dev/shm") as drives:
         disks, objects = [drives / "a", drives / "b"], {f"/default/{n}": random_bytes(9000 << 4 * n) for n in range(3)}
@@ -90,6 +90,8 @@ def test_an_older_image_of_the_system_drive_frees_nothing(case):
                 block_until(lambda: not any(name for disk in disks for name in live_names(disk)), retried=(OSError,))
                 return
         assert [{*live_names(disk)} for disk in disks] == stored
+        if case == "kept":
+            return
         with started(folder, *shlex.split(re.search(r"trilith (recover .*)", status)[1]), "--yes") as (http, _):
             assert {name: http.s3("GET", name).body for name in objects} == objects
 

@@ -57,8 +57,8 @@ class Surroundings:
 
 
 def name_gaps(gaps: Gaps, buckets: Mapping[int, Bucket]) -> Iterator[Lost]:
-    """The gaps in all kinds that cannot be made again."""
-    for kind, (_, noun) in RULES.items():
+    """The gaps in all kinds that cannot be made again, objects first."""
+    for kind, (_, noun) in sorted(RULES.items(), key=lambda rule: rule[0] != Kind.VERSION):
         starts = {"": prefix(kind)}
         if kind in _IN_BUCKET:
             is_past = kind in (Kind.PAST, Kind.FORMER, Kind.SNAPSHOT)

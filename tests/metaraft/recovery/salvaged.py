@@ -64,8 +64,8 @@ def each(rows, kind):
 class History:
     """The log of a stored cluster, continued. `base` and `member` are an index with the bytes of a database."""
 
-    def __init__(self, folder):
-        unpack("cluster-3", folder)
+    def __init__(self, folder, release=3):
+        unpack(f"cluster-{release}", folder)
         level = load(folder / FILE_NAME).founding_level
         self.log = [*entries_after([Source("member", folder / "meta-1")], Position())]
         Store.create(folder / "new", cluster_id="c", founding_level=level)

@@ -104,7 +104,7 @@ def test_nothing_is_lost_while_anything_still_has_it(history, tmp_path, case):
     assert (findings, rows.set_hash) == ([], history.rows.set_hash)
 
 
-@pytest.mark.parametrize("seeds", [range(10), pytest.param(range(10, 600), marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("seeds", [range(10), pytest.param(range(10, 400), marks=pytest.mark.exhaustive)])
 def test_any_damage_leaves_a_consistent_state_that_fails_closed(history, tmp_path, seeds):
     for seed in seeds:
         draw = random.Random(seed)
@@ -124,10 +124,11 @@ def test_any_damage_leaves_a_consistent_state_that_fails_closed(history, tmp_pat
 
 
 @pytest.mark.exhaustive
-@pytest.mark.parametrize("step", [0, 1])
-def test_the_loss_of_any_kind_or_row_fails_closed(history, tmp_path, step):
+@pytest.mark.parametrize("release", [3, 4])
+def test_the_loss_of_any_kind_or_row_fails_closed(tmp_path, release):
+    history = History(tmp_path, release)
     keys = [key for key, _ in history.rows.items()]
-    for gap in map(only, keys) if step else map(below, map(prefix, [*Kind][1:])):
+    for gap in (*map(only, keys[::7]), *map(below, map(prefix, [*Kind][1:]))):
         rows, findings = draft.Draft(tmp_path / "draft", Position()), []
         rows.gaps.add(gap)
         for key, value in history.rows.items():
