@@ -89,7 +89,7 @@ class Store:
         self._disk = disk or Disk()
         self._layout = Layout(directory)
         self._limits = limits
-        self._is_kept = lambda: is_kept(directory, cluster_id)
+        self._is_kept: Callable[[], bool] = lambda: is_kept(directory, cluster_id)
         self.health = health or Health()
         self.seen = Seen(os.urandom(16))
         self.capacity = Capacity(self._disk, self._layout)
