@@ -32,7 +32,9 @@ def files(cluster: LocalCluster) -> list[Path]:
     """The chunk files and packs on the chunk disks."""
     folders = [cluster.folder / node.directory for node in cluster.config.chunkd]
     found = [Path(place, name) for folder in folders for place, _, names in os.walk(folder) for name in names]
-    return [path for path in found if path.name not in ("format", "format.copy", "scrub")]
+    return [
+        path for path in found if path.name not in ("format", "format.copy", "scrub") and "mirrors" not in path.parts
+    ]
 
 
 def put_and_delete(cluster: LocalCluster, key: str) -> None:
