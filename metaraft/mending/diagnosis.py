@@ -50,6 +50,7 @@ class JournalFacts(msgspec.Struct, frozen=True):
 
     first_index: int = 0
     end: Position | None = None
+    incarnation: str = ""
     damage: str = ""
 
 
@@ -98,7 +99,8 @@ def examine_journal(folder: Path, cluster_id: str, slot: int) -> JournalFacts:
     """Raises Refused (ForeignJournal, JournalFormat), OSError."""
     disk, directory = ReadingDisk(), folder / "journal"
     try:
-        log = replay_all(disk, directory, Owner(cluster_id, slot, read_incarnation(disk, directory)), skim=True).index
+        owner = Owner(cluster_id, slot, read_incarnation(disk, directory))
+        log = replay_all(disk, directory, owner, skim=True).index
     except Refused as error:
         if error.code != "NoJournal":
             raise
@@ -107,7 +109,7 @@ def examine_journal(folder: Path, cluster_id: str, slot: int) -> JournalFacts:
         if isinstance(error, OSError) and error.errno in NO_DAMAGE:
             raise
         return JournalFacts(damage=reason_of(error))
-    return JournalFacts(log.first_index, Position(log.last_term, log.next_index - 1))
+    return JournalFacts(log.first_index, Position(log.last_term, log.next_index - 1), owner.incarnation)
 
 
 def mismatch(database: DatabaseFacts, journal: JournalFacts, stamp: Stamp) -> str:
@@ -132,24 +134,26 @@ def mirrors_on(config: Config, disk: ChunkdConfig) -> list[Mirror]:
 def _is_left(config: Config, disk: ChunkdConfig, mirror: Mirror) -> bool:
     """Whether its member was set back, and has run since without the mirror's last entries."""
     folders = [config.place(node.directory) for node in config.member if node.slot == mirror.slot]
-    is_known = (NewerState(one, sys.maxsize).is_ahead(disk.name, mirror.folder, _end(mirror).entry) for one in folders)
+    is_known = (
+        NewerState(one, sys.maxsize).is_ahead(disk.name, mirror.folder, _end(mirror)[1].entry) for one in folders
+    )
     return (read_notes(mirror.folder) or Notes()).is_ahead or any(is_known)
 
 
-def _end(mirror: Mirror) -> Position:
+def _end(mirror: Mirror) -> tuple[str, Position]:
     with suppress(Corrupt, OSError):
-        _, last = mirror.end()
-        return Position(last.term, last.index)
-    return Position()
+        header, last = mirror.end()
+        return header.incarnation, Position(last.term, last.index)
+    return "", Position()
 
 
 def _mirrors_of_host(config: Config) -> list[Mirror]:
     return [one for disk in local_nodes_only(config).chunkd for one in mirrors_on(config, disk)]
 
 
-def mirror_ends(config: Config) -> dict[int, Position]:
-    """The last entry that a mirror has, by the slot of its member."""
-    return dict(sorted((one.slot, _end(one)) for one in _mirrors_of_host(config)))
+def mirror_ends(config: Config) -> dict[str, Position]:
+    """The last entry that a mirror has, by the incarnation of its member."""
+    return dict(sorted(map(_end, _mirrors_of_host(config))))
 
 
 def verify_small_mirrors(config: Config) -> None:

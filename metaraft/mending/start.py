@@ -252,8 +252,8 @@ def _why_together(config: Config, nodes: tuple[MemberConfig, ...]) -> str:
         return _COPIED
     mirrored = mirror_ends(config)
     committed = max([*mirrored.values(), *(one.database.applied or Position() for one in members)])
-    ends = {one.node.slot: one.journal.end for one in members if one.journal.end is not None}
+    ends = {one.journal.incarnation: one.journal.end for one in members if one.journal.end is not None}
     is_forgotten = 2 * sum(end < committed for end in ends.values()) > len(nodes)
-    if is_forgotten or any(end < mirrored.get(slot, end) for slot, end in ends.items()):
+    if is_forgotten or any(end < mirrored.get(incarnation, end) for incarnation, end in ends.items()):
         return "the folders of this host are from different times"
     return ""

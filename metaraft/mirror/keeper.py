@@ -63,8 +63,9 @@ The rows keep the results of commands, which may name what was erased, for less 
 CONTINUE_FAILURES_MAX = 3
 """After so many failures of a drive, a new base does not wait for another attempt to continue its mirror (chosen)."""
 
-SPARE_SHARE = 16
-"""On the member's own drive, old entries may take this part of the free space: one sixteenth (chosen)."""
+SPARE_SEGMENTS, SPARE_SHARE = 4, 16
+"""On the member's own drive, where a new base competes with requests, a small base waits for as many entries as so many
+segments of the journal have. Old entries may take a sixteenth of the free space (both chosen)."""
 
 THREAD_BYTES_MAX = 2 * MIB
 """Verifying such a base takes less time than starting a process for it (chosen)."""
@@ -282,7 +283,7 @@ class MirrorKeeper:
 
     def _spare_bytes(self, drive: Drive) -> int:
         free_bytes = 0 if drive.facts is None else drive.facts.free_bytes
-        return min(self._config.limits.journal_segment_bytes, max(MIB, free_bytes // SPARE_SHARE))
+        return min(SPARE_SEGMENTS * self._config.limits.journal_segment_bytes, max(MIB, free_bytes // SPARE_SHARE))
 
     def _candidates(self) -> list[Drive]:
         found = [one for one in self._drives.values() if self._is_allowed(one) and self._disk_state(one) == "active"]

@@ -20,6 +20,7 @@ class GapVerifyingReader:
         self._txn = txn
         self._get = txn.get
         self._cursor = txn.cursor()
+        self._at = b""  # the key of the verified row that the cursor is at, if any
 
     def get(self, key: bytes) -> bytes | None:
         if (stored := self._get(key)) is not None:
@@ -29,12 +30,15 @@ class GapVerifyingReader:
         return None
 
     def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
-        if not _seek(self._cursor, start):
+        cursor, at, self._at = self._cursor, self._at, b""
+        is_next = b"" < at < start and cursor.next() and cursor.key() >= start  # as in most steps of a listing
+        if not (is_next or _seek(cursor, start)):
             return None
-        key, stored = self._cursor.item()
+        key, stored = cursor.item()
         value = unseal(key, stored)
         if key < start:
             raise _out_of_order(key)
+        self._at = key
         return None if key >= stop else (key, value)
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:

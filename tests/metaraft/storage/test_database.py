@@ -313,7 +313,7 @@ def overwrite(directory: Path, old: bytes, new: bytes) -> None:
 
 def test_every_access_to_a_corrupt_row_is_an_error(tmp_path: Path) -> None:
     store = new_store(tmp_path / "s")
-    store.apply([BUCKET, put_entry(2, b"good bytes", b"other")])
+    store.apply([BUCKET, put_entry(2, b"good bytes", b"neighbour", b"other")])
     store.close()
     overwrite(tmp_path / "s", b"good bytes", b"bad bytes!")
     store = open_store(tmp_path / "s")
@@ -321,7 +321,7 @@ def test_every_access_to_a_corrupt_row_is_an_error(tmp_path: Path) -> None:
         with pytest.raises(Corrupt) as raised:
             answer(store, query)
         assert raised.value.code == "RowRot"
-    assert isinstance(answer(store, GetObject("b", "k1")), ObjectFound)
+    assert isinstance(answer(store, GetObject("b", "k2")), ObjectFound)  # k1 depends on its neighbour
     with pytest.raises(Corrupt):
         store.verify_rows()
     with pytest.raises(Corrupt):
