@@ -242,7 +242,7 @@ async def test_a_folder_without_a_member_and_a_wrong_name_are_configuration_erro
 
         assert run("--node", "nobody") == RoleExit.CONFIG
         assert run("--node", "meta-1", "--prepare") == RoleExit.CONFIG
-        (Path(config.base) / "meta-1" / "journal").rename(Path(config.base) / "gone")
+        (Path(config.base) / "meta-1").rename(Path(config.base) / "gone")
         assert run("--node", "meta-1") == RoleExit.CONFIG
 
 
