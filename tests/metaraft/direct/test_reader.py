@@ -28,6 +28,7 @@ from metaraft.protocol.messages import Method
 from metaraft.protocol.model import DEFAULT_SPACE, Inline, Replicated
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
 from metaraft.rows.lmdb import LMDB_MAJOR
+from metaraft.rows.lock_table import linked_folder
 from metaraft.rows.verified_gaps import GapVerifyingReader
 from metaraft.storage.member_folder import store_directory
 from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, identity, processes_of, soon
@@ -216,13 +217,20 @@ async def test_after_a_slow_read_the_leader_is_asked_for_a_while() -> None:
         assert [await world.is_direct() for _ in range(3)] == [True, False, True]
 
 
-async def test_after_a_reader_has_died_in_a_read_the_leader_answers_itself() -> None:
+async def test_after_a_reader_has_died_in_a_read_the_leader_answers_itself(monkeypatch) -> None:
+    def noting(folder, table):
+        tables[folder] = table
+        return linked_folder(folder, table)
+
+    tables = {}
+    monkeypatch.setattr("metaraft.direct.reader.linked_folder", noting)
     async with running() as world:
         await world.wait_direct()
         slot, config = world.writer.leader, world.processes.config
         folder = store_directory(config, config.member[slot - 1])
-        dying = f"held = lmdb.open({str(folder)!r}, readonly=True, lib_version={LMDB_MAJOR}).begin(); os._exit(0)"
-        await trio.run_process([sys.executable, "-c", f"import lmdb, os; {dying}"])
+        with linked_folder(folder, tables[folder]) as linked:
+            dying = f"held = lmdb.open({str(linked)!r}, readonly=True, lib_version={LMDB_MAJOR}).begin(); os._exit(0)"
+            await trio.run_process([sys.executable, "-c", f"import lmdb, os; {dying}"], pass_fds=[tables[folder]])
         await world.wait_direct(direct=False)
         assert await world.read() == b"first"
         await until(lambda: trio.to_thread.run_sync(world.processes.log, slot), lambda log: "reads_suspended" in log)
