@@ -116,6 +116,7 @@ class Replay:
     counts: dict[str, int] = field(default_factory=dict)
     _positions: dict[int, int] = field(default_factory=dict)
     _sync_writes: set[int] = field(default_factory=set)
+    _links: dict[PurePath, PurePath] = field(default_factory=dict)
     _syncs: dict[int, int] = field(default_factory=dict)
 
     def run(self) -> Iterator[Acknowledged | None]:
@@ -171,6 +172,8 @@ class Replay:
     def _make_name(self, call: Call) -> bool:
         files = self.files
         paths = [PurePath(text.decode()) for text in trace.strings(call.argument)]
+        if call.name == "openat":
+            paths = [self._links.get(path, path) for path in paths]
         if not any(self._is_recorded(path) for path in paths):
             return False
         match call.name, paths:
@@ -185,6 +188,9 @@ class Replay:
                 if "O_TRUNC" in call.argument:
                     files.resize(path, 0)
                     return True
+                return False
+            case "symlink", [path, link] if not self._is_recorded(link):  # `metaraft.rows.lock_table`
+                self._links[link] = path
                 return False
             case "rename", [path, new]:
                 files.rename(path, new)
