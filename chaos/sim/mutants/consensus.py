@@ -178,10 +178,13 @@ def _open_unsynced(disk: Disk, segment: segments.Segment) -> None:
     segment.allocated = disk.size(segment.fd)
 
 
-@mutant("trusts the page cache", segments, "_rewrite", "'Can Applications Recover from fsync Failures?' (ATC 2020)")
-def _(_: Any, disk: Disk, segment: segments.Segment, _room: int) -> None:
+@mutant(
+    "trusts the page cache", segments, "_replace_by_copy", "'Can Applications Recover from fsync Failures?' (ATC 2020)"
+)
+def _(_: Any, disk: Disk, segment: segments.Segment, _room: int) -> bool:
     """a restart considers everything that it reads synced"""
     _open_unsynced(disk, segment)
+    return True
 
 
 @mutant("ignores a failed sync", journal.Journal, "_write", "the same")
@@ -191,19 +194,19 @@ def _(original: Any, self: journal.Journal, batch: Any) -> None:
         original(self, batch)
 
 
-@mutant("leaves the torn tail", segments, "_rewrite", "the journal's format")
-def _(original: Any, disk: Disk, segment: segments.Segment, room: int) -> None:
+@mutant("leaves the torn tail", segments, "_replace_by_copy", "the journal's format")
+def _(original: Any, disk: Disk, segment: segments.Segment, room: int) -> bool:
     """records are added after the torn end of a segment"""
     fd = disk.open(segment.path)
     used = len(disk.read(fd, disk.size(fd), 0).rstrip(b"\0"))
     disk.close(fd)
     end, segment.end = segment.end, max(segment.end, used)
     if segment.end == end:
-        original(disk, segment, room)
-        return
+        return bool(original(disk, segment, room))
     _open_unsynced(disk, segment)
     assert segment.fd is not None
     disk.fdatasync(segment.fd)
+    return True
 
 
 # Planted in the simulator's database: `metaraft.storage.database` keeps rows and applied index together by a
