@@ -9,6 +9,13 @@ import sys
 import msgspec
 import trio
 
+from cluster import import_lazily, import_with
+
+# Quart imports a debugger for its tests, and Hypercorn imports HTTP/2, which is turned off. They take 2 MiB.
+_UNUSED = ("pdb", "priority", "h2", "h2.connection", "h2.events", "h2.exceptions")
+import_with({name: import_lazily(name) for name in _UNUSED}, "quart_trio")
+
+# ruff: noqa: E402 - these imports need Quart
 from api.process import open_ports, run_role
 from api.server.connection_limits import tls_context
 from api.server.lifetime import tune_process

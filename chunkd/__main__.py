@@ -28,10 +28,10 @@ from cluster.limits import MIB
 from cluster.local.hints import replace_disk
 from cluster.log import get_logger
 from cluster.outside_proxy import set_proxy
-from cluster.process import leaves, notify_ready, start_role
+from cluster.process import leaves, notify_ready, start_role, use_one_heap
 from cluster.rpc.catch_up import catch_up
 
-_M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -2, -3, -8  # malloc.h
+_M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD = -1, -2, -3  # malloc.h
 
 LISTED_S = 0.05
 """A start waits this long for the list of the chunks, so that a small disk reports their number at once (chosen)."""
@@ -140,7 +140,7 @@ def keep_memory() -> None:
     if mallopt is not None:  # glibc only
         for option, value in ((_M_MMAP_THRESHOLD, 512 * MIB), (_M_TRIM_THRESHOLD, 64 * MIB), (_M_TOP_PAD, 4 * MIB)):
             mallopt(option, value)
-        mallopt(_M_ARENA_MAX, 1)  # otherwise each thread that has compacted keeps its own 4 MiB
+    use_one_heap()  # otherwise each thread that has compacted keeps its own 4 MiB
 
 
 def _explain(error: Exception) -> int:

@@ -18,6 +18,7 @@ import trio
 from trio.lowlevel import ParkingLot
 
 from cluster.config import FILE_NAME, Config
+from cluster.process import release_memory
 
 TICK_S = 2
 """How often an idle process wakes (chosen: a silent chunk daemon is suspect after 3 s)."""
@@ -104,7 +105,9 @@ async def allow_idling(config: Config) -> None:
                 note_activity()
             now = trio.current_time()
             _process.active_at = min(_process.active_at, now)
-            _process.is_idle = now >= _process.active_at + QUIET_S
+            was_idle, _process.is_idle = _process.is_idle, now >= _process.active_at + QUIET_S
+            if _process.is_idle and not was_idle:
+                release_memory()
             _process.ticking.unpark_all()
             if now >= doze_at:
                 doze_at = now + DOZE_S - 0.5

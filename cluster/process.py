@@ -24,6 +24,7 @@ if TYPE_CHECKING:  # most importers are commands, which use click
     from argparse import ArgumentParser, Namespace
 
 _PR_SET_PDEATHSIG = 1
+_M_ARENA_MAX = -8  # malloc.h
 _PIDFD_OPEN, _PIDFD_SEND_SIGNAL = 434, 424  # the same on all architectures (Linux, scripts/syscall.tbl)
 
 READY_VARIABLE = "TRILITH_READY_FD"
@@ -73,6 +74,12 @@ def reuse_buffers() -> None:
     """Make glibc reuse freed buffers of some MiB from now on, instead of faulting their pages in each time. It raises
     its thresholds by itself when a larger block is freed (mallopt(3), M_MMAP_THRESHOLD)."""
     bytes(8 << 20)
+
+
+def use_one_heap() -> None:
+    """Give new threads no heap of their own, because `release_memory` does not shrink those (mallopt(3))."""
+    with contextlib.suppress(AttributeError):  # another C library than glibc
+        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
 def release_memory() -> None:

@@ -25,7 +25,7 @@ from cluster.identity import load_identity
 from cluster.idle import allow_idling
 from cluster.log import get_logger
 from cluster.outside_proxy import set_proxy
-from cluster.process import leaves, notify_ready, start_role
+from cluster.process import leaves, notify_ready, start_role, use_one_heap
 from cluster.rpc.catch_up import catch_up
 from metaraft.backup.restore import prepare_from
 from metaraft.mending.start import is_lone, mended_files, note_start, note_stop, request_mending
@@ -77,6 +77,7 @@ def main() -> int:
             with failing_disk():
                 check(config, node)
         else:
+            use_one_heap()
             return _serve(config, node)
     except Exception as error:  # noqa: BLE001 - each error becomes an exit code and a log line
         return _explain(error, options.node, is_alone=config is not None and is_lone(config))

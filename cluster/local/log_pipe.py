@@ -21,7 +21,7 @@ FILE_BYTES_MAX = 64 * MIB
 
 _PIPE_BYTES = 512 * KIB  # the lines of 2,000 requests; a user may have 64 MiB in all pipes (pipe(7))
 _TAIL_BYTES = 32 * KIB
-_BATCH_S = 0.05
+_BATCH_S = 0.2  # each write costs as much as a small request
 _WRITE_S = 1.0  # a slower write continues in the background
 
 

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, load
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
-from cluster.idle import doze, tick
+from cluster.idle import DOZE_S, doze, is_idle, tick
 from cluster.keep_marks import clear_marks, set_mark
 from cluster.limits import CHUNK_BYTES, MIB
 from cluster.local.hosts import local_nodes_only
@@ -501,7 +501,7 @@ class MirrorKeeper:
             except (TrilithError, OSError) as error:
                 self._fail(drive, error)
                 self._unread.discard(drive)
-            with trio.move_on_after(READ_FACTS_S):
+            with trio.move_on_after(DOZE_S if is_idle() and self._is_shared(drive) else READ_FACTS_S):
                 await changed.wait()
         self._unread.discard(self._drives.pop(drive.folder))
 

@@ -1,6 +1,5 @@
 """The leader times its commits, and slows snapshots down while commits take longer than they did before."""
 
-from statistics import fmean
 from typing import NamedTuple
 
 import trio
@@ -50,7 +49,7 @@ class Slowdown:
 
     def adjust(self, *, is_sending: bool) -> None:
         """Judge the commits since the last call. `is_sending`: whether some member fetches a snapshot."""
-        mean_s = fmean(self._durations or [self._usual_s])
+        mean_s = sum(self._durations) / len(self._durations) if self._durations else self._usual_s
         self._durations.clear()
         if not is_sending:
             self._usual_s += (mean_s - self._usual_s) / (_USUAL_ROUNDS if self._usual_s else 1)

@@ -16,7 +16,7 @@ import trio
 from msgspec.structs import replace
 
 from api.cli.local import readiness
-from api.cli.local.folders.care import Care
+from api.cli.local.folders.care import LOOK_S, Care
 from api.cli.local.folders.folder_set import FolderSet
 from api.cli.output import say
 from api.client.endpoint import local
@@ -29,7 +29,7 @@ from cluster.local.address import PENDING, lost_address
 from cluster.local.create import ensure_private_folder
 from cluster.local.endpoints import ENDPOINTS_FILE, STARTING_FILE, Endpoints, Missing, write_endpoints
 from cluster.local.hints import program
-from cluster.local.hosts import AddressChange, pending_change
+from cluster.local.hosts import AddressChange, is_open_to_hosts, pending_change
 from cluster.local.log_pipe import LogPipe
 from cluster.local.supervisor import LOG_FILE, RUN_NAME, Supervisor
 from cluster.local.systemd import notify
@@ -91,8 +91,9 @@ class _HostAddress:
 
     async def wait_changed(self) -> None:
         """Return when a command has recorded another address, or the lost one is back."""
+        pause_s = _RECHECK_S if is_open_to_hosts(self._whole) else LOOK_S  # it may be opened while it runs
         while pending_change(self._whole) in (None, self._change):
-            await trio.sleep(_RECHECK_S)
+            await trio.sleep(pause_s)
             if self.left_out and not await trio.to_thread.run_sync(lost_address, self._whole, abandon_on_cancel=True):
                 return
 

@@ -25,7 +25,7 @@ from cluster.errors import Refused
 from cluster.limits import UNIX_PATH_BYTES_MAX
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, write_endpoints
 from cluster.local.supervisor import PID_FILE, take_lock
-from cluster.process import remove_pid, write_pid
+from cluster.process import remove_pid, use_one_heap, write_pid
 from cluster.volumes import depth_of, is_mount_point
 from cluster.work_folder import COPY_FILE, LOCK_FILE, RUN_NAME, identity_of, is_private
 from metaraft.members.replacement_state import PLAN_SUFFIX
@@ -88,6 +88,7 @@ class Access:
                 self.error = None
 
         if not self.hangs:
+            use_one_heap()  # the roles are forks of this process
             self._thread, self._began = threading.Thread(target=run, daemon=True), time.monotonic()
             self._thread.start()
         return self
