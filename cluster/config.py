@@ -254,6 +254,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         """The cluster's folder on a drive, for messages and large files. `base` may be a work folder."""
         return home_of(self.base)
 
+    def shown(self, text: str) -> Path:
+        """A path from the file for messages, which must not name a work folder."""
+        return Path(self.home, text)
+
     def log_file(self, name: str) -> Path:
         """The file with a node's log and other output."""
         return Path(self.home, self.run, f"{name}.log")

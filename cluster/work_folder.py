@@ -28,6 +28,9 @@ HOME_LINK = "home"
 FINDINGS_FILE = "folders.json"
 """In `run`: the supervisor's findings about the folders, as triples of severity, text and the words of a command."""
 
+UNSTORED_FILE = "unstored"
+"""In `run` of a work folder, while no drive takes changes. It has the cause."""
+
 OWN_FILES = (
     *("cluster.toml", "cluster.key", "credentials.json", "credentials.json.accepted", "metrics.token"),
     *("recipient.secret", "shared.json", "members.json", "address.json", "restored.json", "restoring"),

@@ -19,6 +19,7 @@ import os
 import re
 import shlex
 import ssl
+import sys
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -30,8 +31,9 @@ import click
 from api.client import known_clusters, profiles
 from api.client.progress import shown
 from cluster.config import FILE_NAME, Config, TcpAddress, address, load
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.local.endpoints import read_endpoints
+from cluster.local.hints import start
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.typed_files import UnusableFile, read_text
 from cluster.work_folder import home_of, is_work_folder, live_folder, own_names
@@ -105,7 +107,7 @@ def _versions(folder: Path) -> list[tuple[int, int] | None]:
 
 
 def _store_changes(folder: Path, before: object) -> None:
-    if _versions(folder) != before and folder.exists():
+    if _versions(folder) != before and folder.exists() and not isinstance(sys.exception(), TrilithError | OSError):
         from cluster.local.supervisor import wait_until_stored  # slow to import, and seldom needed
 
         wait_until_stored(folder)
@@ -211,7 +213,7 @@ def _of_profile(name: str, *, operator: bool) -> Access:
 
 def how_to_start(folder: Path) -> str:
     """What to do if the API of the cluster in `folder` does not respond."""
-    return _advice_while_supervised(folder) or f"`trilith up {shlex.quote(home_of(str(folder)))}` starts it"
+    return _advice_while_supervised(folder) or f"{start(Path(home_of(str(folder))))} starts it"
 
 
 def _advice_while_supervised(folder: Path) -> str | None:

@@ -3,7 +3,6 @@
 It names the identity of its folder, so that commands on a copy do not reach the original.
 """
 
-import shlex
 from contextlib import suppress
 from pathlib import Path
 
@@ -11,6 +10,7 @@ import msgspec
 
 from cluster.disk import write_file
 from cluster.errors import Refused, Unavailable
+from cluster.local.hints import start
 from cluster.work_folder import identity_of, is_supervised, live_folder
 
 ENDPOINTS_FILE = "endpoints.json"
@@ -65,7 +65,7 @@ def read_endpoints(directory: Path, *, needs_api: bool = True) -> Endpoints:
     except FileNotFoundError:
         raise Unavailable(
             "NotRunning",
-            f"no cluster is ready in {directory}; `trilith up {shlex.quote(str(directory))}` starts one, "
+            f"no cluster is ready in {directory}; {start(directory)} starts one, "
             "--dir FOLDER names one in another folder, and --endpoint URL one on another host "
             "(`trilith login URL` remembers it)",
         ) from None

@@ -1,17 +1,25 @@
 """Complete commands for messages, so that the operator can copy them."""
 
+import os
 import shlex
 import shutil
 import sys
 from collections.abc import Iterable
 from pathlib import Path
 
-from cluster.work_folder import home_of
+from cluster.work_folder import COPY_FILE, home_of
 
 
 def program() -> str:
     """`trilith` as a shell finds it: by name if it is in PATH, else by its path."""
     return "trilith" if shutil.which("trilith") else shlex.quote(str(Path(sys.executable).with_name("trilith")))
+
+
+def start(folder: Path) -> str:
+    """The command that starts the cluster in a folder."""
+    quoted = shlex.quote(str(folder))
+    is_server = os.path.exists(folder / COPY_FILE)
+    return f"`trilith server {quoted}`, with any further folders," if is_server else f"`trilith up {quoted}`"
 
 
 def replace_disk(node: str, folder: str) -> str:

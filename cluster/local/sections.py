@@ -15,7 +15,10 @@ import msgspec
 from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, checked, load, parse_toml
 from cluster.disk import lock_file, write_file
 from cluster.errors import Refused, Unavailable
+from cluster.local.supervisor import PID_FILE
+from cluster.process import read_pid
 from cluster.text import decode_text, encode_like
+from cluster.work_folder import RUN_NAME, UNSTORED_FILE
 
 LOCK_FILE = "cluster.toml.lock"
 
@@ -104,7 +107,13 @@ def set_dials(folder: str, places: Mapping[str, TcpAddress]) -> Config:
 
 @contextmanager
 def locked_for_change(lock: Path) -> Iterator[None]:
-    """Hold the lock `FILE.lock` while a command changes FILE. Raises Unavailable (ConfigInUse)."""
+    """Hold the lock `FILE.lock` while a command changes FILE. Raises Unavailable (ConfigInUse, NotStored)."""
+    with suppress(OSError):
+        cause = (lock.parent / RUN_NAME / UNSTORED_FILE).read_text()
+        if (
+            read_pid(lock.parent / RUN_NAME / PID_FILE) != os.getpid()
+        ):  # the supervisor repeats its changes at each start
+            raise Unavailable("NotStored", f"{lock.stem} was not changed, because no drive takes writes: {cause}")
     try:
         held = lock_file(lock)
     except BlockingIOError:

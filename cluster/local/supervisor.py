@@ -109,6 +109,7 @@ class Child:
     wanted: trio.Event = field(default_factory=trio.Event)  # an operator requests a start
     ended: trio.Event = field(default_factory=trio.Event)  # it is no longer supervised
     returns: bool = False  # to be added again once it has ended
+    is_replaceable: bool = False  # without an operator
     paused: bool = False  # stopped on request
 
     @property
@@ -340,9 +341,7 @@ class Supervisor:
                 assert isinstance(end, int)
                 child.given_up = end
                 awaits_data = lacked_data and end == RoleExit.CONFIG
-                child.failure = self._with_reason(child, f"{describe_exit(end)} and is not restarted")
-                child.failure += "; it starts by itself when its folder is back" if awaits_data else ""
-                self._report(child.failure)
+                self._give_up(child, end, awaits_data=awaits_data)
                 await (self._wait_for_data(child) if awaits_data else child.wanted.wait())
                 child.given_up = None
                 backoff = timings.restart_backoff_min_s
@@ -360,6 +359,15 @@ class Supervisor:
             with trio.move_on_after(backoff):
                 await child.stopping.wait()
             backoff = min(backoff * 2, timings.restart_backoff_max_s)
+
+    def _give_up(self, child: Child, code: int, *, awaits_data: bool) -> None:
+        former, child.failure = child.failure, self._with_reason(child, f"{describe_exit(code)} and is not restarted")
+        child.failure += "; it starts by itself when its folder is back" if awaits_data else ""
+        if child.is_replaceable:  # the reason would advise a command
+            child.failure = f"{child.name} cannot run on what its folder has; see {self.log_file(child.name)}"
+        self.changed.set()
+        if not child.is_replaceable or child.failure != former:
+            self._report(child.failure)
 
     async def _wait_for_data(self, child: Child) -> None:
         """Return when a node's data is there, or its start is requested."""

@@ -209,7 +209,8 @@ class ReadOnlyMember:
     async def _refuse_backup(self, request: Request, _stream: TransferStream) -> None:
         self._callers.refuse_but_operators(request)
         await trio.lowlevel.checkpoint()
-        raise Unavailable("CopyFailed", f"{self._node.name} could not create a snapshot: {self.refusal.message}")
+        cause = f"{self.refusal.message}. To save the data until then, copy all folders with tar or rsync"
+        raise Unavailable("CopyFailed", f"{self._node.name} could not create a snapshot: {cause}")
 
     def _members(self, _request: Request, reply: Reply) -> None:
         applied, in_force = self._committed_membership, self.membership

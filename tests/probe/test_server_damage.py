@@ -6,7 +6,7 @@ import itertools
 import shutil
 import subprocess
 import threading
-from collections import Counter
+from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from random import Random
@@ -64,6 +64,16 @@ def damage(file, fault, random):
     return {key for key in inside if PLAIN[key] not in after} if inside else {ENCRYPTED}
 
 
+def together(files):
+    """Four folders have many files, so each start gets several: one of a member, of two disks, of `run`, and a key or
+    setting."""
+    kinds = defaultdict(list)
+    for file in files:
+        top = file.parts[1] if len(file.parts) > 2 else ""
+        kinds[top.partition("-")[0], top in ("chunk-1", "chunk-2")].append(file)
+    return [[*filter(None, names)] for names in itertools.zip_longest(*kinds.values())]
+
+
 def wait_named(server, keys):
     """The status names the first few."""
     block_until(lambda: any(f"files/{key}" in server.findings() for key in keys), logs=server.findings)
@@ -95,9 +105,10 @@ def test_damage_to_any_file_costs_only_what_it_hit(folder, count, fault):
     user = fill(folders)
     folder.rename(whole)
     counts, failures = Counter(), {}
-    for number, name in enumerate(sorted(one.relative_to(whole) for one in whole.rglob("*") if one.is_file())):
+    files = sorted(one.relative_to(whole) for one in whole.rglob("*") if one.is_file())
+    for number, names in enumerate([[name] for name in files] if count == 1 else together(files)):
         subprocess.run(["cp", "-a", whole, folder], check=True)
-        hit = damage(folder / name, fault, Random(f"{fault}{number}"))
+        hit = {key for name in names for key in damage(folder / name, fault, Random(f"{fault}{number}"))}
         try:
             with Server(*folders) as server:
                 server.wait_whole({key: OBJECTS[key] for key in OBJECTS if count > 1 or key not in hit}, user)
@@ -107,17 +118,17 @@ def test_damage_to_any_file_costs_only_what_it_hit(folder, count, fault):
                 else:
                     server.wait_ok()
                 server.put({"new": b"new" * 5000})
-            counts.update(files=1, with_loss=bool(lost), objects_lost=len(lost))
+            counts.update(starts=1, files=len(names), with_loss=bool(lost), objects_lost=len(lost))
         except Exception as error:  # noqa: BLE001 - the sweep goes on, and names all failures
-            failures[str(name)] = error
-            print(f"FAILED {count} {fault} {name}: {error!r}", flush=True)
+            failures[str(names)] = error
+            print(f"FAILED {count} {fault} {names}: {error!r}", flush=True)
         shutil.rmtree(folder)
     print(f"{count} folders, {fault}: {dict(counts)}")
     assert not failures
 
 
 BUSY = {"timings.trash_s": 0, "timings.horizon_s": 4, "limits.journal_segment_bytes": 256 * KIB}
-BUSY |= {"limits.journal_tail_bytes": 0}
+BUSY |= {"limits.journal_tail_bytes": 1024 * KIB}
 """Garbage is collected, packs are compacted and the log is cut within seconds."""
 
 COPIERS = (

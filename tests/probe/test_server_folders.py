@@ -156,6 +156,17 @@ def test_modes_owners_and_empty_folders_may_change(folder):
         assert stat.S_IMODE((folder / "cluster.key").stat().st_mode) == 0o600
 
 
+def test_no_key_is_changed_while_no_drive_could_keep_it(folder):
+    with Drives(folder) as drives:
+        drive = drives.mount("d", "tmpfs")
+        filled(drive, enter=drives.enter)
+        drives.remount("ro", drive)
+        with Server(drive, enter=drives.enter) as server:
+            done = trilith("key", "rotate-root", "--revoke", "--dir", drive, enter=drives.enter)
+            assert (done.returncode, "was not changed" in done.stdout) == (5, True), done.stdout
+            assert not server.lacks(OBJECTS)
+
+
 SHARES = {
     "smb": "bindfs -f --perms=0755 --chmod-ignore",
     "nfs": "bindfs -f --force-user=1024",

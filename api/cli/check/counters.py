@@ -35,7 +35,7 @@ def _print_comparison(directory: str) -> None:
     file = Path(config.home, config.run, "check.snapshot")
     with meter() as progress, ExitStack() as opened:
         # Checks take turns at one name, so the next check replaces what a killed one has left.
-        with file.with_suffix(".lock").open("a") as lock:
+        with (config.path(config.run) / "check.lock").open("a") as lock:
             progress.start("waiting for another check", None)
             fcntl.flock(lock, fcntl.LOCK_EX)
             save_snapshot(config, file, progress, replace=True)

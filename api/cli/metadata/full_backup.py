@@ -57,7 +57,7 @@ def add(
             _print_removal(added.removal)
     if added.is_key_new:
         need = "nothing can be restored" if is_remote(text) else "keys and encrypted objects cannot be restored"
-        say(f"Keep a copy of {config.path(config.identity.cluster_key)} apart from this site and from the backup.")
+        say(f"Keep a copy of {config.shown(config.identity.cluster_key)} apart from this site and from the backup.")
         say(f"The backup does not contain it, and without it {need}.")
     if every_s:
         set_schedule(config, added.destination, BackupSchedule(every_s, keep))

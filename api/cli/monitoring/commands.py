@@ -68,7 +68,7 @@ def scrape_config(directory: str | None) -> None:
     is_public = config.s3.public_operator and not is_loopback(parse_listen(targets[0])[0])
     authority = (
         "    tls_config:",
-        f"      ca_file: {json.dumps(str(Path(config.home, config.identity.tls, AUTHORITY)))}",
+        f"      ca_file: {json.dumps(str(config.shown(config.identity.tls) / AUTHORITY))}",
     )
     lines = (
         "scrape_configs:",
@@ -76,7 +76,7 @@ def scrape_config(directory: str | None) -> None:
         f"    scheme: {'https' if is_public else running.scheme}",
         *(authority if is_public and has_authority(tls) else ()),
         "    authorization:",
-        f"      credentials_file: {json.dumps(str(Path(config.home, config.metrics.token_file)))}",
+        f"      credentials_file: {json.dumps(str(config.shown(config.metrics.token_file)))}",
         "    static_configs:",
         f"      - targets: {json.dumps(targets)}",
     )
@@ -93,14 +93,14 @@ def _provide_token(config: Config, file: Path) -> bool:
             write_file(file, f"{derived_tokens(config)[0]}\n".encode(), 0o600)
         else:  # a cluster without TCP has only one host, and a random token survives a key rotation
             make_token(file)
-        say(f"created {file}; Prometheus needs this file")
+        say(f"created {config.shown(config.metrics.token_file)}; Prometheus needs this file")
         return speaks_tcp(config)
     if not found.startswith(PREFIX):
         return False
     if found != (current := derived_tokens(config)[0]):
         # Overwrite the file in place, because its group and mode may have been set for Prometheus.
         file.write_text(f"{current}\n", "ascii")
-        say(f"renewed {file} for the new cluster key; Prometheus needs it before `trilith cluster-key remove`")
+        say(f"renewed {file.name} for the new cluster key; Prometheus needs it before `trilith cluster-key remove`")
     return True
 
 

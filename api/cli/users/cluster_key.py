@@ -87,7 +87,7 @@ def add(directory: str | None) -> None:
         if sharing.is_shared
         else "copy it to each host with an API process or a steward"
     )
-    click.echo(f"{file} has the next key; {step}")
+    click.echo(f"{_shown(config)} has the next key; {step}")
 
 
 @cluster_key.command()
@@ -103,7 +103,9 @@ def rotate(directory: str | None) -> None:
         if keys.next is None and keys.former:  # an earlier attempt may have ended after the switch
             sharing.spread(CLUSTER_KEY)
             if count := _with_metadata(config, lambda meta: encrypt_again(meta, keys, config)):
-                click.echo(f"{file} has had a new key already; {count} more secret keys were encrypted with it")
+                click.echo(
+                    f"{_shown(config)} has had a new key already; {count} more secret keys were encrypted with it"
+                )
                 return
         if keys.next is None:
             if not sharing.is_shared and (others := _with_metadata(config, lambda meta: _elsewhere(meta, config))):
@@ -118,7 +120,7 @@ def rotate(directory: str | None) -> None:
         write_cluster_keys(file, keys)
         sharing.spread(CLUSTER_KEY)
         count = _with_metadata(config, lambda meta: encrypt_again(meta, keys, config))
-    click.echo(f"{file} has a new key; {count} secret keys were encrypted with it. Keep a copy of the file")
+    click.echo(f"{_shown(config)} has a new key; {count} secret keys were encrypted with it. Keep a copy of the file")
     click.echo(f"run `trilith cluster-key remove` after {_minute(_needed_until(keys))}, to remove the old key")
     if sharing.is_shared:
         sharing.report()
@@ -136,9 +138,9 @@ def remove(directory: str | None, end_sessions: bool) -> None:
         keys = read_cluster_keys(file)
         if not keys.former:
             if sharing.is_shared:  # a script for an earlier release runs this on each host
-                click.echo(f"{file} has no former key")
+                click.echo(f"{_shown(config)} has no former key")
                 return
-            raise Refused("NoFormerKey", f"{file} has no former key")
+            raise Refused("NoFormerKey", f"{_shown(config)} has no former key")
         if not end_sessions and datetime.now(UTC) < _needed_until(keys):
             message = f"temporary credentials may need the former key until {_minute(_needed_until(keys))}"
             raise Refused("KeyInUse", f"{message}; --end-sessions ends them now")
@@ -156,7 +158,7 @@ def remove(directory: str | None, end_sessions: bool) -> None:
         _pass_keys_to_backups(config)
         write_cluster_keys(file, replace(keys, former=()))
         sharing.spread(CLUSTER_KEY)
-    click.echo(f"{file} has no former key; secrets and temporary credentials encrypted with one are refused")
+    click.echo(f"{_shown(config)} has no former key; secrets and temporary credentials encrypted with one are refused")
     click.echo(
         "backup files from before the rotation need the former key: keep the old copy of the file as long as them"
     )
@@ -237,6 +239,10 @@ def _add(config: Config, keys: ClusterKeys, sharing: Sharing) -> ClusterKeys:
 def _with_metadata[T](config: Config, act: Callable[[MetaClient], Awaitable[T]]) -> T:
     """Run `act` with connections to the metadata. Raises the errors of `act`, and Refused (BadKeys)."""
     return operate(msgspec.structs.replace(config, chunkd=()), lambda meta, _nodes: act(meta))
+
+
+def _shown(config: Config) -> Path:
+    return config.shown(config.identity.cluster_key)
 
 
 def _file(config: Config) -> Path:

@@ -27,7 +27,7 @@ from cluster.local.endpoints import FAILED_FILE
 from cluster.local.hints import program
 from cluster.local.hosts import is_open_to_hosts
 from cluster.local.supervisor import STORE_SUFFIX, STORED, Child, Supervisor
-from cluster.work_folder import FINDINGS_FILE, RUN_NAME, is_work_folder
+from cluster.work_folder import FINDINGS_FILE, RUN_NAME, UNSTORED_FILE, is_work_folder
 
 LOOK_S = 10.0
 """Interval in which the folders are looked at while all is well (chosen)."""
@@ -63,6 +63,7 @@ class Care:
     async def run(self) -> None:
         """Returns if the host must start again from a work folder. Raises Unavailable (CannotServe)."""
         supervisor, folders, stamp = self._supervisor, self._folders, self._stamp()
+        self._follow_drives()
         async with trio.open_nursery() as nursery:
             while True:
                 supervisor.changed = trio.Event()
@@ -103,6 +104,11 @@ class Care:
             cause = self._folders.refresh()
         except (TrilithError, OSError) as error:
             cause = str(error)
+        if is_work_folder(base := self._folders.base):
+            with suppress(OSError):
+                (base / RUN_NAME / UNSTORED_FILE).write_text(cause) if cause else (
+                    base / RUN_NAME / UNSTORED_FILE
+                ).unlink()
         for request in requests:
             with suppress(OSError), request.open("r+") as file:
                 file.write("" if file.read() else cause or STORED)
@@ -119,6 +125,7 @@ class Care:
         for child in self._supervisor.children:
             if (folder := self._folders.folder_of(child.name)) is None:
                 continue
+            child.is_replaceable = len(self._folders.folders) > 1 and folder in self._folders.own and not folder.problem
             drive = folder.look.identity, folder.problem, child.name in folder.look.nodes
             if self._drives.get(child.name, drive) != drive:
                 self._retried.discard(child.name)
@@ -162,13 +169,10 @@ class Care:
 
     def _suspects(self) -> list[Child]:
         """The nodes on working drives that have given up, or whose process has not been examined since its start."""
-        if len(self._folders.folders) == 1:
-            return []
-        working = [one for one in self._folders.own if not one.problem]
         return [
             child
             for child in self._supervisor.children
-            if self._folders.folder_of(child.name) in working
+            if child.is_replaceable
             and trio.current_time() >= self._due.get(child.name, -math.inf)
             and not child.paused
             and (_has_given_up(child) or (child.was_ready and self._examined.get(child.name) is not child.process))
