@@ -211,7 +211,7 @@ def _explain(error: Exception, name: str, *, is_alone: bool) -> int:
         + replace
     )
     if is_alone:
-        untrusted = f"{name} cannot mend itself: keep its folder, check the drive, then {replace}"
+        untrusted = f"{name} cannot mend itself here: keep its folder, check the drive, then {replace}"
 
     def has(kind: type[Exception]) -> bool:
         return any(isinstance(one, kind) for one in errors)

@@ -272,8 +272,11 @@ async def running_cluster(
         )
         async with trio.open_nursery() as nursery:
             found = WholeCluster(config, apps, nursery, memory)
-            for name in [member.name for member in config.member] + [chunkd.name for chunkd in config.chunkd]:
-                await found.start(name)
+            for node in (
+                *config.chunkd,
+                *config.member,
+            ):  # a member looks at the disks, which their first start formats
+                await found.start(node.name)
             await start_services(nursery, apps, config, apps.nodes.me)
             if ready:
                 with trio.fail_after(PATIENCE_S), skipping_idle_time():

@@ -73,7 +73,7 @@ class Server(ExitStack):
             stack.callback(self.process.terminate)
             outcomes = ("Trilith is ready", "Trilith serves")
             block_until(lambda: any(map(self.said.__contains__, outcomes)) or self.process.poll() is not None)
-            assert self.process.returncode is None, self.said
+            assert self.process.returncode is None, (self.process.returncode, self.said)
             self.push(stack.pop_all())
         return self
 

@@ -1,6 +1,7 @@
 """`trilith server` on folders that are replaced, missing, moved, copied, or on a NAS."""
 
 import os
+import re
 import shutil
 import stat
 import subprocess
@@ -116,6 +117,24 @@ def test_the_survivor_of_two_folders_has_everything(folder, lost):
         assert not server.lacks(OBJECTS, user)
         server.wait_ok()
         server.put(contents(3))
+    empty(folders[lost])
+    with Server(*folders) as server:
+        server.wait_ok()
+
+
+def test_after_the_recovery_from_two_lost_folders_any_one_may_fail_again(folder):
+    folders = [folder / name for name in "abcd"]
+    user = filled(*folders)
+    empty(folders[0]), empty(folders[1])
+    advice = re.search(r"trilith (recover [^`]*)", refusal(*folders))[1].split()
+    recovered = trilith(*advice, "--yes", "--port", "0", "--admin-port", "0")
+    added = [
+        trilith(*words, "--dir", folders[2]) for words in (*(["disk", "add", one] for one in folders[:2]), ["down"])
+    ]
+    assert [done.returncode for done in (recovered, *added)] == [8, 0, 0, 0], recovered.stdout
+    with Server(*folders) as server:
+        assert not server.lacks(OBJECTS, user)
+    assert sorted(len([*one.glob("meta-?")]) for one in folders) == [0, 1, 1, 1]
 
 
 @pytest.mark.parametrize("names", ["a", "ab"])

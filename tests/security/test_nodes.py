@@ -159,6 +159,7 @@ BODIES: dict[Method, Callable[[str | bytes], list[object]]] = {
     Method.PUT_SMALL: lambda name: [name, b"", 1, bytes(16), b"x"],
     Method.GET_SMALL: lambda name: [name, 0, None, True],
     Method.HAVE: lambda name: [[name]],
+    Method.UNDELETE: lambda name: [[name]],
     Method.STAT: lambda name: [name],
     Method.RENEW: lambda name: [[name], 1],
     Method.DELETE: lambda name: [[name], 1, bytes(16)],

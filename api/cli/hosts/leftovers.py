@@ -12,6 +12,8 @@ from cluster.config import Config
 from cluster.local.hosts import LISTEN_FILE, own_host
 from cluster.local.supervisor import RUN_NAME, ask_to_end
 from metaraft.members.folders import incarnation_of, lock_journal
+from metaraft.mending import stamp
+from metaraft.mirror import newer_state
 from metaraft.server import crash_marker
 
 END_S = 30.0
@@ -46,7 +48,7 @@ def _moved_away(config: Config, members: Iterable[MemberPlace]) -> Iterator[tupl
 def _delete(config: Config, name: str, folder: Path) -> None:
     """The operator may have put other things into the folder, even a disk, so only the member's own files go."""
     (config.path(config.identity.tls) / f"{name}.key").unlink(missing_ok=True)
-    for file in (LISTEN_FILE, crash_marker.FILE, crash_marker.BEFORE):
+    for file in (LISTEN_FILE, crash_marker.FILE, crash_marker.BEFORE, stamp.FILE, newer_state.FILE):
         (folder / file).unlink(missing_ok=True)
     for part in ("store", "journal"):  # the journal comes last, because the next attempt needs its incarnation
         shutil.rmtree(folder / part, ignore_errors=True)

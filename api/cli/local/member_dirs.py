@@ -5,6 +5,7 @@ the next attempt copies it anew. A member that is in one of the given folders st
 """
 
 import shutil
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from cluster.disk import Disk, sync_directory
 from cluster.errors import Refused
 from cluster.local.hosts import local_nodes_only
 from cluster.local.sections import Document, edit_config
-from metaraft.members.folders import incarnation_of, lock_journal
+from metaraft.members.folders import incarnation_of, lock_journal, set_aside
 from metaraft.storage.filesystem import write_in_place
 
 
@@ -30,7 +31,19 @@ def spread_members(config: Config, folders: tuple[str, ...]) -> Config:
     return config
 
 
-def _move(config: Config, node: MemberConfig, new: Path) -> Config:
+def separate_members(config: Config, folders: Sequence[Path]) -> Config:
+    """Move a server's member that shares one of its folders with another member, as after a recovery, into a folder
+    without one. Raises as `spread_members`."""
+    for node in reversed(config.member):
+        members = [config.path(other.directory) for other in config.member]
+        used = [one.parent for one in members]
+        free = [folder for folder in folders if folder not in used]
+        if free and used.count(config.path(node.directory).parent) > 1 and all(map(incarnation_of, members)):
+            config = _move(config, node, free[0] / node.name, hides_old=True)
+    return config
+
+
+def _move(config: Config, node: MemberConfig, new: Path, *, hides_old: bool = False) -> Config:
     def change(document: Document) -> None:
         next(section for section in document["member"] if section["name"] == node.name)["directory"] = str(new)
 
@@ -51,6 +64,9 @@ def _move(config: Config, node: MemberConfig, new: Path) -> Config:
         for path in own:
             (shutil.copytree if path.is_dir() else shutil.copy2)(path, partial / path.name)
         Disk().sync_filesystem(partial)
+        if hides_old:  # a server finds members by their names; it replaces a missing one, and refuses a double
+            old = set_aside(old) or old
+            own = [old / path.name for path in own]
         partial.rename(new)
         sync_directory(new.parent)
         config = edit_config(config.base, change)

@@ -249,3 +249,5 @@ def next_steps(findings: Findings) -> Iterator[str]:
         yield f"  Stop it, and start your server with its usual options and variables (root is {server.root_name}):"
         yield f"    {program()} down {folder}"
         yield f"    {program()} server {shlex.join(server.folders)}"
+        if findings.missing_disks:
+            yield "  Give it each new drive too, after `trilith disk add`."

@@ -95,8 +95,11 @@ def server(
         folders.open(partial(_create, folders, first))
         config = _follow_variables(load(folders.base / FILE_NAME), key, values)
         config = settings.store_certificate(config, certificate)
+        working = [one.path for one in folders.own if not one.problem]
+        if len(working) == len(paths) >= 3 and not is_open_to_hosts(config):
+            config = _separate_members(config, working)
         folders.refresh(trusts_base=True)
-        empty, others = foreign_folders(config, [one.path for one in folders.own if not one.problem])
+        empty, others = foreign_folders(config, working)
         _warn(config, [one for one in others if certs_dir is None or one != certs_dir.resolve()])
         applying = [partial(apply_at_start, apply_file)] if apply_file else []
         steps = [partial(_make_buckets, buckets, empty), partial(store_targets, targets), *applying]
@@ -150,6 +153,16 @@ def _create(found: FolderSet, given: dict[str, Any]) -> None:
     disks = tuple(str(folder / f"chunk-{number}") for number, folder in enumerate(folders, 1))
     spread = given | {"disks": disks, "member_dir": tuple(map(str, folders))}
     create(folders[0], shape_of(spread, members=3 if len(folders) >= 3 else 1, chunkds=len(disks)), forks=True)
+
+
+def _separate_members(config: Config, folders: Sequence[Path]) -> Config:
+    from api.cli.local.member_dirs import separate_members  # a server with one folder would keep it in memory
+
+    try:
+        return separate_members(config, folders)
+    except (Refused, OSError) as error:
+        say(f"warning: two members share a folder, so the server cannot do without that one: {error}")
+        return config
 
 
 def _follow_variables(config: Config, key: Credentials | None, values: dict[str, Any]) -> Config:

@@ -13,7 +13,7 @@ from api.operator.status.hosts import nodes_of_down_hosts, tcp_host
 from api.operator.status.report import Memory, Report, Survey
 from api.operator.status.scrub import report_scrub, scrub_backlog
 from chunkd.protocol.messages import NodeStatus, VerifierStatus
-from cluster.config import ChunkdConfig, Config, address
+from cluster.config import MISSING, ChunkdConfig, Config, address
 from cluster.local.hints import replace_disk
 from cluster.ports import host_of
 from cluster.text import plural
@@ -121,6 +121,8 @@ async def explain_down(chunkds: list[ChunkdFacts], config: Config, memory: Memor
 
 
 def _folder_fault(config: Config, node: ChunkdConfig) -> str:
+    if node.directory.startswith(f"{MISSING}/"):
+        return "its folder hangs, or was not given to the server"
     if not node.listen.startswith("unix:") and not os.path.exists(config.log_file(node.name)):
         return ""  # the daemon may run in another container, with other mounts
     folder = os.path.realpath(config.path(node.directory))

@@ -51,10 +51,14 @@ def test_a_corrupted_replica_counts_until_it_is_noticed_and_harms_no_other(kind,
         store.packs.note_level(LEVEL)
         for seed in range(50):
             put(store, Random(seed).randbytes(size))
+        hit = 0
         for seed, replica in enumerate(list(replicas(disk))):
+            content = slice(replica.offset, replica.offset + replica.length)
+            before = replica.path.read_bytes()[content]
             assert (store.report(replica.name), replica.is_packed) == ("good", size == 5000)
             found.damaged.add(corrupt(disk, replica, kind, Random(seed)))
             assert found.unrepaired() == [replica]
-            assert store.report(replica.name) == "bad"
+            hit += (is_hit := replica.path.read_bytes()[content] != before)
+            assert store.report(replica.name) == ("bad" if is_hit else "good"), "a header alone is made again"
             assert found.unrepaired() == []
-        assert len(store.quarantined()) == 50
+        assert len(store.quarantined()) == hit > 40

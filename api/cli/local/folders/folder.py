@@ -22,10 +22,12 @@ from chunkd.store.layout import FolderFormat, read_format
 from cluster.config import FILE_NAME, Config
 from cluster.disk import is_named
 from cluster.errors import Refused
+from cluster.identity import Credentials
 from cluster.limits import UNIX_PATH_BYTES_MAX
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, write_endpoints
 from cluster.local.supervisor import PID_FILE, take_lock
 from cluster.process import remove_pid, use_one_heap, write_pid
+from cluster.text import prepare_types
 from cluster.volumes import depth_of, is_mount_point
 from cluster.work_folder import COPY_FILE, LOCK_FILE, RUN_NAME, identity_of, is_private
 from metaraft.members.replacement_state import PLAN_SUFFIX
@@ -33,6 +35,8 @@ from metaraft.members.replacement_state import PLAN_SUFFIX
 _NODE = re.compile(r"(meta|chunk)-[0-9]+")
 _SECRET = re.compile(r".*\.(key|secret|copy|accepted)|credentials\.json")
 _ON_EMPTY_DRIVES = re.compile(rf"lost\+found|\..*|{RUN_NAME}")
+
+prepare_types(Config, Copy, Credentials, Endpoints, FolderFormat)
 
 
 @dataclass(frozen=True)
@@ -212,6 +216,7 @@ class Folder:
         names += [FILE_NAME] * bool(look.config and look.config.ldap.bind_password)
         for name in (RUN_NAME, "audit", *look.nodes):
             _close(self.path / name, 0o077)
+        _close(self.path / FILE_NAME, 0o022)
         _close(self.path / "metrics.token", 0o007)
         return sorted(name for name in names if not _close(self.path / name, 0o077))
 

@@ -80,7 +80,8 @@ def _read(folder: Path, names: set[str]) -> Files:
         except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
             continue
         except PermissionError:
-            raise
+            if _is_needed(name):  # a token may belong to its scraper
+                raise
         except OSError:
             files[name] = b""
     return files
@@ -118,7 +119,7 @@ def is_damaged(name: str, before: bytes | None, found: bytes | None, *, was_writ
     if before is None or (found or b"").startswith(_LINK):
         return False
     if found is None:  # commands delete the other files on purpose
-        return name.startswith("tls/") or name in _NEVER_DELETED
+        return _is_needed(name)
     flips = [a ^ b for a, b in zip(before, found, strict=True) if a != b] if len(before) == len(found) else []
     is_flipped = len(flips) == 1 and flips[0].bit_count() == 1
     is_cut, has_zeros = before.startswith(found), b"\0\0\0\0" in found
@@ -140,6 +141,10 @@ def drops_all_keys(before: bytes, found: bytes) -> bool:
         old, new = (set(ClusterKeys.decode(decode_text(one)).all) for one in (before, found))
         return old.isdisjoint(new)
     return False
+
+
+def _is_needed(name: str) -> bool:
+    return name.startswith("tls/") or name in _NEVER_DELETED
 
 
 def _is_key(name: str, content: bytes) -> bool:

@@ -1,8 +1,10 @@
-"""The small files of a server, and the places of its nodes. No process is started."""
+"""The small files of a server, and the places of its nodes. No role is started."""
 
 import errno
 import os
 import shutil
+import subprocess
+import sys
 from contextlib import contextmanager
 
 import pytest
@@ -173,3 +175,19 @@ def test_copied_pid_files_and_endpoints_are_not_believed(tmp_path):
     assert read_endpoints(moved).object == "http://a"
     with pytest.raises(Unavailable):
         read_endpoints(copy)
+
+
+READ_AT_ONCE = """
+import sys
+from pathlib import Path
+from api.cli.local.folders.folder_set import FolderSet
+sys.setswitchinterval(1e-6)
+with FolderSet([*map(Path, sys.argv[1:])], is_server=True, check=print) as folders:
+    folders.open(sys.exit)
+"""
+
+
+def test_a_new_process_reads_all_folders_at_once_without_a_crash(tmp_path):
+    with opened(*(paths := [tmp_path / name for name in "abcdefgh"])):
+        pass
+    subprocess.run([sys.executable, "-P", "-c", READ_AT_ONCE, *paths], check=True)
