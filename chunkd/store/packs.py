@@ -121,6 +121,7 @@ class Packs:
                 self.folder.health.errors += 1
                 with suppress(Unavailable):
                     self.append([Chunk(name, *content)])
+                    self.folder.write_marks()
                     return "good"
             if self.note_verified(found[1], is_good=is_good):
                 if not is_good:
