@@ -144,7 +144,7 @@ class Site(Hosts):
         def is_mirrored():
             with suppress(OSError):
                 whole = (one for one in self.root.glob("1?/mirrors/*") if one.suffix != ".partial")
-                return any(b"later-" in (one / "entries").read_bytes() for one in whole)
+                return any(b"later-" in (one / "base").read_bytes() for one in whole)
 
         with load_in_threads(write, pause_s=0.05):
             block_until(lambda: len(self.written) > before + 20 and is_mirrored())
