@@ -87,6 +87,7 @@ class LineLogger:
         self._file = file
         self._in_memory = isinstance(getattr(file, "buffer", None), io.BytesIO)
         self._is_pipe = not self._in_memory and _is_pipe(file)
+        self._never_blocks = file is not None and self._is_pipe and not os.get_blocking(file.fileno())
         self._cut = b""  # ends a line that was partly lost
 
     def msg(self, line: str | bytes) -> None:
@@ -105,9 +106,12 @@ class LineLogger:
             return
 
     def _write_to_pipe(self, descriptor: int, line: bytes) -> None:
+        text = self._cut + line
+        if self._never_blocks:  # the supervisor's pipe
+            self._cut = b"\n" * (os.write(descriptor, text) < len(text))
+            return
         poll = select.poll()
         poll.register(descriptor, select.POLLOUT)
-        text = self._cut + line
         for start in range(0, len(text), select.PIPE_BUF):
             if not poll.poll(0):
                 self._cut = b"\n" if start else self._cut

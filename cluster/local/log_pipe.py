@@ -39,8 +39,7 @@ class LogPipe:
     def open(self) -> int:
         """The descriptor to write to. Raises OSError."""
         if self._ends is None:
-            self._ends = os.pipe2(os.O_CLOEXEC)
-            os.set_blocking(self._ends[0], False)
+            self._ends = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
             with suppress(OSError):
                 fcntl.fcntl(self._ends[0], fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
             self._is_open.set()

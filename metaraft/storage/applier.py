@@ -3,7 +3,7 @@
 * Entries are applied in order, in slices of bounded size. Only one runs at a time: on the event loop if it is short, in
   a thread if it is long or may be heavy, or if the disk is slow.
 * A slice is one transaction. But while clients only write objects and there is space, the leader's transaction stays
-  open for the slices that follow, for `OPEN_S` at most. A query ends it at once.
+  open for the slices that follow, for a moment (`OPEN_S`). A query ends it at once.
 * A result is reported once its slice is executed, before the database's own sync: the entry is durable in the journals
   of a majority and has the same result wherever and whenever it is executed. Reads wait for the end of the transaction.
 * The Ready loop never waits for a slow disk. It passes on only the commit index: entries are read from the journal, and
@@ -69,6 +69,9 @@ ROOM_PAUSE_S = 1.0
 
 _SHARES_MAX = 4
 """A transaction of several slices may take so many times as long as that of one, and its disk still counts as quick."""
+
+_ALONE_FACTOR = 3
+"""The transaction of the only voter stays open so many times as long, because its commits also cost thread hops."""
 
 _OBJECT_WRITES = (PutObject, PutPart, DeleteObject, AddHolders)
 
@@ -269,14 +272,15 @@ class Applier:
             await in_thread(partial(self._apply_in_thread, entries, transaction, report, stays_open=stays_open))
         else:
             thread = self._begin()
+            factor = 1 if thread is None else _ALONE_FACTOR
             self._executed(entries, self._database.execute(entries))
             if stays_open:
-                with trio.move_on_after(self._open_s, shield=True):
+                with trio.move_on_after(factor * self._open_s, shield=True):
                     while self._execute_following(transaction, self._executed):
                         self._committed = trio.Event()
                         await self._committed.wait()
             await trio.lowlevel.cancel_shielded_checkpoint()  # lets the responses be sent
-            commit = partial(self.latency.timed, self._commit, min(transaction.slices, _SHARES_MAX))
+            commit = partial(self.latency.timed, self._commit, min(transaction.slices, factor * _SHARES_MAX))
             if thread is None:
                 commit()
             elif not thread.call_briefly(commit):

@@ -223,7 +223,9 @@ class FolderSet(ExitStack):
         for path, found in contents.items():
             for name in found.nodes:
                 if first.setdefault(name, path) != path:
-                    raise Refused("SameDisk", f"{first[name]} and {path} both have {name}; give only one of them")
+                    raise Refused(
+                        "SameDisk", f"{first[name]} and {path} both have {name}; give only the one that was in use last"
+                    )
         lost = [node.name for node in config.member if node.name in self._placement.places and node.name not in first]
         if first and 2 * len(lost) >= len(config.member) and not is_open_to_hosts(config):
             problems = "".join(f"; {one.path} {one.problem}" for one in self.folders if one.problem)
