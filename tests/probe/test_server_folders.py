@@ -48,6 +48,7 @@ def test_four_folders_of_an_earlier_release_lose_nothing_with_the_first(folder):
     with Server(*folders) as server:
         volumes.verify_volume(4, server.url)
         server.wait_ok()
+        assert "cluster.key is on a drive with data" in server.findings()
     assert all(any(folders[0].glob(name)) for name in ("cluster.key", "meta-1/journal/*", "chunk-1/format"))
 
 

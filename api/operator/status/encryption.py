@@ -12,6 +12,7 @@ from api.operator.schema import EncryptionFacts
 from api.operator.status.report import Report, Survey
 from cluster.text import plural
 from cluster.volumes import volume_of
+from cluster.work_folder import is_work_folder
 from metaraft.protocol.model import SpaceInfo
 
 ENDING_S = 24 * 3600
@@ -30,6 +31,7 @@ _ENCRYPTION: tuple[Row[EncryptionFacts], ...] = (
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     """Report the keys, as this process sees them."""
     found, file = await read_keys(survey.calls), survey.config.path(survey.config.identity.cluster_key)
+    is_in_each_folder = is_work_folder(file.parent) and survey.config.s3.like_minio
     keys = [one.key for one in found if one.key is not None]
     drive = (await trio.to_thread.run_sync(volume_of, file)).drive if keys else ""
     drives = {*survey.memory.drives.values(), *(site.drive for site in Layout.of(space, survey.nodes).sites)}
@@ -42,7 +44,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         outdated=sum(one.outdated for one in found),
         unreadable=unreadable,
         problems=states.problems,
-        cluster_key_on_data_drive=bool(drive) and drive in drives,
+        cluster_key_on_data_drive=is_in_each_folder or (bool(drive) and drive in drives),
     )
     for name, problem in facts.problems.items():
         report.add("degraded", f"the key {name} cannot be used: {problem}", "kms", "list")

@@ -26,6 +26,7 @@ from api.cli.local.folders.own_files import (
     config_in,
     drops_all_keys,
     is_damaged,
+    is_superseded,
     put_file,
     read_files,
 )
@@ -37,7 +38,6 @@ from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import recover
 from cluster.local.hosts import is_open_to_hosts
-from cluster.local.public import CERTIFICATE
 from cluster.local.sections import Document, edit_config
 from cluster.local.supervisor import announced
 from cluster.work_folder import HOME_LINK, RUN_NAME, is_work_folder, path_key
@@ -49,8 +49,6 @@ PATIENCE_S = 60.0
 """How long a start waits for folders that it cannot do without: drives may have to spin up (chosen)."""
 
 _SHARED_SOCKETS = re.compile(r"^unix:/.*/trilith-[0-9]+-[0-9a-f]{12}/")  # `cluster.local.create.socket_folder`
-
-_CERTIFICATE = f"tls/{CERTIFICATE}"
 
 type Finding = tuple[str, str, tuple[str, ...]]
 
@@ -269,8 +267,7 @@ class FolderSet(ExitStack):
             if found == before:
                 continue
             is_routine = not is_start and one.path == self.base and name not in (FILE_NAME, *KEYS) and found != b""
-            # A certificate of another authority removes the files of the cluster's own.
-            is_routine |= found is None and name.startswith("tls/public-ca.") and _CERTIFICATE in look.written
+            is_routine |= found is None and is_superseded(name, look.files, look.written)
             if found != self._copy.files.get(name):
                 if not is_routine and is_damaged(name, before, found, was_written=name in look.written):
                     self._note(f"{file} was {'missing' if found is None else 'damaged'}, so its copy is used")

@@ -5,7 +5,7 @@ Each folder has them twice: as plain files, which people and commands change, an
 """
 
 import os
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
@@ -19,6 +19,7 @@ from cluster.config import FILE_NAME, Config, Identity, checked, parse_toml
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Refused
 from cluster.identity import Credentials
+from cluster.local.public import AUTHORITY, AUTHORITY_KEY, CERTIFICATE
 from cluster.local.settings import SHARED
 from cluster.local.setup import is_inside, named_files
 from cluster.sealing import ClusterKeys
@@ -133,6 +134,17 @@ def is_damaged(name: str, before: bytes | None, found: bytes | None, *, was_writ
     if is_cut:
         return not (was_written and found.endswith(b"\n") and new.api and new.steward == old.steward)
     return is_flipped and not (was_written and _without_settings(old) == _without_settings(new))
+
+
+def is_superseded(name: str, files: Files, written: Container[str]) -> bool:
+    """Whether a missing file was deleted on purpose: for a key that has moved off the drives, or for a certificate of
+    another authority. `files` are those of its folder, of which the `written` ones have changed."""
+    if name in (f"tls/{AUTHORITY}", f"tls/{AUTHORITY_KEY}"):
+        return f"tls/{CERTIFICATE}" in written
+    if name not in (*KEYS, "recipient.secret") or (config := config_in(files)) is None:
+        return False
+    moved = config.identity.credentials if name == ROOT_KEY else config.identity.cluster_key
+    return os.path.isabs(moved) and os.path.exists(moved)
 
 
 def drops_all_keys(before: bytes, found: bytes) -> bool:

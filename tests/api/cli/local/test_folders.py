@@ -145,6 +145,14 @@ def test_a_replaced_key_is_kept_and_a_linked_key_stays_off_the_drives(two, tmp_p
     assert not any(new.encode() in one.read_bytes() for one in stored)
 
 
+def test_a_key_that_has_moved_off_the_drives_leaves_them_all(two, tmp_path):
+    moved = (two[1] / "cluster.key").rename(tmp_path / "secret")
+    (file := two[1] / FILE_NAME).write_text(file.read_text().replace('"cluster.key"', f'"{moved}"'))
+    with opened(*two):
+        pass
+    assert not any(moved.read_bytes() in one.read_bytes() for path in two for one in path.glob("*.*"))
+
+
 def test_a_change_that_no_drive_takes_is_not_called_stored(two, monkeypatch):
     def fail(*_):
         raise OSError(errno.ENOSPC, "No space left")
