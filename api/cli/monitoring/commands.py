@@ -86,6 +86,7 @@ def scrape_config(directory: str | None) -> None:
 def _provide_token(config: Config, file: Path) -> bool:
     """Create the token file, or renew a token that was derived from a former cluster key. Returns whether all hosts
     accept the token. Raises Refused (BadToken, NoClusterKey)."""
+    shown = config.shown(config.metrics.token_file)
     try:
         found = read_token(file)
     except FileNotFoundError:
@@ -93,14 +94,14 @@ def _provide_token(config: Config, file: Path) -> bool:
             write_file(file, f"{derived_tokens(config)[0]}\n".encode(), 0o600)
         else:  # a cluster without TCP has only one host, and a random token survives a key rotation
             make_token(file)
-        say(f"created {config.shown(config.metrics.token_file)}; Prometheus needs this file")
+        say(f"created {shown}; Prometheus needs this file")
         return speaks_tcp(config)
     if not found.startswith(PREFIX):
         return False
     if found != (current := derived_tokens(config)[0]):
         # Overwrite the file in place, because its group and mode may have been set for Prometheus.
         file.write_text(f"{current}\n", "ascii")
-        say(f"renewed {file.name} for the new cluster key; Prometheus needs it before `trilith cluster-key remove`")
+        say(f"renewed {shown} for the new cluster key; Prometheus needs it before `trilith cluster-key remove`")
     return True
 
 

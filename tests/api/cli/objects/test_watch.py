@@ -27,7 +27,8 @@ async def test_watch_switches_the_feed_on_and_prints_changes_from_any_point():
 
 
 def test_watch_tells_a_user_who_may_not_switch_the_feed_on_what_to_ask_for():
-    with scripted(answering(409, error("FeedOff")), answering(403, error("AccessDenied"))) as script:
+    off = answering(409, error("FeedOff"), headers="Connection: close\r\n")  # a retry would make the outcome unknown
+    with scripted(off, answering(403, error("AccessDenied"))) as script:
         assert "its owner can run `trilith bucket set box --feed`" in trilith(script, "watch", "box").stderr
 
 

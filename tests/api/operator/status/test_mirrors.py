@@ -56,7 +56,8 @@ async def test_a_check_that_reads_finds_a_damaged_mirror(monkeypatch):
     async with watched(members=1) as w, client_of(w.cluster.config, "operator") as meta:
         folder = await mirror_folder(w)
         assert await check_mirrors(meta, read=True) == ([], [])
-        (folder / "base").write_bytes(b"")
+        with (folder / "base").open("r+b") as base:  # the member's next write would notice another size
+            base.write(bytes(4096))
         [fault], unchecked = await check_mirrors(meta, read=True)
         assert (fault.startswith(f"meta-1 replaces its mirror: {folder}"), unchecked) == (True, [])
 
