@@ -15,6 +15,7 @@ from tests.patience import be_patient
 from tests.polling import block_until
 from tests.probe.mounted_drives import Drives
 from tests.probe.servers import Server, contents, refusal, trilith
+from tests.seeded import random_bytes
 from tests.stored import volumes
 
 pytestmark = pytest.mark.probe
@@ -171,7 +172,7 @@ def test_modes_owners_and_empty_folders_may_change(folder):
         subprocess.run(line, check=True)
         with Server(folder) as server:
             assert not server.lacks(OBJECTS, user)
-            server.put({line[0]: os.urandom(300_000)})
+            server.put({line[0]: random_bytes(300_000)})
             server.wait_ok()
         assert stat.S_IMODE((folder / "cluster.key").stat().st_mode) == 0o600
 

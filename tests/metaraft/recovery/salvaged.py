@@ -1,8 +1,8 @@
 """A long history with most kinds of rows, and what must hold for any salvage of it."""
 
-import random
 from contextlib import closing
 from dataclasses import dataclass
+from random import Random
 
 from msgspec.structs import replace
 
@@ -69,7 +69,7 @@ class History:
         level = load(folder / FILE_NAME).founding_level
         self.log = [*entries_after([Source("member", folder / "meta-1")], Position())]
         Store.create(folder / "new", cluster_id="c", founding_level=level)
-        self.random, self.versions = random.Random(1), []
+        self.random, self.versions = Random(1), []
         with closing(Store.open(folder / "new", cluster_id="c")) as self.store:
             self.store.apply(self.log)
             self._set_up()

@@ -1,8 +1,8 @@
 """What comes back if no copy of the metadata is whole."""
 
-import random
 import tracemalloc
 from contextlib import closing
+from random import Random
 
 import pytest
 
@@ -75,7 +75,7 @@ def test_each_kind_of_row_has_a_rule_for_its_loss():
 
 
 def test_gaps_are_a_set_of_keys():
-    draw, gaps, keys = random.Random(1), Gaps(), set()
+    draw, gaps, keys = Random(1), Gaps(), set()
     for _ in range(300):
         start, stop = sorted(draw.sample(range(1, 30), 2))
         inside = {key for one, other in gaps.within((bytes([start]), bytes([stop]))) for key in range(*one, *other)}
@@ -107,7 +107,7 @@ def test_nothing_is_lost_while_anything_still_has_it(history, tmp_path, case):
 @pytest.mark.parametrize("seeds", [range(10), pytest.param(range(10, 400), marks=pytest.mark.exhaustive)])
 def test_any_damage_leaves_a_consistent_state_that_fails_closed(history, tmp_path, seeds):
     for seed in seeds:
-        draw = random.Random(seed)
+        draw = Random(seed)
         copies = draw.choice(({"member": history.member}, {"mirror": history.base}))
         copies |= draw.choice(({}, {"member": history.member}))
         log_from = draw.choice([index for index, _ in copies.values()]) - 2
