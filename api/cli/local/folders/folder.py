@@ -160,7 +160,7 @@ class Folder:
             self.release()  # the drive must be free to be unmounted
             raise
         if look.identity != self._look.identity or (look.copy is None) > (self._look.copy is None):
-            self.known = None
+            self.known = self.writing.error = None
         self._look = look
 
     def claim(self) -> None:
@@ -173,8 +173,8 @@ class Folder:
 
     def store(self, copy: Copy, *, keeps_copy: bool, spared: Iterable[str] = ()) -> None:
         """Make the files equal to those in `copy`. A content that would be lost stays as `NAME.damaged`."""
+        _require_same(self.path, (look := self._look).identity)
         self.claim()
-        look = self._look
         known = self.known = {} if self.known is None else self.known
         for name in sorted({*look.files, *copy.files} - {*spared}):
             found, wanted = look.files.get(name), copy.files.get(name)
@@ -242,7 +242,7 @@ class Folder:
 
 
 def _look_at(folder: Path) -> Look:
-    names, copy = os.listdir(folder), read_copy(folder)
+    identity, names, copy = identity_of(folder), os.listdir(folder), read_copy(folder)
     files, disks, nodes, written = read_files(folder, copy.files if copy else ()), {}, set(), set()
     for name in (".", *filter(_NODE.fullmatch, names)):
         with suppress(Refused, OSError):
@@ -254,9 +254,13 @@ def _look_at(folder: Path) -> Look:
                 written.add(name)
     mount, is_empty = Mount(depth_of(folder), is_mount_point(folder)), all(map(_ON_EMPTY_DRIVES.fullmatch, names))
     replacing = frozenset(name.removesuffix(PLAN_SUFFIX) for name in names if name.endswith(PLAN_SUFFIX))
-    return Look(
-        identity_of(folder), copy, files, frozenset(written), disks, frozenset(nodes), mount, is_empty, replacing
-    )
+    _require_same(folder, identity)  # the mount point below must not be recorded as the place of these nodes
+    return Look(identity, copy, files, frozenset(written), disks, frozenset(nodes), mount, is_empty, replacing)
+
+
+def _require_same(folder: Path, identity: str) -> None:
+    if identity_of(folder) != identity:
+        raise OSError(errno.ESTALE, "a drive was mounted or unmounted just now")
 
 
 def _close(path: Path, bits: int) -> bool:

@@ -330,6 +330,7 @@ class FolderSet(ExitStack):
             found = place(nodes, self._copy.places, {str(one.path): one.contents(config) for one in self.folders})
             # The folder of `trilith up --disk` may have only the configuration.
             plain = {str(one.path) for one in self._of_cluster() if one.look.config and not one.look.disks}
+            plain &= {*found.spare}
             self._placement = found._replace(own=found.own | plain, spare=[*sorted({*found.spare} - plain)])
         self._change({})
 

@@ -153,6 +153,20 @@ def test_a_key_that_has_moved_off_the_drives_leaves_them_all(two, tmp_path):
     assert not any(moved.read_bytes() in one.read_bytes() for path in two for one in path.glob("*.*"))
 
 
+def test_a_drive_that_leaves_during_a_look_makes_its_mount_point_no_drive(two, tmp_path, monkeypatch):
+    def depth_of(path):
+        if path == two[1] and not (tmp_path / "unmounted").exists():
+            path.rename(tmp_path / "unmounted")
+            path.mkdir()
+        return 99
+
+    with opened(*two) as folders:
+        monkeypatch.setattr(folder_module, "depth_of", depth_of)
+        folders.refresh(), folders.refresh()
+        assert "mount point without its drive" in folders.findings()[0][1]
+    assert not any(two[1].iterdir())
+
+
 def test_a_change_that_no_drive_takes_is_not_called_stored(two, monkeypatch):
     def fail(*_):
         raise OSError(errno.ENOSPC, "No space left")
