@@ -1,40 +1,59 @@
-# A cluster in one container: podman build -t trilith . && podman run -p 9000:9000 -v store:/data trilith
+# A cluster in one container: docker build -t trilith . && docker run -p 9000:9000 -v store:/data trilith
+# Dockerfile is a copy of Containerfile, because Docker looks for no other name.
 ARG BASE=docker.io/library/python:3.13-slim
 
-FROM ${BASE} AS build
-RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev libldap-dev libsasl2-dev
-COPY . /source
-RUN python3 -m venv /opt/trilith \
- && /opt/trilith/bin/pip install --no-cache-dir --constraint /source/constraints.txt "/source[amqp,kafka,ldap,nats,tracing]" \
- && install /source/cluster/image/mc /opt/trilith/bin
+# The libraries have their own layer, which is built again only if their list changes.
+FROM ${BASE} AS requirements
+COPY pyproject.toml /
+RUN python3 -c "import tomllib; project = tomllib.load(open('/pyproject.toml', 'rb'))['project']; \
+extras = [listed for name, listed in project['optional-dependencies'].items() if name != 'dev']; \
+print(*sum(extras, project['dependencies']), sep='\n')" > /requirements.txt
 
-FROM ${BASE} AS programs
+FROM ${BASE} AS libraries
+RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev libldap-dev libsasl2-dev
+RUN python3 -m venv /opt/trilith && python3 -m venv /opt/build && /opt/build/bin/pip install --no-cache-dir hatchling
+COPY --from=requirements /requirements.txt /
+COPY constraints.txt /
+RUN /opt/trilith/bin/pip install --no-cache-dir --constraint /constraints.txt --requirement /requirements.txt
+
+FROM libraries AS build
+COPY . /source
+RUN cd /source && /opt/build/bin/hatchling build --target wheel \
+ && /opt/trilith/bin/pip install --no-index --no-deps --no-warn-script-location --root /installed dist/*.whl \
+ && install cluster/image/mc /installed/opt/trilith/bin
+
+FROM ${BASE} AS system
 # Health checks use curl. It depends on libldap, which the extra `ldap` needs, and whose package each Debian names anew.
 RUN apt-get update && apt-get install --yes --no-install-recommends curl && rm -rf /var/lib/apt/lists/*
-COPY --from=build /opt/trilith /opt/trilith
 # The base image has no compiled standard library, which each new container would otherwise compile at its start.
-RUN /opt/trilith/bin/trilith server --help > /dev/null && /opt/trilith/bin/python -P -m api --help > /dev/null
+RUN python3 -c "import compileall, re, sysconfig; \
+compileall.compile_dir(sysconfig.get_path('stdlib'), rx=re.compile('/(site-packages|test|idlelib|tkinter)/'), quiet=1)"
 # Scripts for MinIO's image call its programs by these paths. Its `sh` is bash, which executes the last command of
 # `sh -c` in its own place, so that the server gets the stop signal.
 RUN ln -s /opt/trilith/bin/trilith /usr/bin/minio \
  && ln -s /opt/trilith/bin/trilith /usr/bin/docker-entrypoint.sh \
  && ln -sf /opt/trilith/bin/mc /usr/bin/mc \
  && ln -sf bash /usr/bin/sh
+COPY --from=libraries /opt/trilith /opt/trilith
 ENV PATH=/opt/trilith/bin:$PATH
 EXPOSE 9000 9001
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["trilith"]
 
 # With `--target minio`: runs as root, as MinIO's image does, so that it can write to each volume of an existing service.
-FROM programs AS minio
+FROM system AS minio
+# A new volume gets the mode of this folder, so that any user id can write to it.
+RUN install --directory --mode 777 /data
 VOLUME /data
 CMD ["server"]
+COPY --from=build /installed /
 
-FROM programs
-RUN useradd --uid 1000 --home-dir /data --create-home trilith
+FROM system
+RUN useradd --uid 1000 --home-dir /data trilith && install --directory --mode 777 --owner 1000 --group 1000 /data
 ENV TRILITH_DIR=/data
 USER 1000
 VOLUME /data
-HEALTHCHECK --start-period=2m CMD ["python3", "-c", \
-  "import urllib.request as r; r.urlopen('http://127.0.0.1:9000/minio/health/cluster/read', timeout=5)"]
+HEALTHCHECK --start-period=2m CMD ["curl", "--fail", "--silent", "--show-error", "--noproxy", "*", "--max-time", "5", \
+  "http://127.0.0.1:9000/minio/health/cluster/read"]
 CMD ["up", "--listen", "0.0.0.0", "--insecure-listen"]
+COPY --from=build /installed /

@@ -57,6 +57,8 @@ class _ByFile(LoadScopeScheduling):
         file = nodeid.partition("::")[0]
         if file == FAULTS:  # a part of its own, whose tests share no fixture
             return nodeid
+        if file.startswith("tests/deploy/"):  # the machine's own engine has each port once
+            return "tests/deploy"
         return str(_CLIENTS) if PurePosixPath(file).is_relative_to(_CLIENTS) else file
 
 

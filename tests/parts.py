@@ -8,17 +8,16 @@ IN_PROCESS = ("quick", "slow")
 GATE = (*IN_PROCESS, "guarantees")
 """The parts that CI runs. Their seeds are fixed, and none of their tests depends on the speed of the machine."""
 
-PARTS = (*GATE, "cluster", "nodes", "exhaustive", "models", "faults", "long", "clients", "tools", "versions")
+PARTS = (*GATE, "cluster", "nodes", "exhaustive", "models", "faults", "long", "clients", "tools", "deploy", "versions")
 
 FAULTS = "tests/probe/test_chaos.py"
 
-_TOOLS = tuple(
-    f"tests/clients/{name}"
-    for name in ("browser", "console", "deployment", "test_helm", "test_prometheus", "test_site")
-)
+_TOOLS = tuple(f"tests/clients/{name}" for name in ("browser", "console", "test_helm", "test_prometheus", "test_site"))
 
 
 def part_of(test_id, markers):
+    if test_id.startswith("tests/deploy/"):
+        return "deploy"
     if "guarantee" in markers and "[complete" not in test_id:  # for clients, the gate has only the degraded cluster
         return "guarantees"
     if test_id.startswith("tests/probe/test_library_versions.py"):

@@ -1,0 +1,83 @@
+"""A Debian 13 tree that serves as the base image where there is no registry, and as a host that systemd boots.
+
+Inside the tree, apt and pip need no network: they install from the folders of `sources()`. Everything is downloaded
+once, into `.clients/deploy`, which several checkouts may share.
+"""
+
+import fcntl
+import hashlib
+import os
+import shutil
+import subprocess
+import sys
+import tomllib
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.clients import environments
+
+ROOT = Path(__file__).parents[2]
+CACHE = environments.ROOT / "deploy"
+FIRST_NETWORK = os.open("/proc/self/ns/net", os.O_RDONLY)
+
+_INSTALLED = "python3,python3-venv,ca-certificates,netbase"
+_AVAILABLE = "gcc libc6-dev libldap-dev libsasl2-dev curl systemd systemd-sysv dbus sudo libpython3.13-dev"
+_BUILD_TOOLS = ("hatchling", "setuptools", "wheel", "poetry-core")
+
+_BOOTSTRAP = f"""
+debootstrap --variant=minbase --include={_INSTALLED} trixie tree
+chroot tree sh -ec 'export TMPDIR=/tmp; apt-get clean; apt-get update
+  apt-get install --yes --download-only --no-install-recommends {_AVAILABLE}'
+mkdir debs tree/mnt/debs tree/mnt/wheels
+mv tree/var/cache/apt/archives/*.deb debs
+(cd debs; dpkg-scanpackages . > Packages)
+dpkg-deb --fsys-tarfile debs/libpython3.13-dev_*.deb | tar -x -C tree ./usr/include  # Python's image has the headers
+rm -rf tree/var/lib/apt/lists/* tree/var/cache/apt/*.bin
+echo 'deb [trusted=yes] file:/mnt/debs ./' > tree/etc/apt/sources.list
+printf '[global]\\nno-index = true\\nfind-links = /mnt/wheels\\n' > tree/etc/pip.conf
+"""
+
+
+def tree() -> Path:
+    """The root of the tree. Nothing may change it: use a copy or an overlay."""
+    folder = CACHE / f"debian-{digest(_INSTALLED, _AVAILABLE)}"
+    with locked("debian"):
+        if not (folder / "complete").exists():
+            shutil.rmtree(folder, ignore_errors=True)
+            folder.mkdir()
+            subprocess.run(online("unshare", "--mount", "sh", "-ec", _BOOTSTRAP), cwd=folder, check=True)
+            (folder / "complete").touch()
+    return folder / "tree"
+
+
+def sources(checkout: Path = ROOT) -> dict[str, Path]:
+    """The folders with Debian's packages and with the libraries of a checkout, by their mount points in the tree."""
+    project = tomllib.loads((checkout / "pyproject.toml").read_text())["project"]
+    extras = [one for name, listed in project["optional-dependencies"].items() if name != "dev" for one in listed]
+    wanted, constraints = [*project["dependencies"], *extras, *_BUILD_TOOLS], checkout / "constraints.txt"
+    stamp = CACHE / "wheels" / f".complete-{digest(*wanted, constraints.read_text())}"
+    with locked("wheels"):
+        if not stamp.exists():
+            pip = [sys.executable, "-m", "pip", "download", "--quiet", "--dest", stamp.parent]
+            subprocess.run(online(*pip, "--constraint", constraints, *wanted), check=True)
+            stamp.touch()
+    return {"/mnt/debs": tree().with_name("debs"), "/mnt/wheels": stamp.parent}
+
+
+def digest(*values: object) -> str:
+    """A short name for what is made from these values."""
+    return hashlib.sha256(repr(values).encode()).hexdigest()[:12]
+
+
+@contextmanager
+def locked(name: str):
+    """Wait until no other run of the tests changes this part of the cache."""
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with (CACHE / f"{name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def online(*command: str | Path) -> list[str | Path]:
+    """A command line that runs in the network where the tests began, also while they are in an engine's network."""
+    return ["nsenter", f"--net=/proc/{os.getpid()}/fd/{FIRST_NETWORK}", *command]

@@ -1,0 +1,201 @@
+"""Containers, volumes and projects of Docker's Compose, on Podman or Docker."""
+
+import hashlib
+import itertools
+import json
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import botocore.session
+from botocore.config import Config
+
+from tests.deploy.debian import ROOT
+from tests.polling import block_until
+
+WAIT_S = 600
+"""Only ends a test that would hang."""
+
+_numbers = itertools.count(1)
+
+
+class Failed(Exception):
+    """A command has failed. The text has its exit code and all its output."""
+
+
+def call(*line, given: str = "", environment: Mapping[str, str] = {}, merged: bool = False) -> str:
+    """Run a command and return its output, if `merged` with its standard error. Raises Failed."""
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT if merged else subprocess.PIPE}
+    variables = {**os.environ, **environment}
+    done = subprocess.run(line, input=given, env=variables, text=True, timeout=WAIT_S, check=False, **pipes)
+    if done.returncode:
+        raise Failed(f"{' '.join(map(str, line))}\nexit code {done.returncode}\n{done.stdout}{done.stderr or ''}")
+    return done.stdout
+
+
+def s3_client(url: str, access_key: str, secret_key: str, **config):
+    """A client of botocore. It repeats no request, unless `config` has `retries`."""
+    defaults = {"retries": {"total_max_attempts": 1}, "proxies": {}, "read_timeout": WAIT_S}
+    keys = {"aws_access_key_id": access_key, "aws_secret_access_key": secret_key}
+    options = Config(signature_version="s3v4", **defaults | config)
+    return botocore.session.Session().create_client("s3", "us-east-1", endpoint_url=url, config=options, **keys)
+
+
+@dataclass
+class Engine:
+    """A container engine. `removals` removes what its methods create."""
+
+    line: list[str]
+    environment_of_compose: dict[str, str]
+    build: Callable[[str, Path, list[str]], object]
+    removals: ExitStack
+
+    def __call__(self, *words, **options) -> str:
+        """Run a command of the engine, as `call` does. Paths must be absolute."""
+        return call(*self.line, *words, **options)
+
+    def image(self, target: str = "", checkout: Path = ROOT) -> str:
+        """Build a target of a checkout's Containerfile, and return the name of the image."""
+        name = f"localhost/trilith-test:{target or 'default'}-{_digest_of_context(checkout)}"
+        self.build(name, checkout, [f"--tag={name}", f"--target={target}", f"--file={checkout}/Containerfile"])
+        return name
+
+    def volume(self) -> str:
+        """The name of a new volume."""
+        return self._create("volume")
+
+    def network(self) -> str:
+        """The name of a new network, in which containers find each other by name."""
+        return self._create("network")
+
+    def _create(self, kind: str) -> str:
+        self(kind, "create", name := _new_name())
+        self.removals.callback(self, kind, "rm", "--force", name)
+        return name
+
+    def start(self, *words) -> "Container":
+        """Start a container in the background. The words are options of `docker run`, the image and its command."""
+        container = Container(self, _new_name())
+        self.removals.callback(container.remove)
+        self("run", "--detach", "--pull=never", f"--name={container.name}", *words)
+        return container
+
+    def run(self, *words, **options) -> str:
+        """Run a container to its end, as `call` does."""
+        self.removals.callback(Container(self, name := _new_name()).remove)
+        return self("run", "--rm", "--interactive", "--pull=never", f"--name={name}", *words, **options)
+
+    def compose(self, file: Path, folder: Path, image: str, **variables: str) -> "Compose":
+        """A project that has not started. All its services use `image`, and its relative paths begin at `folder`."""
+        project = Compose(self, file, folder, variables)
+        for service in project("config", "--services").split():
+            project.override(service, image=image)
+        self.removals.callback(project.remove)
+        return project
+
+
+@dataclass
+class Container:
+    """A container, running or not."""
+
+    engine: Engine
+    name: str
+
+    def run(self, *command: str, given: str = "") -> str:
+        """Run another command inside, and return its output. Raises Failed."""
+        return self.engine("exec", *(["--interactive"] if given else []), self.name, *command, given=given)
+
+    def retry(self, *command: str, given: str = "") -> str:
+        """Repeat a command until it succeeds. Fails if the container ends."""
+
+        def attempt() -> str:
+            assert self.inspect()["State"]["Running"], f"the container has ended:\n{self.logs()}"
+            try:
+                return self.run(*command, given=given)
+            except Failed:
+                time.sleep(1)  # each attempt starts several processes
+                raise
+
+        return block_until(attempt, lambda _: True, retried=(Failed,), timeout_s=WAIT_S)
+
+    def wait_healthy(self) -> None:
+        """Repeat its health check until the check passes. Without systemd, Podman schedules no checks."""
+        kind, *check = self.inspect()["Config"]["Healthcheck"]["Test"]
+        self.retry(*(check if kind == "CMD" else ["sh", "-c", " ".join(check)]))
+
+    def url(self, port: int = 9000) -> str:
+        """The URL at which the test reaches a published port."""
+        return f"http://127.0.0.1:{self.inspect()['NetworkSettings']['Ports'][f'{port}/tcp'][0]['HostPort']}"
+
+    def inspect(self) -> dict:
+        return json.loads(self.engine("container", "inspect", self.name))[0]
+
+    def logs(self) -> str:
+        return self.engine("logs", self.name, merged=True)
+
+    def stop(self) -> int:
+        """Send the stop signal, and return the exit code."""
+        self.engine("stop", "-t", "120", self.name)
+        return self.inspect()["State"]["ExitCode"]
+
+    def remove(self) -> None:
+        """Remove it if it exists. pytest shows its log if the test has failed."""
+        with suppress(Failed):
+            sys.stderr.write(f"The log of {self.name}:\n{self.logs()}")
+            self.engine("kill", self.name)
+        self.engine("rm", "--force", "--volumes", self.name)
+
+
+class Compose:
+    """A project of Docker's Compose. The engine calls its volume `data` `NAME_data`."""
+
+    def __init__(self, engine: Engine, file: Path, folder: Path, variables: dict[str, str]) -> None:
+        self.name = _new_name()
+        self.variables = variables
+        self._engine = engine
+        self._services: dict[str, dict] = {}
+        self._overrides = folder / f"{self.name}.json"
+        self._overrides.write_text('{"services": {}}')
+        self._line = ["docker-compose", "-p", self.name, "--project-directory", folder, "-f", file]
+
+    def __call__(self, *words: str, **options) -> str:
+        """Run a command of Compose, as `call` does."""
+        environment = self._engine.environment_of_compose | self.variables
+        return call(*self._line, "-f", self._overrides, *words, environment=environment, **options)
+
+    def override(self, service: str, **keys) -> None:
+        """Set keys of a service for the next `up`, as `compose.override.yaml` does."""
+        self._services.setdefault(service, {}).update(keys)
+        self._overrides.write_text(json.dumps({"services": self._services}))
+
+    def up(self, *words: str) -> None:
+        """Start all services, or the named ones. This does not wait for their health."""
+        self("up", "--detach", "--no-build", "--pull=never", *words)
+
+    def container(self, service: str) -> Container:
+        return Container(self._engine, f"{self.name}-{service}-1")
+
+    def remove(self) -> None:
+        for service in self("ps", "--all", "--services").split():
+            self.container(service).remove()
+        self("down", "--volumes")
+
+
+def _new_name() -> str:
+    return f"trilith-test-{os.getpid()}-{next(_numbers)}"
+
+
+def _digest_of_context(checkout: Path) -> str:
+    """Changes with each file that a build reads."""
+    allowed = [rule[1:] for rule in (ROOT / ".dockerignore").read_text().split() if rule.startswith("!")]
+    digest = hashlib.sha256()
+    for top in (checkout / name for name in ("Containerfile", *allowed)):
+        for file in sorted([top, *top.rglob("*")]):
+            if file.is_file() and not {"__pycache__", "helm"} & set(file.relative_to(checkout).parts):
+                digest.update(bytes(file.relative_to(checkout)) + file.read_bytes())
+    return digest.hexdigest()[:12]

@@ -1,0 +1,84 @@
+"""Podman apart from the machine's own containers, for a machine that has no registry. It needs root.
+
+All runs of the tests build into one store of images below `.clients`, one at a time. Each run reads that store, and has
+its own containers, volumes, mounts and network. So a test can publish a fixed port.
+"""
+
+import os
+import subprocess
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.deploy import debian
+
+_IMAGES = debian.CACHE / "images"
+_LIMITS = ["nofile=4096:4096", "nproc=4096:4096"]  # Podman's defaults may exceed the hard limits
+
+
+@contextmanager
+def isolated(folder: Path):
+    """Yields the command line of a new Podman. Meanwhile this thread and its new children are in Podman's network."""
+    if not (_IMAGES / "store").exists():
+        with debian.locked("images"):
+            subprocess.run([*_builder(), "images", "--quiet"], check=True)  # creates the store
+    script = "mount -t tmpfs none /run; ip link set lo up; echo ready; exec cat"
+    line = ["unshare", "--net", "--mount", "sh", "-ec", script]
+    with subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        assert holder.stdout.readline() == b"ready\n"
+        with Path(f"/proc/{holder.pid}/ns/net").open() as network:
+            os.setns(network)
+        try:
+            yield ["nsenter", f"--target={holder.pid}", "--mount", "--net", *_configured(folder, "/run/pod", _IMAGES)]
+        finally:
+            os.setns(debian.FIRST_NETWORK)
+
+
+def build(name: str, checkout: Path, options: list[str]) -> None:
+    """Build an image on the Debian tree, unless the store has an image of this name."""
+    base = f"localhost/{debian.tree().parent.name}"
+    mounts = [f"--volume={folder}:{inside}:ro" for inside, folder in debian.sources(checkout).items()]
+    with debian.locked("images"):
+        podman = _builder()
+        if subprocess.call([*podman, "image", "exists", name]) == 0:
+            return
+        if subprocess.call([*podman, "image", "exists", base]):
+            with subprocess.Popen(["tar", "-cC", debian.tree(), "."], stdout=subprocess.PIPE) as tar:
+                path = "--change=ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
+                subprocess.run([*podman, "import", path, "-", base], stdin=tar.stdout, check=True)
+        offline = ["--pull-never", "--network=host", f"--build-arg=BASE={base}", *mounts]
+        limits = [f"--ulimit={limit}" for limit in _LIMITS]
+        subprocess.run([*podman, "build", "--format=docker", *offline, *limits, *options, checkout], check=True)
+
+
+def _builder() -> list[str]:
+    return ["unshare", "--net", "--mount", *_configured(_IMAGES, f"/run/trilith-{debian.digest(_IMAGES)}")]
+
+
+def _configured(folder: Path, run: str, *others: Path) -> list[str]:
+    """The command line of a Podman that keeps its state in `folder` and `run`, and sees the images of `others`."""
+    folder.mkdir(exist_ok=True)
+    (folder / "containers.conf").write_text(f"""
+        [containers]
+        default_ulimits = {_LIMITS}
+        http_proxy = false
+        log_driver = "k8s-file"
+        [network]
+        network_backend = "netavark"
+        network_config_dir = "{folder}/networks"
+        [engine]
+        runtime = "runc"  # crun does not support hybrid cgroups
+        cgroup_manager = "cgroupfs"
+        events_logger = "file"
+        lock_type = "file"
+        tmp_dir = "{run}/engine"
+    """)
+    (folder / "storage.conf").write_text(f"""
+        [storage]
+        driver = "overlay"
+        graphroot = "{folder}/store"
+        runroot = "{run}/store"
+        [storage.options]
+        additionalimagestores = {[f"{other}/store" for other in others]}
+    """)
+    files = [f"CONTAINERS_CONF={folder}/containers.conf", f"CONTAINERS_STORAGE_CONF={folder}/storage.conf"]
+    return ["env", "TMPDIR=/var/tmp", *files, "podman"]

@@ -1,0 +1,53 @@
+"""The images keep the conventions of containers."""
+
+import json
+
+import httpx2
+import pytest
+
+from tests.deploy.engine import Failed, s3_client
+
+DATA = "stored in chunks\n" * 1000
+PUT, GET = ("trilith", "put", "-", "default/key"), ("trilith", "cat", "default/key")
+LOCKED_DOWN = ("--read-only", "--cap-drop=ALL", "--security-opt=no-new-privileges")
+
+
+def test_a_new_container_with_another_name_and_port_serves_the_objects_of_the_volume(engine, image):
+    volume = f"--volume={engine.volume()}:/data"
+    for name in ("0123456789ab", "My_NAS.local"):
+        container = engine.start(volume, f"--hostname={name}", "--publish=127.0.0.1::9000", image)
+        container.wait_healthy()
+        if name.isalnum():
+            container.retry(*PUT, given=DATA)
+        s3 = s3_client(container.url(), **json.loads(container.run("cat", "/data/credentials.json")))
+        link = s3.generate_presigned_url("get_object", {"Bucket": "default", "Key": "key"})
+        assert httpx2.get(link, trust_env=False).text == DATA
+        container.retry("trilith", "status")
+        assert container.run("stat", "--format=%u", "/data/credentials.json") == "1000\n"
+        assert container.stop() == 0
+
+
+def test_the_health_check_fails_without_a_server(engine, image):
+    container = engine.start("--entrypoint=sleep", image, "infinity")
+    with pytest.raises(Failed, match="port 9000"):
+        container.run(*container.inspect()["Config"]["Healthcheck"]["Test"][1:])
+
+
+def test_a_container_runs_an_edge_for_another_host(engine, image):
+    network = f"--network={engine.network()}"
+    origin = engine.start(network, image)
+    origin.wait_healthy()
+    origin.retry(*PUT, given=DATA)
+    origin.run("trilith", "bucket", "set", "default", "--access", "public-read")
+    token = origin.run("trilith", "edge", "add", "near").strip()
+    words = ["edge", "run", "/data", "--s3-listen", "0.0.0.0", "--insecure-listen"]
+    edge = engine.start(network, f"--env=TRILITH_EDGE_TOKEN={token}", image, *words)
+    edge.wait_healthy()
+    assert origin.retry("curl", "--fail", "--silent", f"http://{edge.name}:9000/default/key") == DATA
+    assert edge.stop() == 0
+
+
+def test_the_default_image_says_what_to_do_with_a_volume_of_root(engine, image, folder):
+    folder.chmod(0o755)
+    with pytest.raises(Failed, match='user: "0"'):
+        engine.run(f"--volume={folder}:/objects", image, "server", "/objects")
