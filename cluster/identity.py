@@ -381,7 +381,7 @@ def read_token(path: Path) -> str:
     """Read a token, such as that for the metrics. Raises Refused (BadToken), whose message never has a part of the
     file, and FileNotFoundError."""
     try:
-        if _is_exposed(path, 0o007):  # the group may be that of a scraper
+        if _is_exposed(path, 0o007):  # a scraper may read it through the group
             raise Refused("BadToken", f"{path} can be read by all users; its mode must be 0600 or 0640")
         token = decode_text(path.read_bytes()).strip()
     except FileNotFoundError:

@@ -23,7 +23,7 @@ def set_mark(disk: Path, cluster_id: str, slot: int) -> None:
 
 
 def clear_marks(disk: Path, cluster_id: str, but: Iterable[int] = ()) -> None:
-    """Remove the marks of all clusters, but those of some slots of this one. Raises OSError."""
+    """Remove the marks of all clusters. The slots in `but` of this cluster keep their marks. Raises OSError."""
     kept = {f"{cluster_id}.{slot}.keep" for slot in but}
     for mark in (disk / MIRRORS).glob("*.keep"):
         if mark.name not in kept:

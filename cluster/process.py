@@ -136,7 +136,7 @@ def read_pid(file: Path) -> int | None:
 
 
 def _uses_other_folder(pid: int, file: Path) -> bool:
-    """Whether a process of an older release has its log open in another folder than that of this pid file."""
+    """Whether a process of an older release has its log open outside the folder of this pid file."""
     for descriptor in Path(f"/proc/{pid}/fd").glob("*"):
         with contextlib.suppress(OSError):
             if (log := descriptor.readlink()).name == f"{file.stem}.log":

@@ -69,7 +69,7 @@ def choose_sources(found: Remains, wanted: str | None) -> list[Source]:
 
 
 def _only_damaged(found: Remains, wanted: str | None) -> list[Source]:
-    """The wanted sources, or else those of the cluster that last had the disks, if none of their databases opens."""
+    """The sources of one cluster, if none of their databases opens: the wanted cluster, or else the disks' owner."""
     owners = [one.cluster_id for one in (*found.disks.values(), found.config, *found.sources) if one and one.cluster_id]
     for one in found.sources:
         if owners and not one.cluster_id and one.path in found.members:

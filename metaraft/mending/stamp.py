@@ -48,7 +48,7 @@ class Stamp(msgspec.Struct, frozen=True):
     mended: Mended | None = None
 
     def has_moved(self, folder: Path) -> bool:
-        """Whether the database is another file than the one that the member has used."""
+        """Whether another file has taken the place of the database that the member has used."""
         return bool(self.inode) and inode_of(database_of(folder)) not in ("", self.inode)
 
 

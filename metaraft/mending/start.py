@@ -2,12 +2,12 @@
 
 * A lone member mends any damage.
 * Several members are mended only together: if all are on this host, none runs, and their folders are a copy or are from
-  different times. Each running member shares a lock of the host, and the one that mends holds it alone.
+  different times. Each running member shares a lock of the host, and a member that mends holds it alone.
 * Otherwise a member among several only rewrites a database whose rows are valid. For other damage it is replaced.
 * A folder with neither journal nor database is left alone, because its drive may not be mounted. So are the files of
   another cluster or of a later release.
 
-All functions block, and those that examine files fork.
+All functions block. Files are examined in a forked process.
 """
 
 import errno

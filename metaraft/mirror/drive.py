@@ -33,7 +33,7 @@ class DriveFacts(NamedTuple):
 
 class Drive:
     """The disk of the daemon `name`. `facts` is None while it cannot be read. `resolved`, `device` and `disk_id` are
-    those of the last successful read. `problem` is the last error."""
+    from the last successful read. `problem` is the last error."""
 
     def __init__(self, name: str, folder: Path, cluster_id: str) -> None:
         self.name = name

@@ -147,7 +147,7 @@ class MirrorKeeper:
 
     def kept_for_copies(self, free_bytes: int, bytes_max: int) -> int:
         """The index to keep the log from for a program that copies the volume. It may read the journal long after the
-        mirror, which then lacked the last second. `free_bytes` are those of the member's drive."""
+        mirror, which then lacked the last second. `free_bytes` is the free space of the member's drive."""
         limits = self._config.limits
         wanted = max(2 * limits.journal_segment_bytes, limits.journal_tail_bytes or 0)
         if self._mends and self._has_all_members and self._current is not None:

@@ -61,7 +61,7 @@ class End(NamedTuple):
 
 
 class Stored(NamedTuple):
-    """What a mirror has on its drive. `offset` is that of the segment in `base`, or 0 if it is in `entries`."""
+    """What a mirror has on its drive. `offset` is where the segment begins in `base`, or 0 if it is in `entries`."""
 
     header: Header
     end: End

@@ -28,6 +28,6 @@ def sign_out_all(rows: Rows, now_s: int) -> None:
 
 
 def sign_outs_in_force(rows: Reader, owner: bytes) -> SignOuts:
-    """Those of an owner, and that of `sign_out_all`."""
+    """The sign-outs of an owner, together with the last `sign_out_all`."""
     own, all_until_s = sign_outs_of(rows, owner), sign_outs_of(rows, b"").floor_s
     return SignOuts(((all_until_s, EVERY_SESSION), *own.ended), own.floor_s) if all_until_s else own

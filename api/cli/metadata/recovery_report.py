@@ -47,7 +47,7 @@ class Server:
 @dataclass(frozen=True)
 class Findings:
     """`state` is the rebuilt metadata, and `disks` has the folders to adopt by their ids. `secrets` is None if no
-    cluster key opens those of the `setup`. `has_root` says whether the root key is known."""
+    cluster key opens the secrets in the `setup`. `has_root` says whether the root key is known."""
 
     found: Remains
     state: Verified

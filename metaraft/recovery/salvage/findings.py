@@ -29,8 +29,8 @@ class Lost(NamedTuple):
 
 class Closed(NamedTuple):
     """Something that was closed for safety. An `object` is hidden by the delete marker with the `revision`. A `copy`
-    is a doubtful version in a bucket of its own, and its `former` is the object's name. That of a bucket is its policy.
-    """
+    is a doubtful version in a bucket of its own, and its `former` is the object's name. The `former` of a bucket is
+    its policy."""
 
     kind: Literal["bucket", "object", "copy", "user", "group", "role", "policy", "key", "sessions", "clock"]
     name: str

@@ -194,7 +194,7 @@ def _fill(rows: Draft, older: Draft) -> None:
 
 
 def _unknown(older: Draft, wanted: Gaps) -> Gaps:
-    """The gaps of an older copy, and its rows whose revisions do not fit those of another copy."""
+    """The gaps of an older copy, and its rows whose revisions contradict another copy."""
     unknown = Gaps(older.gaps)
     if older.exact_until is not None:
         unknown.add((prefix(Kind.PAST), prefix(Kind.BACKUP)))

@@ -129,7 +129,7 @@ def _part_size(rows: Draft, upload_id: bytes, number: int) -> int | None:
 
 
 def _has_stripes(rows: Draft, part: Part) -> bool:
-    """A stripe needs its row, and that of one fragment for the size of all."""
+    """A stripe needs its own row, and the row of one fragment, which gives the size of all fragments."""
     scheme = schema.scheme_bytes(part.scheme)
     for ref in part.chunks if isinstance(part.scheme, Coded) else ():
         row = rows.get(schema.stripe_key(DEFAULT_SPACE, scheme, ref.chunk_id))

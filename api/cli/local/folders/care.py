@@ -121,7 +121,7 @@ class Care:
         return not folders.can_run_in_place()
 
     def _follow_drives(self) -> None:
-        """Start the nodes of a drive that is back, and do not wait for those of a drive that hangs."""
+        """Start the nodes of a drive that is back, and do not wait for nodes whose drive hangs."""
         for child in self._supervisor.children:
             if (folder := self._folders.folder_of(child.name)) is None:
                 continue

@@ -116,7 +116,7 @@ def _parse(content: bytes) -> Config | None:
 
 def is_damaged(name: str, before: bytes | None, found: bytes | None, *, was_written: bool) -> bool:
     """Whether a file differs from its copy by damage, and not because somebody has changed it. `was_written` says that
-    its time is later than that of the copy. Pure."""
+    the file was modified later than the copy. Pure."""
     if before is None or (found or b"").startswith(_LINK):
         return False
     if found is None:  # commands delete the other files on purpose
@@ -138,7 +138,7 @@ def is_damaged(name: str, before: bytes | None, found: bytes | None, *, was_writ
 
 def is_superseded(name: str, files: Files, written: Container[str]) -> bool:
     """Whether a missing file was deleted on purpose: for a key that has moved off the drives, or for a certificate of
-    another authority. `files` are those of its folder, of which the `written` ones have changed."""
+    another authority. `files` has the files of its folder, and `written` names the changed ones."""
     if name in (f"tls/{AUTHORITY}", f"tls/{AUTHORITY_KEY}"):
         return f"tls/{CERTIFICATE}" in written
     if name not in (*KEYS, "recipient.secret") or (config := config_in(files)) is None:

@@ -77,7 +77,7 @@ def place(nodes: Sequence[Server], recorded: Mapping[str, Place], given: Mapping
     for name, old in lost.items():
         if old.folder not in successors and (free := [one for one in spare if one in blank and given[one].is_empty]):
             spare.remove(successors.setdefault(old.folder, free[0]))
-        inner = name if old.inner == "." else old.inner  # a new disk needs an empty folder, so not that of the keys
+        inner = name if old.inner == "." else old.inner  # a new disk needs an empty folder, and "." has the keys
         places[name] = Place(folder := successors.get(old.folder, old.folder), inner, old.mount)
         if old.folder in successors and (mount := given[folder].mount) is not None:
             models = [old.mount] if old.mount else peers

@@ -20,8 +20,8 @@ _ABANDONED_S = 600.0
 
 @contextmanager
 def work_folder(identities: Collection[str]) -> Iterator[Path]:
-    """A locked work folder for the folders with these identities. That of a killed supervisor is used again, because
-    its pid files name the processes that may be left. Raises Refused (AlreadyRunning, NoWorkFolder)."""
+    """A locked work folder for the folders with these identities. A killed supervisor's folder is used again,
+    because its pid files name the processes that may be left. Raises Refused (AlreadyRunning, NoWorkFolder)."""
     root = _root()
     left = next((link.resolve() for link in map(root.joinpath, identities) if link.exists()), None)
     for other in root.iterdir():  # killed supervisors have left their keys there
