@@ -278,13 +278,15 @@ class ReadyLoop:
         if not (self._inbox or self.reads.waiting or self._logic.can_propose):
             return
         try:
-            if self._wake.sleeps and self._has_space(self._needed(self._inbox)):
+            while self._wake.sleeps and self._has_space(self._needed(self._inbox)):
                 inbox, self._inbox = self._inbox, []
                 ready = self._begin_step(inbox)
-                if self._finish_step_nowait(ready):
+                if not self._finish_step_nowait(ready):
+                    self._unfinished = ready
+                    break
+                if not (ready.sync and self._is_only_voter):  # whose next step commits what it has synced
                     self._wake.ring_at(self._next_wakeup())
                     return
-                self._unfinished = ready
             self._confirm_reads_alone()
         except Exception as error:  # noqa: BLE001 - carried to the loop's task, which raises it
             self._unfinished = error
