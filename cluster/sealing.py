@@ -16,6 +16,7 @@ import hmac
 import os
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 from blake3 import blake3
@@ -125,9 +126,14 @@ class DerivedKey:
     """What is derived from a cluster key."""
 
     def __init__(self, key: bytes) -> None:
-        self.cipher = aead.AESGCM(key)
+        self._key = key
         self.head = VERSION + key_id(key)
         self.mark_key = blake3(key, derive_key_context=_MARK_CONTEXT).digest(32)
+
+    @cached_property
+    def cipher(self) -> "aead.AESGCM":
+        """Made on first use, so that a cluster without users and encryption does not load the library."""
+        return aead.AESGCM(self._key)
 
     def mark(self, secret: str) -> bytes:
         return blake3(secret.encode(), key=self.mark_key).digest(16)

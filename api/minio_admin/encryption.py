@@ -10,9 +10,6 @@ import os
 from collections.abc import Callable
 
 import trio
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
-from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
 from cluster.errors import Refused, Unavailable
 from cluster.limits import KIB
@@ -59,6 +56,8 @@ def encrypt(secret: str, plain: bytes) -> bytes:
 
 def decrypt(secret: str, body: bytes) -> bytes:
     """The content of an encrypted body. Raises Refused (InvalidArgument)."""
+    from cryptography.exceptions import InvalidTag
+
     error = Refused("InvalidArgument", "the body is not encrypted with the secret key that signed the request")
     if len(body) < _HEAD_BYTES + _TAG_BYTES or body[_SALT_BYTES] > _PBKDF2_AES:
         raise error
@@ -69,6 +68,9 @@ def decrypt(secret: str, body: bytes) -> bytes:
 
 
 def _pieces(secret: str, head: bytes, data: bytes, *, seals: bool) -> bytes:
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305  # the library takes 1.4 MiB
+    from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
+
     salt, algorithms, nonce = head[:_SALT_BYTES], head[_SALT_BYTES], head[-_NONCE_BYTES:]
     if algorithms == _PBKDF2_AES:
         key = hashlib.pbkdf2_hmac("sha256", secret.encode(), salt, 8192)

@@ -123,5 +123,5 @@ async def test_an_issuer_and_an_exempt_webhook_are_reached_directly(monkeypatch,
 
 @pytest.mark.exhaustive
 def test_an_api_process_starts_without_the_libraries_that_it_may_never_use():
-    program = "import sys, api.process; print({'httpx2', 'tomlkit'} & set(sys.modules))"
+    program = "import sys, api.process; print({'httpx2', 'tomlkit', 'cryptography.exceptions'} & set(sys.modules))"
     assert subprocess.check_output([sys.executable, "-c", program]) == b"set()\n"
