@@ -30,7 +30,7 @@ from api.cli.local.first_start import (
     root_key_option,
     take_public_access,
 )
-from api.cli.local.folders.folder_set import FolderSet
+from api.cli.local.folders.folder_set import HANG_S, FolderSet
 from api.cli.options import copies_option, directory_argument, shape_of, shape_options
 from api.cli.output import say
 from api.client import known_clusters
@@ -515,7 +515,7 @@ def down(directory: str | None) -> None:
 
 def stop_cluster(folder: Path) -> None:
     """End the supervisor of a folder, if one runs, and wait for it. Raises Unavailable (StillRunning)."""
-    with opened_process(live_folder(folder) / RUN_NAME / PID_FILE) as handle:
+    with opened_process(_awaited_pid_file(folder)) as handle:
         if handle is None:
             say(f"no cluster runs in {folder}")
             return
@@ -530,6 +530,17 @@ def stop_cluster(folder: Path) -> None:
         click.echo(f"the nodes of this host in {folder} have ended; other hosts are not stopped")
     else:
         click.echo(f"the cluster in {folder} has ended")
+
+
+def _awaited_pid_file(folder: Path) -> Path:
+    """A supervisor locks its folder a moment before it writes its pid file. Raises Unavailable (StillRunning)."""
+    deadline = time.monotonic() + 2 * HANG_S
+    while is_supervised(live := live_folder(folder)) and read_pid(live / RUN_NAME / PID_FILE) is None:
+        if time.monotonic() > deadline:
+            cause = "it runs in another container or on another host, or its start waits for a drive"
+            raise Unavailable("StillRunning", f"a process uses {folder}, and cannot be stopped from here: {cause}")
+        time.sleep(0.05)
+    return live / RUN_NAME / PID_FILE
 
 
 def _is_for_hosts(folder: Path) -> bool:

@@ -16,8 +16,7 @@ from api.cli.hosts.protocol import Grant, Token, encode_token
 from cluster.config import FILE_NAME
 from cluster.exit_codes import CommandExit
 from cluster.local.restored import JOINING_FILE
-from cluster.local.supervisor import PID_FILE, RUN_NAME
-from cluster.process import read_pid
+from cluster.process import start_time
 
 pytestmark = pytest.mark.probe
 
@@ -40,6 +39,10 @@ def exit_code_after(process: subprocess.Popen[bytes], number: signal.Signals) ->
     return process.returncode
 
 
+def child_of(process: subprocess.Popen[bytes]) -> int:
+    return int("".join(file.read_text() for file in Path(f"/proc/{process.pid}/task").glob("*/children")))
+
+
 def token_for(port: int) -> str:
     return encode_token(Token("127.0.0.1", port, b"c" * 32, b"s" * 16, 0))
 
@@ -56,9 +59,9 @@ def test_ctrl_c_while_join_starts_the_supervisor_ends_the_supervisor(tmp_path: P
     _store(tmp_path, State({}, "127.0.0.1", "zone", (1,), Grant("", "", {}, "", "", "chunk-2", (), ())))
     os.mkfifo(tmp_path / FILE_NAME)  # the supervisor blocks while it reads its configuration
     with started("join", token_for(1), str(tmp_path)) as join, (tmp_path / FILE_NAME).open("wb"):
-        assert read_pid(tmp_path / RUN_NAME / PID_FILE) is not None
+        supervisor = child_of(join)
         assert exit_code_after(join, signal.SIGINT) == CommandExit.INTERRUPTED
-        assert read_pid(tmp_path / RUN_NAME / PID_FILE) is None
+        assert start_time(supervisor) is None
     assert (tmp_path / JOINING_FILE).exists()
 
 
@@ -68,6 +71,6 @@ def test_a_signal_ends_host_and_its_supervisor_without_an_error(tmp_path: Path, 
     os.mkfifo(tmp_path / FILE_NAME)  # as above
     options = ("--hosts", f"first,{socket.gethostname()}", "--secret-file", str(tmp_path / "secret"))
     with started("host", str(tmp_path), *options) as host, (tmp_path / FILE_NAME).open("wb"):
-        assert read_pid(tmp_path / RUN_NAME / PID_FILE) is not None
+        supervisor = child_of(host)
         assert exit_code_after(host, number) == CommandExit.OK
-        assert read_pid(tmp_path / RUN_NAME / PID_FILE) is None
+        assert start_time(supervisor) is None

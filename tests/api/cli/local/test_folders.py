@@ -13,12 +13,14 @@ from api.cli.local.folders import folder as folder_module
 from api.cli.local.folders.folder_set import FolderSet
 from api.cli.local.folders.own_files import is_damaged, read_files
 from api.cli.local.folders.places import Contents, Mount, Place, place
+from api.cli.local.up import stop_cluster
 from cluster.config import FILE_NAME, ChunkdConfig, MemberConfig, load
 from cluster.errors import Refused, Unavailable
 from cluster.identity import read_credentials
 from cluster.local.create import Shape, create
 from cluster.local.endpoints import Endpoints, read_endpoints, write_endpoints
 from cluster.local.settings import change_settings
+from cluster.local.supervisor import take_lock
 from cluster.process import read_pid, write_pid
 from cluster.work_folder import COPY_FILE, live_folder
 
@@ -213,3 +215,11 @@ def test_a_new_process_reads_all_folders_at_once_without_a_crash(tmp_path):
     with opened(*(paths := [tmp_path / name for name in "abcdefgh"])):
         pass
     subprocess.run([sys.executable, "-P", "-c", READ_AT_ONCE, *paths], check=True)
+
+
+def test_down_does_not_deny_a_server_whose_process_it_cannot_see(tmp_path, monkeypatch):
+    monkeypatch.setattr("api.cli.local.up.HANG_S", 0.01)
+    (tmp_path / "run").mkdir()
+    with open(take_lock(tmp_path / "run"), "rb"), pytest.raises(Unavailable, match="another container"):
+        stop_cluster(tmp_path)
+    stop_cluster(tmp_path)
