@@ -50,6 +50,8 @@ class LocalCluster:
         import subprocess
         import tempfile
 
+        if sys.platform != "linux":
+            raise RuntimeError("LocalCluster needs Linux: on this system, run the container image `trilith` instead")
         self.directory = Path(tempfile.mkdtemp(prefix="trilith-"))
         with tempfile.TemporaryFile() as output:
             self._process = subprocess.Popen(  # noqa: S603 - ourselves
@@ -106,13 +108,13 @@ def _serve(directory: str) -> None:
         os.kill(os.getpid(), signal.SIGTERM)
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # until the supervisor handles it: leave by `finally`
-    threading.Thread(target=end_with_caller, daemon=True).start()
     try:
         command = _command()
         shape = ["--members=1", "--chunkds=1", "--apis=1", "--port=0", "--admin-port=0"]
         command(["init", *shape, "--", directory], standalone_mode=False)
         with Path(directory, "cluster.toml").open("a") as config:
             config.write(_LOCAL_SETTINGS)
+        threading.Thread(target=end_with_caller, daemon=True).start()
         command(["up", "--", directory])
     finally:
         shutil.rmtree(directory, ignore_errors=True)

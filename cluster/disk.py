@@ -9,14 +9,15 @@ Source: man 2 fallocate, fdatasync, flock, preadv2, rename, sync_file_range.
 
 import ctypes
 import errno
-import fcntl
 import os
 import stat
+import sys
 from collections.abc import Buffer, Sequence
 from pathlib import Path
 
 from cluster.errors import Refused
 from cluster.limits import MIB
+from cluster.linux import fcntl, libc
 
 FULL = (errno.ENOSPC, errno.EDQUOT)
 """Error codes of a full disk and of a used-up quota."""
@@ -87,7 +88,7 @@ class Disk:
         """Make everything durable on the file system that holds this path, which may be a link: syncfs(2)."""
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            if _libc.syncfs(fd) != 0:
+            if libc.syncfs(fd) != 0:
                 code = ctypes.get_errno()
                 raise OSError(code, os.strerror(code), str(path))
         finally:
@@ -258,6 +259,8 @@ def write_file(file: Path, content: Buffer, mode: int = 0o666) -> None:
 
 def sync_directory(directory: Path) -> None:
     """Make the names in a folder durable."""
+    if sys.platform == "win32":  # it cannot open a folder
+        return
     fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)
@@ -273,7 +276,7 @@ def free_bytes(directory: Path) -> int:
 
 def is_read_only(path: Path) -> bool:
     """Whether the file system lets nobody change the path. The flags of the mount miss a snapshot of btrfs."""
-    is_refused = _libc.access(os.fsencode(path), os.W_OK) != 0 and ctypes.get_errno() == errno.EROFS
+    is_refused = libc.access(os.fsencode(path), os.W_OK) != 0 and ctypes.get_errno() == errno.EROFS
     return is_refused or bool(os.statvfs(path).f_flag & os.ST_RDONLY)
 
 
@@ -284,7 +287,7 @@ def inode_shortage(directory: Path) -> str:
     return f"the drive of {directory} has {found.f_favail} inodes free, and {_INODES_MIN} are needed"
 
 
-def _lacks_inodes(found: os.statvfs_result) -> bool:
+def _lacks_inodes(found: "os.statvfs_result") -> bool:
     return found.f_files > 0 and found.f_favail < _INODES_MIN  # btrfs has no inode limit, and reports 0 for both
 
 
@@ -296,7 +299,7 @@ def allocate(fd: int, offset: int, length: int, mode: int = 0) -> bool:
     """
     code = errno.EINTR
     while code == errno.EINTR:
-        if _libc.fallocate(fd, mode, ctypes.c_int64(offset), ctypes.c_int64(length)) == 0:
+        if libc.fallocate(fd, mode, ctypes.c_int64(offset), ctypes.c_int64(length)) == 0:
             return True
         code = ctypes.get_errno()
     if code in _NO_FALLOCATE:
@@ -310,6 +313,16 @@ def lock_file(path: Path) -> int:
     The holder may rename or remove the file; the next caller then locks a new file of that name. Raises BlockingIOError
     if another process has the lock.
     """
+    if sys.platform == "win32":  # there, nobody can rename or remove an open file
+        import msvcrt
+
+        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_BINARY, 0o600)
+        try:
+            msvcrt.locking(fd, msvcrt.LK_NBLCK, 1)
+        except PermissionError:
+            os.close(fd)
+            raise BlockingIOError(errno.EAGAIN, "another process has locked it", str(path)) from None
+        return fd
     while True:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
@@ -365,9 +378,8 @@ def _read_nowait_by_libc(fd: int, view: memoryview, offset: int) -> int:
     return checked(_preadv2(fd, vector, 1, ctypes.c_int64(offset), _RWF_NOWAIT))
 
 
-_libc = ctypes.CDLL(None, use_errno=True)
-_sync_file_range = getattr(_libc, "sync_file_range", None)
-_preadv2 = getattr(_libc, "preadv64v2", None)
+_sync_file_range = getattr(libc, "sync_file_range", None)
+_preadv2 = getattr(libc, "preadv64v2", None)
 
 READS_CACHE = hasattr(os, "RWF_NOWAIT") or _preadv2 is not None
 """Whether this system can read from the page cache only."""

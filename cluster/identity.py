@@ -8,7 +8,6 @@ authenticate with theirs (TLS 1.3), and a peer's name is always that of its cert
 from __future__ import annotations
 
 import os
-import pwd
 import re
 import secrets
 import shlex
@@ -27,6 +26,7 @@ from cluster import import_lazily
 from cluster.config import Config, NodeConfig, TcpAddress, address, role_of
 from cluster.disk import is_read_only, write_file
 from cluster.errors import Refused
+from cluster.linux import pwd
 from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys
 from cluster.text import NotJson, decode_json, decode_text
 

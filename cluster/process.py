@@ -9,14 +9,14 @@ same pid. The identity of the folder distinguishes the file from a copy.
 """
 
 import contextlib
-import ctypes
 import os
-import resource
 import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from cluster.disk import checked
+from cluster.linux import libc, report_refused_calls_as_missing, resource
 from cluster.log import configure
 from cluster.work_folder import identity_of
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:  # most importers are commands, which use click
 
 _PR_SET_PDEATHSIG = 1
 _M_ARENA_MAX = -8  # malloc.h
-_PIDFD_OPEN, _PIDFD_SEND_SIGNAL = 434, 424  # the same on all architectures (Linux, scripts/syscall.tbl)
+_PIDFD_OPEN = 434  # the same on all architectures (Linux, scripts/syscall.tbl)
 
 READY_VARIABLE = "TRILITH_READY_FD"
 """Environment variable with the file descriptor to which a role writes one byte when it serves."""
@@ -36,6 +36,7 @@ def start_role(role: str, parser: "ArgumentParser") -> "Namespace":
     parser.add_argument("--config", required=True, type=Path, metavar="FILE", help="cluster.toml")
     parser.add_argument("--node", required=True, metavar="NAME", help="the node's name in it")
     options = parser.parse_args()
+    report_refused_calls_as_missing()
     configure(role, options.node)
     allow_open_files()
     return options
@@ -52,7 +53,7 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
 
 def end_with_parent() -> Callable[[], None]:
     """A `preexec_fn` that ends the child when this thread ends. The function it calls is looked up before the fork."""
-    prctl = ctypes.CDLL(None, use_errno=True).prctl
+    prctl = libc.prctl
     parent = os.getpid()
 
     def tie() -> None:
@@ -79,13 +80,13 @@ def reuse_buffers() -> None:
 def use_one_heap() -> None:
     """Give new threads no heap of their own, because `release_memory` does not shrink those (mallopt(3))."""
     with contextlib.suppress(AttributeError):  # another C library than glibc
-        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
+        libc.mallopt(_M_ARENA_MAX, 1)
 
 
 def release_memory() -> None:
     """Return freed memory to the system. Starting a process leaves some MiB of freed memory behind."""
     with contextlib.suppress(AttributeError):  # another C library than glibc
-        ctypes.CDLL(None).malloc_trim(0)
+        libc.malloc_trim(0)
 
 
 def notify_ready() -> None:
@@ -100,13 +101,17 @@ def notify_ready() -> None:
 
 def start_time(pid: int) -> int | None:
     """When a live process started, in clock ticks since boot; None if there is none, or only a zombie."""
+    fields = _stat_fields(pid)
+    return None if not fields or fields[0] in (b"Z", b"X") else int(fields[19])
+
+
+def _stat_fields(pid: int) -> list[bytes]:
+    """The fields after the name; none if there is no such process."""
     try:
-        facts = Path(f"/proc/{pid}/stat").read_bytes()
+        return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
     # PermissionError: another user's process under hidepid (proc(5)).
     except (FileNotFoundError, ProcessLookupError, PermissionError):
-        return None
-    fields = facts.rpartition(b")")[2].split()
-    return None if fields[0] in (b"Z", b"X") else int(fields[19])
+        return []
 
 
 def write_pid(file: Path, pid: int) -> None:
@@ -160,36 +165,30 @@ def open_pidfd(pid: int) -> int:
     Python builds for old systems, such as some of uv and conda, lack the function although the kernel has the call."""
     if hasattr(os, "pidfd_open"):
         return os.pidfd_open(pid)
-    return _call(_PIDFD_OPEN, pid, 0)
+    return checked(libc.syscall(_PIDFD_OPEN, pid, 0))
 
 
-def send_signal(handle: int, number: signal.Signals) -> None:
-    """pidfd_send_signal(2), which Python builds for old systems lack too. Raises ProcessLookupError, OSError."""
-    if hasattr(signal, "pidfd_send_signal"):
-        signal.pidfd_send_signal(handle, number)
-    else:
-        _call(_PIDFD_SEND_SIGNAL, handle, int(number), None, 0)
+class OtherProcess:
+    """A process that is not our child. This needs no pidfd, which Linux has only from 5.3 on."""
+
+    def __init__(self, pid: int) -> None:
+        self._pid, self._since = pid, start_time(pid)
+
+    def has_ended(self) -> bool:
+        """Whether its files are closed. A zombie keeps them open until its last thread has ended."""
+        fields = _stat_fields(self._pid)
+        return not fields or int(fields[19]) != self._since or (fields[0] in (b"Z", b"X") and int(fields[17]) <= 1)
+
+    def send_signal(self, number: signal.Signals) -> bool:
+        """False if the process has ended. Raises PermissionError."""
+        with contextlib.suppress(ProcessLookupError):
+            if not self.has_ended():
+                os.kill(self._pid, number)
+                return True
+        return False
 
 
-def _call(number: int, *arguments: int | None) -> int:
-    result = int(ctypes.CDLL(None, use_errno=True).syscall(number, *arguments))
-    if result < 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
-    return result
-
-
-@contextlib.contextmanager
-def opened_process(file: Path) -> Iterator[int | None]:
-    """A pidfd of the live process that a pid file names, or None; never of a later process with the same pid."""
+def find_process(file: Path) -> OtherProcess | None:
+    """The live process that a pid file names, or None."""
     pid = read_pid(file)
-    try:
-        handle = None if pid is None else open_pidfd(pid)
-    except ProcessLookupError:
-        handle = None
-    try:
-        # read again: the pid could have been reused before the pidfd was open
-        yield handle if handle is not None and read_pid(file) == pid else None
-    finally:
-        if handle is not None:
-            os.close(handle)
+    return None if pid is None else OtherProcess(pid)

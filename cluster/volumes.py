@@ -97,4 +97,16 @@ def _mount_id(folder: Path) -> str:
         lines = Path(f"/proc/self/fdinfo/{fd}").read_text("ascii").splitlines()
     finally:
         os.close(fd)
-    return {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}["mnt_id"]
+    return next((line.split()[1] for line in lines if line.startswith("mnt_id:")), "") or _mount_id_by_path(folder)
+
+
+def _mount_id_by_path(folder: Path) -> str:
+    """For Linux before 3.15, whose fdinfo names no mount. Empty if no mount is listed above the folder."""
+    path, found = folder.resolve(), ""
+    mounts = [line.split(" ") for line in _mounts().values() if line]
+    for place in (*reversed(path.parents), path):
+        point = "".join(f"\\{ord(one):03o}" if one in " \t\n\\" else one for one in str(place))
+        for number, parent, _, _, its_point, *_ in mounts:
+            if its_point == point and found in ("", parent):  # with another parent, a later mount hides it
+                found = number
+    return found

@@ -10,11 +10,12 @@ while its supervisor runs, which stores each change on the drives (`api.cli.loca
 A key has the device and inode of the given folder, so a copy of a folder does not lead to the original's processes.
 """
 
-import fcntl
 import hashlib
 import os
 from contextlib import suppress
 from pathlib import Path
+
+from cluster.linux import fcntl
 
 RUN_NAME = "run"
 """The folder beside the configuration with the supervisor's lock, pid file, log and request files. It is not

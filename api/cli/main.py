@@ -54,7 +54,9 @@ class _Commands(click.Group):
     def invoke(self, ctx: click.Context) -> object:
         from api.cli.output import reporting_errors
         from cluster.errors import Refused
+        from cluster.linux import report_refused_calls_as_missing
 
+        report_refused_calls_as_missing()
         arguments = [*ctx.args]
         with reporting_errors():
             try:

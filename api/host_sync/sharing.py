@@ -4,7 +4,6 @@ A host applies each version of an item once, and records that in `shared.json`. 
 the item changes again, and the status reports the difference.
 """
 
-import fcntl
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -20,6 +19,7 @@ from api.host_sync.restarts import needs_restart
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
+from cluster.linux import fcntl
 from cluster.local import public
 from cluster.node_keys.host_keys import reloaded
 from metaraft.protocol.calls import MetaCalls

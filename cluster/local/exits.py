@@ -7,8 +7,9 @@ import subprocess
 import trio
 
 from cluster.exit_codes import RoleExit
-from cluster.process import open_pidfd
+from cluster.process import OtherProcess, open_pidfd
 
+_END_POLL_S = 0.01  # polling interval for a process that was told to end
 _POLL_S = 0.5  # polling interval when no pidfd can be opened
 
 type End = int | OSError
@@ -45,13 +46,21 @@ async def wait_for_exit(process: subprocess.Popen[bytes]) -> int:
             handle = open_pidfd(process.pid)
         except ProcessLookupError:
             continue
-        except OSError:  # out of files or memory
+        except OSError:  # Linux before 5.3, or out of files or memory
             await trio.sleep(_POLL_S)
             continue
         try:
             await readable(handle)
         finally:
             os.close(handle)
+
+
+async def ends_within(process: OtherProcess, timeout_s: float) -> bool:
+    """Wait for the end of a process that is not our child. False after the timeout."""
+    with trio.move_on_after(timeout_s):
+        while not process.has_ended():  # noqa: ASYNC110 - an old kernel has no event for this
+            await trio.sleep(_END_POLL_S)
+    return process.has_ended()
 
 
 async def readable(handle: int) -> None:

@@ -4,7 +4,6 @@ A write to a frozen or hanging drive cannot be interrupted, and a process with s
 thread of the supervisor touches the file. Lines are dropped while the drive does not take them.
 """
 
-import fcntl
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
@@ -13,6 +12,7 @@ from pathlib import Path
 import trio
 
 from cluster.limits import KIB, MIB
+from cluster.linux import fcntl
 from cluster.local.exits import readable
 from cluster.local.role_logs import reason_in, set_aside
 

@@ -26,7 +26,6 @@ Rules:
 
 import contextlib
 import errno
-import fcntl
 import math
 import os
 import signal
@@ -44,8 +43,9 @@ import trio
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, NodeConfig, load, role_of
 from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import NOT_RESTARTED, RoleExit
+from cluster.linux import fcntl
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints
-from cluster.local.exits import End, describe_exit, is_ready, readable, wait_for_exit
+from cluster.local.exits import End, describe_exit, ends_within, is_ready, readable, wait_for_exit
 from cluster.local.forks import as_fork, prepare_forks
 from cluster.local.hosts import local_nodes_only
 from cluster.local.log_pipe import LogPipe
@@ -54,10 +54,9 @@ from cluster.ports import reachable
 from cluster.process import (
     READY_VARIABLE,
     end_with_parent,
-    opened_process,
+    find_process,
     read_pid,
     remove_pid,
-    send_signal,
     start_time,
     write_pid,
 )
@@ -207,15 +206,10 @@ def ask_to_end(run: Path, name: str) -> bool:
 
 
 def _ask(run: Path, request: str) -> bool:
-    with opened_process(run / PID_FILE) as handle:
-        if handle is None:
-            return False
-        (run / request).touch()
-        try:
-            send_signal(handle, signal.SIGUSR1)
-        except ProcessLookupError:
-            return False
-        return True
+    if (supervisor := find_process(run / PID_FILE)) is None:
+        return False
+    (run / request).touch()
+    return supervisor.send_signal(signal.SIGUSR1)
 
 
 class Supervisor:
@@ -462,18 +456,13 @@ class Supervisor:
     async def _end_orphan(self, child: Child) -> None:
         """End the node's process if a killed supervisor left it behind. The process has received SIGTERM, but may still
         hold the node's folder and sockets, which a second process cannot open."""
-        with (
-            self._errors_reported(f"an earlier process of {child.name}"),
-            opened_process(self._pid_file(child.name)) as handle,
-        ):
-            if handle is None:
+        with self._errors_reported(f"an earlier process of {child.name}"):
+            if (orphan := find_process(self._pid_file(child.name))) is None:
                 return
             self._report(f"{child.name} of an earlier supervisor still runs and is ended first")
             for number, patience_s in ((signal.SIGTERM, self._config.timings.shutdown_s), (signal.SIGKILL, math.inf)):
-                with contextlib.suppress(ProcessLookupError):
-                    send_signal(handle, number)
-                with trio.move_on_after(patience_s):
-                    await readable(handle)
+                orphan.send_signal(number)
+                if await ends_within(orphan, patience_s):
                     return
 
     async def _run_once(self, child: Child) -> End:

@@ -14,7 +14,6 @@ Rules:
   is a host with which it can form a quorum: refusing that would stop a cluster that has merely lost one host.
 """
 
-import fcntl
 import ipaddress
 import socket
 import ssl
@@ -31,6 +30,7 @@ from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused, Unavailable
 from cluster.identity import NodeIdentity, file_version
 from cluster.idle import doze
+from cluster.linux import fcntl
 from cluster.log import get_logger
 from cluster.node_keys.registry import NodeKey, Registry, key_in
 

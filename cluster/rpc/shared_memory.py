@@ -5,15 +5,15 @@ MADV_COLLAPSE in madvise(2).
 """
 
 import ctypes
-import errno
-import fcntl
 import mmap
 import os
+from contextlib import suppress
 from typing import Self
 
 from cluster.disk import checked
 from cluster.errors import Refused
 from cluster.limits import MIB
+from cluster.linux import IS_LINUX, fcntl, libc
 
 _HUGE_PAGE_BYTES = 2 * MIB
 _MAP_FIXED, _MADV_COLLAPSE = 0x10, 25  # linux/mman.h; Python has neither
@@ -60,18 +60,21 @@ class SharedMemory(mmap.mmap):
             start = ctypes.addressof(ctypes.c_char.from_buffer(reserved))
             start += -start % _HUGE_PAGE_BYTES
             access = mmap.PROT_READ | mmap.PROT_WRITE
-            if _libc.mmap(start, size, access, mmap.MAP_SHARED | _MAP_FIXED, self.file, 0) == start:
-                _libc.madvise(start, size, _MADV_COLLAPSE)
+            if libc.mmap(start, size, access, mmap.MAP_SHARED | _MAP_FIXED, self.file, 0) == start:
+                libc.madvise(start, size, _MADV_COLLAPSE)
 
     def __del__(self) -> None:
         os.close(self.file)
 
 
 def create_memory_file() -> int:
-    """An empty file in memory that can be sealed. Raises OSError."""
-    if not hasattr(_libc, "memfd_create"):
-        raise OSError(errno.ENOSYS, "the C library has no memfd_create")
-    return checked(_libc.memfd_create(b"trilith", _MFD_CLOEXEC | _MFD_ALLOW_SEALING))
+    """An empty file in memory, without a name. It can be sealed from Linux 3.17 on. Raises OSError."""
+    with suppress(AttributeError, OSError):  # an old C library or kernel
+        return checked(libc.memfd_create(b"trilith", _MFD_CLOEXEC | _MFD_ALLOW_SEALING))
+    name = f"/dev/shm/trilith-{os.urandom(16).hex()}"  # noqa: S108 - unpredictable, and opened exclusively
+    file = os.open(name, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    os.unlink(name)
+    return file
 
 
 def map_passed_file(fd: int, size: int, offset: int = 0) -> mmap.mmap:
@@ -84,7 +87,7 @@ def map_passed_file(fd: int, size: int, offset: int = 0) -> mmap.mmap:
         raise Refused("BadMemory", f"the passed file is no shared memory of {size} bytes: {error}") from error
 
 
-_libc = ctypes.CDLL(None, use_errno=True)
-_libc.mmap.restype = ctypes.c_size_t
-_libc.mmap.argtypes = ctypes.c_size_t, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long
-_libc.madvise.argtypes = ctypes.c_size_t, ctypes.c_size_t, ctypes.c_int
+if IS_LINUX:
+    libc.mmap.restype = ctypes.c_size_t
+    libc.mmap.argtypes = ctypes.c_size_t, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long
+    libc.madvise.argtypes = ctypes.c_size_t, ctypes.c_size_t, ctypes.c_int

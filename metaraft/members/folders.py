@@ -4,7 +4,6 @@ Nothing is deleted. A successor's folder is created completely or not at all, an
 """
 
 import contextlib
-import fcntl
 import os
 import shutil
 from pathlib import Path
@@ -14,6 +13,7 @@ import msgspec
 from cluster.config import Config, MemberConfig
 from cluster.disk import Disk, sync_directory
 from cluster.errors import Refused
+from cluster.linux import fcntl
 from metaraft.journal.segments import read_incarnation
 from metaraft.members.replacement_state import note_made, was_made
 from metaraft.storage.member_folder import prepare

@@ -10,7 +10,6 @@
 """
 
 import contextlib
-import fcntl
 import os
 import secrets
 from collections.abc import Iterator
@@ -21,6 +20,7 @@ import msgspec
 from cluster.config import Config, MemberConfig
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused
+from cluster.linux import fcntl
 
 PLAN_SUFFIX = ".replacing"
 LOCK_SUFFIX = ".replacing.lock"

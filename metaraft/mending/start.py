@@ -11,7 +11,6 @@ All functions block. Files are examined in a forked process.
 """
 
 import errno
-import fcntl
 import math
 import os
 import time
@@ -25,6 +24,7 @@ from msgspec.structs import replace
 from cluster.config import Config, MemberConfig
 from cluster.disk import FULL, lock_file
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
+from cluster.linux import fcntl
 from cluster.log import get_logger
 from metaraft.mending.diagnosis import (
     NO_DAMAGE,

@@ -3,7 +3,6 @@
 A member that is added after the creation of the cluster is called `meta-SLOT`, so its name alone tells its slot.
 """
 
-import fcntl
 import os
 import re
 from pathlib import Path
@@ -14,6 +13,7 @@ from cluster.config import Address, Config, MemberConfig, TcpAddress, address
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
 from cluster.identity import speaks_tcp
+from cluster.linux import fcntl
 from cluster.local.hosts import LISTEN_FILE, is_this_host, moved_to
 from metaraft.raft.membership import NO_MEMBERS, Membership
 

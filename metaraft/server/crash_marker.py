@@ -34,8 +34,8 @@ BEFORE = "crashed.before"
 SOON_S = 3600.0
 """Two crashes within this time are no coincidence (chosen)."""
 
-FAULTS = (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGILL, signal.SIGFPE)
-"""Signals that a process gets for its own errors."""
+FAULTS = tuple(one for one in signal.Signals if one.name in ("SIGSEGV", "SIGBUS", "SIGABRT", "SIGILL", "SIGFPE"))
+"""Signals that a process gets for its own errors. Windows, where the command imports this module, lacks SIGBUS."""
 
 _NAMES = {(signal.strsignal(number) or number.name).lower(): number.name for number in FAULTS}
 _FATAL = "Fatal Python error:"

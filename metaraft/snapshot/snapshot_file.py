@@ -12,7 +12,6 @@ Source: LMDB's `mdb_env_copyfd2` with MDB_CP_COMPACT.
 """
 
 import contextlib
-import fcntl
 import os
 import threading
 import time
@@ -30,6 +29,7 @@ from blake3 import blake3
 from cluster.disk import free_bytes, sync_directory
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import MIB
+from cluster.linux import fcntl
 from cluster.tasks import open_tasks
 from metaraft.rows.lmdb import LmdbReader, errors, open_file
 from metaraft.snapshot.row_sums import set_hash_of

@@ -5,11 +5,12 @@ disk the journal fails, and LMDB's map gets SIGBUS. On btrfs a folder can be mar
 place (`chattr +C`), but only before they are created. Source: btrfs(5), ioctl_iflags(2), mountinfo in proc(5).
 """
 
-import fcntl
 import os
 import re
 import struct
 from pathlib import Path
+
+from cluster.linux import fcntl
 
 _MOUNTS = Path("/proc/self/mountinfo")
 _GET_FLAGS, _SET_FLAGS = 0x8008_6601, 0x4008_6602  # FS_IOC_GETFLAGS, FS_IOC_SETFLAGS

@@ -10,15 +10,14 @@ import threading
 
 import lmdb
 
-_madvise = ctypes.CDLL(None).madvise
-_madvise.argtypes = ctypes.c_size_t, ctypes.c_size_t, ctypes.c_int
+from cluster.linux import libc
 
 
 class ReadAhead:
     """A context with read-ahead, which several threads may be in."""
 
     def __init__(self, env: lmdb.Environment) -> None:
-        self._map = env.info()["map_addr"], env.info()["map_size"]
+        self._map = ctypes.c_size_t(env.info()["map_addr"]), ctypes.c_size_t(env.info()["map_size"])
         self._lock = threading.Lock()
         self._scans = 0
 
@@ -31,4 +30,4 @@ class ReadAhead:
     def _count(self, scans: int) -> None:
         with self._lock:
             self._scans += scans
-            _madvise(*self._map, mmap.MADV_NORMAL if self._scans else mmap.MADV_RANDOM)  # a failure only costs speed
+            libc.madvise(*self._map, mmap.MADV_NORMAL if self._scans else mmap.MADV_RANDOM)  # a failure costs speed

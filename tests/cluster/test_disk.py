@@ -56,13 +56,13 @@ def test_a_failed_preallocation_raises_its_error(tmp_path: Path) -> None:
 
 def test_a_preallocation_interrupted_by_a_signal_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
     interrupted = FailingFallocate(errno.EINTR, errno.EINTR, 0)
-    monkeypatch.setattr(disk, "_libc", interrupted)
+    monkeypatch.setattr(disk, "libc", interrupted)
     assert allocate(0, 0, MIB)
     assert interrupted.calls == 3
 
 
 def test_a_disk_without_fallocate_is_filled_with_zeros(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(disk, "_libc", FailingFallocate(errno.EOPNOTSUPP))
+    monkeypatch.setattr(disk, "libc", FailingFallocate(errno.EOPNOTSUPP))
     real = Disk()
     descriptor = real.create(tmp_path / "file")
     real.write(descriptor, [b"kept"], 0)
@@ -77,7 +77,7 @@ def test_a_store_retries_preallocation_after_a_full_disk_or_quota(
 ) -> None:
     store = preallocating_store(tmp_path)
     full = FailingFallocate(code)
-    monkeypatch.setattr(disk, "_libc", full)
+    monkeypatch.setattr(disk, "libc", full)
     store.preallocate()
     store.preallocate()
     assert full.calls == 2
@@ -90,7 +90,7 @@ def test_a_store_without_fallocate_tries_it_once_and_writes_nothing(
     store = preallocating_store(tmp_path)
     before = (tmp_path / "s" / DATA_FILE).stat()
     unsupported = FailingFallocate(errno.EOPNOTSUPP)
-    monkeypatch.setattr(disk, "_libc", unsupported)
+    monkeypatch.setattr(disk, "libc", unsupported)
     store.preallocate()
     store.preallocate()
     after = (tmp_path / "s" / DATA_FILE).stat()

@@ -11,7 +11,16 @@ from pathlib import Path
 
 import pytest
 
-from cluster.process import leaves, open_pidfd, opened_process, read_pid, remove_pid, send_signal, start_time, write_pid
+from cluster.process import (
+    find_process,
+    leaves,
+    open_pidfd,
+    read_pid,
+    remove_pid,
+    start_time,
+    write_pid,
+)
+from tests.polling import block_until
 
 _PR_SET_NAME = 15
 
@@ -21,9 +30,7 @@ def test_pid_file_names_its_process(tmp_path: Path) -> None:
     write_pid(file, os.getpid())
     assert read_pid(file) == os.getpid()
     assert file.read_text() == f"{os.getpid()}\n"  # as `kill $(cat FILE)` expects
-    with opened_process(file) as handle:
-        assert handle is not None
-        assert select.select([handle], [], [], 0)[0] == []  # alive
+    assert not find_process(file).has_ended()
 
 
 def test_a_pid_file_is_removed_with_its_start_time(tmp_path: Path) -> None:
@@ -53,8 +60,7 @@ def test_stale_or_corrupt_pid_file_names_no_process(tmp_path: Path, text: str) -
     assert read_pid(file) is None
     file.write_text(text.format(pid=os.getpid()), encoding="latin-1")
     assert read_pid(file) is None
-    with opened_process(file) as handle:
-        assert handle is None
+    assert find_process(file) is None
 
 
 def test_start_time_is_found_whatever_the_name_of_the_process() -> None:
@@ -73,18 +79,9 @@ def test_start_time_is_found_whatever_the_name_of_the_process() -> None:
     assert started[0] >= own
 
 
-def test_signals_reach_a_process_from_a_python_without_pidfd_functions(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_python_without_the_function_opens_a_pidfd(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(os, "pidfd_open", raising=False)
-    monkeypatch.delattr(signal, "pidfd_send_signal", raising=False)
-    received: list[int] = []
-    before = signal.signal(signal.SIGUSR1, lambda number, _frame: received.append(number))
-    pidfd = open_pidfd(os.getpid())
-    try:
-        send_signal(pidfd, signal.SIGUSR1)
-        assert received == [signal.SIGUSR1]
-    finally:
-        os.close(pidfd)
-        signal.signal(signal.SIGUSR1, before)
+    os.close(open_pidfd(os.getpid()))
     with pytest.raises(ProcessLookupError):
         open_pidfd(999_999_999)
 
@@ -101,10 +98,10 @@ def test_zombie_is_not_alive(tmp_path: Path) -> None:
     with subprocess.Popen(["sleep", "600"]) as process:
         write_pid(file, process.pid)
         assert read_pid(file) == process.pid
-        with opened_process(file) as handle:
-            assert handle is not None
-            process.kill()
-            select.select([handle], [], [])
+        found = find_process(file)
+        assert found.send_signal(signal.SIGKILL)
+        block_until(found.has_ended)
+        assert not found.send_signal(signal.SIGKILL)
         assert start_time(process.pid) is None  # not waited for yet
         assert read_pid(file) is None
 

@@ -21,7 +21,7 @@ DATA = hashlib.shake_128(b"versions").digest(300_000)
 
 def lowest(requirement: str) -> str:
     """The requirement with the lowest version of its bounds, which therefore must be one that there is."""
-    return re.sub(r">=([\d.]+).*", r"==\1", requirement)
+    return re.sub(r">=([\d.]+)[^;]*", r"==\1", requirement)
 
 
 def serve(python: Path, folder: Path) -> None:

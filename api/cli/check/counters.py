@@ -1,6 +1,5 @@
 """Compares the reference counts and usage counters of the metadata with the rows that they count."""
 
-import fcntl
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -12,6 +11,7 @@ from api.cli.check.saving import save_snapshot
 from api.cli.options import config_of
 from api.cli.output import meter, print_json, reporting_errors, say
 from cluster.config import Config
+from cluster.linux import fcntl
 from metaraft.check.references import compare
 from metaraft.protocol.check import WrongCounters
 from metaraft.rows.lmdb import LmdbReader

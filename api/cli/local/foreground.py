@@ -119,7 +119,8 @@ async def run(
     if they have ended to start with another address or from a work folder. Raises Unavailable (StartFailed,
     CannotServe)."""
     own, again = _HostAddress(whole, change), False
-    wanted = [number for number in _SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]
+    ending = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    wanted = [number for number in ending if signal.getsignal(number) is not signal.SIG_IGN]
     failure: TrilithError | None = None
     must_move = False
     with trio.open_signal_receiver(*wanted) as signals:
@@ -184,9 +185,6 @@ async def _own_log(config: Config) -> AsyncIterator[None]:
             configure("supervisor", "supervisor")
             redirect(file)
             yield
-
-
-_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 async def _announce(supervisor: Supervisor, config: Config, own: _HostAddress, steps: list[Step]) -> None:

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import select
 import shlex
 import signal
 import subprocess
@@ -45,6 +44,7 @@ from cluster.local.address import address_advice, apply_change, own_servers
 from cluster.local.api_processes import set_apis
 from cluster.local.create import STEWARD_NAME, Shape, create, refuse_minio_data
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, read_endpoints
+from cluster.local.exits import ends_within
 from cluster.local.hints import program
 from cluster.local.hosts import (
     has_moved,
@@ -60,7 +60,7 @@ from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.supervisor import PID_FILE, RUN_NAME, Supervisor, already_running, locked
 from cluster.local.systemd import unit
 from cluster.ports import is_loopback, join_listen, parse_listen, require_reachable_name, reserved_ports
-from cluster.process import leaves, opened_process, read_pid, send_signal
+from cluster.process import find_process, leaves, read_pid
 from cluster.work_folder import is_supervised, is_work_folder, live_folder
 
 address_option = click.option("--address", help="Where other hosts reach this one, if they are to join.")
@@ -515,17 +515,15 @@ def down(directory: str | None) -> None:
 
 def stop_cluster(folder: Path) -> None:
     """End the supervisor of a folder, if one runs, and wait for it. Raises Unavailable (StillRunning)."""
-    with opened_process(_awaited_pid_file(folder)) as handle:
-        if handle is None:
-            say(f"no cluster runs in {folder}")
-            return
-        timeout_s = 3 * _shutdown_s(folder) + 10
-        with contextlib.suppress(ProcessLookupError):
-            send_signal(handle, signal.SIGTERM)
-        if not select.select([handle], [], [], timeout_s)[0]:
-            raise Unavailable(
-                "StillRunning", f"the supervisor has not ended after {timeout_s:.0f} s; see {folder / RUN_NAME}"
-            )
+    if (supervisor := find_process(_awaited_pid_file(folder))) is None:
+        say(f"no cluster runs in {folder}")
+        return
+    timeout_s = 3 * _shutdown_s(folder) + 10
+    supervisor.send_signal(signal.SIGTERM)
+    if not trio.run(ends_within, supervisor, timeout_s):
+        raise Unavailable(
+            "StillRunning", f"the supervisor has not ended after {timeout_s:.0f} s; see {folder / RUN_NAME}"
+        )
     if _is_for_hosts(folder):
         click.echo(f"the nodes of this host in {folder} have ended; other hosts are not stopped")
     else:

@@ -137,7 +137,7 @@ async def test_memory_is_reused_unless_its_contents_are_kept() -> None:
 
 
 async def test_a_system_without_shared_memory_has_buffers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cluster.rpc.shared_memory._libc", object())
+    monkeypatch.setattr("cluster.rpc.shared_memory.libc", object())
     buffer = await BufferPool(LIMITS, wait_s=1).acquire(CHUNK_BYTES)
     assert (len(buffer.view), buffer.file) == (CHUNK_BYTES, None)
     buffer.release()

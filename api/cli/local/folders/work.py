@@ -1,6 +1,5 @@
 """Creates and removes a work folder, and the links that lead to it (`cluster.work_folder`). All functions block."""
 
-import fcntl
 import os
 import shutil
 import tempfile
@@ -12,6 +11,7 @@ from pathlib import Path
 from cluster.disk import free_bytes
 from cluster.errors import Refused
 from cluster.limits import MIB
+from cluster.linux import fcntl
 from cluster.local.supervisor import locked
 from cluster.work_folder import RUN_NAME, is_private, is_supervised, roots
 
