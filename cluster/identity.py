@@ -153,10 +153,9 @@ def load_identity(config: Config, name: str) -> NodeIdentity:
 def operator_identity(config: Config) -> NodeIdentity:
     """The identity of a command that an operator runs on a host of the cluster.
 
-    With TCP, this is the identity of the node `operator_name`. Raises Refused (BadKeys, WrongOwner).
+    With TCP, this is the identity of the node `operator_name`. Raises Refused (BadKeys).
     """
     if not speaks_tcp(config):
-        _refuse_other_users(config.path(config.run))
         return NodeIdentity(config.cluster_id, OPERATOR_NAME)
     return tls_identity(config.path(config.identity.tls), config.cluster_id, operator_name(config))
 
@@ -174,18 +173,6 @@ def operator_name(config: Config) -> str:
         if (folder / f"{node.name}.key").exists():
             return node.name
     raise Refused("BadKeys", f"{folder} has the keys of no node; run this on a host of the cluster")
-
-
-def _refuse_other_users(run: Path) -> None:
-    """Refuse every user but the owner of the cluster, even root. The Unix sockets reject other users, so a healthy
-    cluster would look dead to them."""
-    owner = run.stat().st_uid if run.exists() else os.geteuid()
-    if owner != os.geteuid():
-        try:
-            name = pwd.getpwuid(owner).pw_name
-        except KeyError:
-            name = f"#{owner}"
-        raise Refused("WrongOwner", f"the cluster runs as user {name}; run this as that user: sudo -u {name} ...")
 
 
 def speaks_tcp(config: Config) -> bool:

@@ -12,7 +12,9 @@ A key has the device and inode of the given folder, so a copy of a folder does n
 
 import hashlib
 import os
+from collections.abc import Iterator
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 
 from cluster.linux import fcntl
@@ -23,6 +25,7 @@ configurable, because a change would hide a running supervisor. By default the r
 there too."""
 
 LOCK_FILE = "supervisor.lock"
+PID_FILE = "supervisor.pid"
 
 HOME_LINK = "home"
 
@@ -81,12 +84,22 @@ def live_folder(folder: Path) -> Path:
         key, owner = identity_of(folder), folder.stat().st_uid
     except OSError:
         key, owner = path_key(folder), 0
-    for uid in {os.geteuid(), owner}:
+    for uid in chain({os.geteuid(), owner}, _users_on(folder)):
         for root in roots(uid):
             with suppress(OSError):
                 if is_private(root, uid) and is_supervised(root / key):
                     return (root / key).resolve()
     return folder
+
+
+def _users_on(folder: Path) -> Iterator[int]:
+    """For root, the users who may run a host on a volume that is not theirs, as with fsGroup or a mapped NFS user."""
+    if os.geteuid() == 0:
+        with suppress(OSError, ValueError):
+            yield (folder / RUN_NAME).stat().st_uid
+            with open(folder / RUN_NAME / PID_FILE, "rb") as noted:
+                pid = int(noted.readline(16))
+            yield os.stat(f"/proc/{pid}").st_uid
 
 
 def home_of(folder: str) -> str:

@@ -35,6 +35,7 @@ from api.steward.repair.rebuild import read_chunk
 from chunkd.protocol.chunk_format import name_chunk
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.local.sudo import provide_folder, require_access
 from cluster.process import release_memory
 from cluster.sealing import key_id
 from metaraft.backup.runs import RecordedRun, record_run
@@ -97,12 +98,15 @@ def add_run(
 
 
 def _require_place(cluster: Connection, text: str) -> None:
-    if is_remote(text) or (folder := Path(canonical(text))).is_dir():
+    if is_remote(text):
         return
-    if any(target.name == text for target in cluster.call(read_targets, cluster.admin.meta)):
-        raise Refused("BadDestination", f"write {TARGET}{text} for the target, or ./{text} for a new folder")
-    if folder.exists() or not folder.parent.is_dir():
-        raise Refused("BadDestination", f"{folder if folder.exists() else folder.parent} is no folder")
+    require_access(folder := Path(canonical(text)))
+    if not folder.is_dir():
+        if any(target.name == text for target in cluster.call(read_targets, cluster.admin.meta)):
+            raise Refused("BadDestination", f"write {TARGET}{text} for the target, or ./{text} for a new folder")
+        if folder.exists() or not folder.parent.is_dir():
+            raise Refused("BadDestination", f"{folder if folder.exists() else folder.parent} is no folder")
+    provide_folder(root_folder(text))
 
 
 def _earlier_runs(destination: Destination) -> list[Run]:

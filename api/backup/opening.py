@@ -27,6 +27,7 @@ from cluster.config import Config
 from cluster.disk import lock_file
 from cluster.errors import Refused
 from cluster.identity import read_cluster_keys
+from cluster.local.sudo import as_caller, readable, require_access
 from cluster.outside_proxy import set_proxy
 from cluster.sealing import ClusterKeys, Sealer
 from metaraft.protocol.targets import Target
@@ -81,12 +82,14 @@ def open_destination(
     """
     name = canonical(text)
     own_file = None if config is None else config.path(config.identity.cluster_key)
-    keys = [read_cluster_keys(file) for file in (own_file, key_file) if file is not None]
+    keys = [read_cluster_keys(file) for file in (own_file, readable(key_file)) if file is not None]
     with ExitStack() as stack:
         store: Store = FolderStore(root_folder(name))
         if is_remote(name):
             store = stack.enter_context(closing(_bucket(name, config, keys)))
-        scratch = stack.enter_context(_scratch_folder(scratch_parent))
+        else:
+            require_access(root_folder(name))
+        scratch = stack.enter_context(scratch_folder(scratch_parent))
         yield Destination(name, store, scratch, *keys, progress=progress or Meter(None))
 
 
@@ -115,8 +118,9 @@ def _bucket(name: str, config: Config | None, keys: list[ClusterKeys]) -> Bucket
 
 def _from_environment(endpoint: str, bucket: str) -> tuple[Target, senders.Destination]:
     """A target with the keys, authorities and region that S3 clients use. The store may name another region."""
-    access = with_environment_keys(endpoint, "a backup at a URL")
-    ca = Path(access.ca_file).read_text("ascii", "ignore") if access.ca_file else ""
+    with as_caller():
+        access = with_environment_keys(endpoint, "a backup at a URL")
+        ca = Path(access.ca_file).read_text("ascii", "ignore") if access.ca_file else ""
     login = senders.Destination(endpoint, access.access_key, access.secret_key, ca, session_token=access.session_token)
     region = os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION", "")
     target = Target("", "s3", endpoint, bucket=bucket, region=region)
@@ -140,7 +144,8 @@ def remove_abandoned_scratch(parent: Path) -> None:
 
 
 @contextmanager
-def _scratch_folder(parent: Path) -> Iterator[Path]:
+def scratch_folder(parent: Path) -> Iterator[Path]:
+    """A temporary folder. If this process is killed, the next call removes that folder."""
     remove_abandoned_scratch(parent)
     with tempfile.TemporaryDirectory(prefix=_SCRATCH, dir=parent, ignore_cleanup_errors=True) as name:
         descriptor = lock_file(Path(name, "new"))

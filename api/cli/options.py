@@ -70,8 +70,14 @@ def object_or_prefix(name: str, version: str | None, *, recursive: bool) -> Name
 
 
 def config_of(directory: str | None) -> Config:
-    """The configuration in the folder that --dir names. Raises Refused (BadConfig, CopiedFolder)."""
-    config = load(existing_directory(directory) / FILE_NAME)
+    """The configuration in the folder that --dir names. The command continues as the owner of that cluster. Raises
+    Refused (BadConfig, CopiedFolder, WrongOwner)."""
+    folder = existing_directory(directory)
+    from cluster.local.owner import act_as_owner, refuse_files_of_root  # only for Linux
+
+    act_as_owner(folder)
+    refuse_files_of_root(folder)
+    config = load(folder / FILE_NAME)
     refuse_copy(config)
     return config
 

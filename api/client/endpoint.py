@@ -8,7 +8,8 @@
    endpoint may be another store, which must not receive the secret key: the client first checks that Trilith answers
    there. Without a default profile, commands that use the operator port prefer 7.
 6. The default profile.
-7. The cluster that this user has started on this host, if there is only one. The command then prints its folder.
+7. The cluster that this user has started on this host, or that a systemd service runs, if there is only one. The
+   command then prints its folder.
 
 If the endpoint of 5 is that of the cluster of TRILITH_DIR or `./data`, the keys of the environment replace the root
 key. Whoever exported them expects to have that user's rights, as with any S3 client. If a key is exported without an
@@ -30,7 +31,7 @@ import click
 
 from api.client import known_clusters, profiles
 from api.client.progress import shown
-from cluster.config import FILE_NAME, Config, TcpAddress, address, load
+from cluster.config import FILE_NAME, Config, Identity, TcpAddress, address, load
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import start
@@ -92,12 +93,32 @@ def directory_of(option: str | None) -> Path:
 
 def existing_directory(option: str | None) -> Path:
     """As `directory_of`, for a command that needs a cluster. If nothing names one, this is the only cluster that the
-    user has started. If the cluster runs from a work folder, this is that folder, and the command ends only when the
-    drives have its changes. Raises Refused: WhichCluster if there are several, NeedsShell if there is a profile."""
-    folder = live_folder(_chosen_directory(option))
-    if is_work_folder(folder) and (context := click.get_current_context(silent=True)) is not None:
+    user has started or a service runs. If the cluster runs from a work folder, this is that folder, and the command
+    ends only when the drives have its changes.
+
+    Raises Refused: WhichCluster if there are several, NeedsShell if there is a profile, and WrongOwner.
+    """
+    context = click.get_current_context(silent=True)
+    chosen = context.meta.setdefault("folders", {}) if context else {}  # the command may become another user
+    chosen[option] = chosen.get(option) or _chosen_directory(option)
+    folder = live_folder(chosen[option])
+    _require_access(folder)
+    if is_work_folder(folder) and context is not None:
         context.call_on_close(partial(_store_changes, folder, _versions(folder)))
     return folder
+
+
+def _require_access(folder: Path) -> None:
+    try:
+        for name in (FILE_NAME, Identity().credentials):
+            (folder / name).open("rb").close()
+    except PermissionError:
+        from cluster.local.owner import refuse_files_of_root, wrong_user
+
+        refuse_files_of_root(folder)
+        raise wrong_user(folder) from None
+    except OSError:
+        return  # the command reports it, if it needs the file
 
 
 def _versions(folder: Path) -> list[tuple[int, int] | None]:
@@ -110,7 +131,8 @@ def _store_changes(folder: Path, before: object) -> None:
     if _versions(folder) != before and folder.exists() and not isinstance(sys.exception(), TrilithError | OSError):
         from cluster.local.supervisor import wait_until_stored  # slow to import, and seldom needed
 
-        wait_until_stored(folder)
+        if folder.stat().st_uid == os.geteuid():  # otherwise another process has made the changes
+            wait_until_stored(folder)
 
 
 def _chosen_directory(option: str | None) -> Path:
@@ -119,7 +141,7 @@ def _chosen_directory(option: str | None) -> Path:
         return folder
     if name := profiles.default():
         raise _needs_shell(name)
-    started = known_clusters.known()
+    started = known_clusters.with_services()
     if len(started) > 1:
         choices = " or ".join(f"--dir {shlex.quote(str(each))}" for each in started)
         raise Refused("WhichCluster", f"you have started several clusters; add {choices}, or set TRILITH_DIR")
@@ -129,7 +151,7 @@ def _chosen_directory(option: str | None) -> Path:
 
 
 def _has_folder() -> bool:
-    return bool(os.environ.get("TRILITH_DIR")) or Path(DEFAULT_DIRECTORY, FILE_NAME).exists()
+    return bool(os.environ.get("TRILITH_DIR")) or os.path.exists(Path(DEFAULT_DIRECTORY, FILE_NAME))
 
 
 def _needs_shell(profile: str) -> Refused:

@@ -34,3 +34,18 @@ def known() -> list[Path]:
         links = (state_folder() / "clusters").iterdir()
         return sorted({link.resolve() for link in links if (link / FILE_NAME).exists()})
     return []
+
+
+def with_services() -> list[Path]:
+    """The remembered folders, and the clusters of systemd's services. A service whose folder is closed to this user
+    counts only if there is no other cluster."""
+    from cluster.local.services import services  # a supervisor would keep it in memory
+
+    folders = {one.folder.resolve() for one in services()}
+    usable = {*known(), *(one for one in folders if os.access(one / FILE_NAME, os.R_OK))}
+    closed = (
+        one
+        for one in folders
+        if os.path.exists(one / FILE_NAME) or (os.path.isdir(one) and not os.access(one, os.X_OK))
+    )
+    return sorted(usable or closed)

@@ -62,9 +62,9 @@ from cluster.process import (
 )
 from cluster.twin_files import FORMAT_NAME, twins
 from cluster.work_folder import LOCK_FILE, home_of, is_work_folder, live_folder
+from cluster.work_folder import PID_FILE as PID_FILE  # noqa: PLC0414 - exported
 from cluster.work_folder import RUN_NAME as RUN_NAME  # noqa: PLC0414 - exported
 
-PID_FILE = "supervisor.pid"
 LOG_FILE = "supervisor.log"
 START_SUFFIX = ".start"
 END_SUFFIX = ".end"

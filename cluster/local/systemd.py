@@ -6,6 +6,10 @@ import socket
 from collections.abc import Sequence
 from pathlib import Path
 
+SYSTEM_FOLDERS = ("/usr", "/boot", "/efi", "/etc")
+HOME_FOLDERS = ("/home", "/root", "/run/user")
+"""The unit's ProtectSystem= and ProtectHome= make these folders read-only."""
+
 _NAME_MAX = 255
 _LOW_PORTS = "CAP_NET_BIND_SERVICE"
 """A cluster's unit always has it, because the port may become 443 after the unit was installed."""
@@ -33,7 +37,7 @@ TimeoutStopSec=120
 LimitNOFILE=65536
 UMask=0077
 
-ReadWritePaths={folder}
+ReadWritePaths={folder}{writable}
 # Disks may be anywhere else.
 ProtectSystem=full
 ProtectHome=read-only
@@ -62,13 +66,15 @@ WantedBy=multi-user.target
 
 
 def unit(program: str, folder: str, user: str, drives: Sequence[Path] = ()) -> str:
-    """The unit that runs `trilith up` on a folder, after the mounts of the folders `drives`. All paths are absolute."""
+    """The unit that runs `trilith up` on a folder, after the mounts of the folders `drives`. It can write to
+    those folders also if they are in a home folder. All paths are absolute."""
     points = {point for drive in drives for point in (drive, *drive.parents) if not Path(folder).is_relative_to(point)}
     after = "".join(f"After={name}\n" for name in sorted(map(_mount_unit, points)) if len(name) <= _NAME_MAX)
     why = "# Waits for these mounts if they exist, and starts also if one fails.\n" if after else ""
-    return _filled(
-        _UNIT.replace("\n[Service]", f"{why}{after}\n[Service]"), "object store", program, ("up", folder), folder, user
-    )
+    outside = {one for one in drives if not one.is_relative_to(folder) and str(one).isprintable()}
+    protected = sorted(one for one in outside if any(map(one.is_relative_to, SYSTEM_FOLDERS + HOME_FOLDERS)))
+    text = _UNIT.replace("\n[Service]", f"{why}{after}\n[Service]")
+    return _filled(text, "object store", program, ("up", folder), folder, user, writable=protected)
 
 
 def _mount_unit(point: Path) -> str:
@@ -85,19 +91,27 @@ def edge_unit(program: str, folder: str, user: str, options: Sequence[str], *, l
 
 
 def _filled(
-    text: str, what: str, program: str, arguments: Sequence[str], folder: str, user: str, capabilities: str = _LOW_PORTS
+    text: str,
+    what: str,
+    program: str,
+    arguments: Sequence[str],
+    folder: str,
+    user: str,
+    capabilities: str = _LOW_PORTS,
+    writable: Sequence[Path] = (),
 ) -> str:
     return text.format(
         what=what,
-        program=_word(program),
-        arguments=" ".join(map(_word, arguments)).replace("$", "$$"),  # systemd expands variables only in arguments
-        folder=_word(folder),
+        program=unit_word(program),
+        arguments=" ".join(map(unit_word, arguments)).replace("$", "$$"),  # systemd expands variables only in arguments
+        folder=unit_word(folder),
+        writable="".join(f" {unit_word(f'-{one}')}" for one in writable),  # with `-`, the folder may be missing
         user=user,
         capabilities=capabilities,
     )
 
 
-def _word(path: str) -> str:
+def unit_word(path: str) -> str:
     """A path as one word without specifiers (systemd.syntax, 'Quoting'; systemd.unit, 'Specifiers')."""
     escaped = path.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
     return f'"{escaped}"' if set(path) & set(" \t\\'\"") else escaped

@@ -71,20 +71,32 @@ class Watcher:
 
 
 def save(
-    config: Config, me: NodeIdentity, file: Path, *, replace: bool, watcher: Watcher, records: bool = False
+    config: Config,
+    me: NodeIdentity,
+    file: Path,
+    *,
+    replace: bool,
+    watcher: Watcher,
+    records: bool = False,
+    export: tuple[Path, Callable[[], None]] | None = None,
 ) -> Manifest:
     """Save a snapshot file of the running cluster. Blocking. Raises Refused (FileExists, SaveUnderWay, NoRoom),
     Unavailable (NoQuorum, ...), Corrupt, OSError; an existing file is unchanged then. With `records`, the cluster
-    records the file as its last backup."""
+    records the file as its last backup. If `file` is only temporary, `export` has the final path, and a function that
+    copies the file there."""
     if file.exists() and not replace:
         raise Refused("FileExists", f"{file} exists; --force replaces it")
     partial = file.with_name(file.name + PARTIAL)
     client = MetaClient(config, me)
-    destination = os.fsencode(file.absolute())[-DESTINATION_BYTES_MAX:].decode(errors="ignore")
+    destination = os.fsencode((export[0] if export else file).absolute())[-DESTINATION_BYTES_MAX:].decode(
+        errors="ignore"
+    )
 
     async def write() -> Manifest:
         manifest = await _Save(config, me, client, partial, descriptor, watcher).run()
         await trio.to_thread.run_sync(_publish, partial, file, replace)
+        if export:
+            await trio.to_thread.run_sync(export[1])
         return manifest
 
     async def write_recorded() -> Manifest:

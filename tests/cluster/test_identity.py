@@ -14,7 +14,6 @@ import trio
 from cluster.config import CHUNK_DAEMON, ApiConfig, ChunkdConfig, Config, MemberConfig, TcpAddress
 from cluster.errors import Refused, Unavailable
 from cluster.identity import (
-    OPERATOR_NAME,
     NodeIdentity,
     import_cluster_key,
     import_credentials,
@@ -409,17 +408,3 @@ def test_a_cluster_key_that_others_can_read_or_that_is_missing_is_refused(tmp_pa
         read_cluster_key(path)
     with pytest.raises(Refused, match="cannot be read"):
         read_cluster_key(path / "below")
-
-
-# ---- Unix sockets
-
-
-def test_a_command_of_another_user_names_the_user_to_run_it_as(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    member = MemberConfig(name="m", slot=1, incarnation="0", listen="unix:run/m", directory="m")
-    config = Config(format=1, cluster_id="c", member=(member,), base=str(tmp_path))
-    (tmp_path / "run").mkdir()
-    assert operator_identity(config).name == OPERATOR_NAME
-    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
-    with pytest.raises(Refused, match="sudo -u") as refused:
-        operator_identity(config)
-    assert refused.value.code == "WrongOwner"

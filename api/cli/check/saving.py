@@ -1,12 +1,14 @@
 """Saves a snapshot of the metadata with a progress bar, for `trilith check` and `trilith backup add`."""
 
+from functools import partial
 from pathlib import Path
 
 from api.cli.output import say
 from api.client.progress import Meter, shown
 from cluster.config import Config
-from cluster.errors import TrilithError
+from cluster.errors import Refused, TrilithError
 from cluster.identity import operator_identity
+from cluster.local.sudo import as_caller, deliver, is_output_of_root
 from cluster.log import quiet
 from metaraft.backup.backup_file import Manifest
 from metaraft.backup.save import Watcher, save
@@ -15,7 +17,24 @@ from metaraft.backup.save import Watcher, save
 def save_snapshot(config: Config, file: Path, progress: Meter, *, replace: bool, records: bool = False) -> Manifest:
     """Save the metadata of the running cluster to a file. Raises as `metaraft.backup.save.save`."""
     quiet()
-    return save(config, operator_identity(config), file, replace=replace, watcher=_Progress(progress), records=records)
+    save_to = partial(
+        save, config, operator_identity(config), replace=replace, watcher=_Progress(progress), records=records
+    )
+    if not is_output_of_root(file.parent):
+        return save_to(file)
+    from api.backup.opening import scratch_folder  # slow to import
+
+    def export() -> None:
+        with draft.open("rb") as content:
+            deliver(content, file)
+
+    with as_caller():
+        file.parent.stat()
+        if file.exists() and not replace:
+            raise Refused("FileExists", f"{file} exists; --force replaces it")
+    with scratch_folder(Path(config.home)) as scratch:
+        draft = scratch / "metadata"
+        return save_to(draft, export=(file, export))
 
 
 class _Progress(Watcher):

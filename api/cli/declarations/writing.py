@@ -1,5 +1,6 @@
 """Writes the TOML file of `trilith export`, and the files with its secrets."""
 
+import io
 import json
 import re
 from pathlib import Path
@@ -41,13 +42,20 @@ def one_line(value: Any) -> str:
 
 def with_secrets_in(folder: Path, declaration: Declaration) -> Declaration:
     """Write each secret to a private file in a folder, and return the declaration that names these files."""
-    folder.mkdir(mode=0o700, exist_ok=True)
+    from cluster.local.sudo import deliver, is_output_of_root  # only for Linux
+
+    if not (is_for_root := is_output_of_root(folder)):
+        folder.mkdir(mode=0o700, exist_ok=True)
     values = msgspec.to_builtins(declaration)
     for kind, tables in values.items():
         for name, fields in tables.items():
             for field in fields.keys() & SECRETS:
                 file = folder / f"{kind}.{quote(name, safe='')}.{field}"
-                write_file(file, f"{fields[field]}\n".encode(), mode=0o600)
+                content = f"{fields[field]}\n".encode()
+                if is_for_root:
+                    deliver(io.BytesIO(content), file, makes_folder=True)
+                else:
+                    write_file(file, content, mode=0o600)
                 fields[field] = {"file": str(file)}
     return msgspec.convert(values, Declaration)
 

@@ -24,6 +24,7 @@ from api.cli.disks.change import WEIGHT
 from api.cli.disks.replace import pid_file, wait_started
 from api.cli.disks.requests import warn
 from api.cli.grammar import Renamed, variant
+from api.cli.local.named_paths import prepare_folder
 from api.cli.local.new_node import add_node, claim_folder, has_disk, plan_node
 from api.cli.options import config_of, dir_option, plan_option
 from api.cli.output import say
@@ -95,6 +96,8 @@ def add(
     If no cluster runs here, the node joins at the next start. If the command was interrupted, run it again.
     """
     config = config_of(directory_option)
+    if remote is None and directory is not None:
+        prepare_folder(Path(config.home), Path(config.home, directory), plan=plan)
     if remote is not None:
         if name is None:
             raise click.UsageError("--remote needs the name of the disk")

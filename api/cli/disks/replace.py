@@ -29,6 +29,7 @@ from cluster.config import ChunkdConfig, Config, refuse_missing
 from cluster.errors import Refused, Unavailable
 from cluster.local.hints import status, stop_process
 from cluster.local.hosts import local_nodes_only
+from cluster.local.sudo import provide_drive
 from cluster.local.supervisor import RUN_NAME, ask_to_start
 from cluster.process import read_pid
 from cluster.text import plural
@@ -61,6 +62,8 @@ def replace(name: str, directory: str | None, disk_id: str | None, lose_chunks: 
     if not isinstance(node, ChunkdConfig):
         raise Refused("WrongRole", f"{name} is not a chunk daemon; `trilith member replace` is for members")
     refuse_missing(node)
+    if not plan_only and node in local_nodes_only(config).chunkd and read_pid(pid_file(config, node)) is None:
+        provide_drive(config.path(node.directory))
     started = not plan_only and _start(config, node)
 
     async def examine(admin: Admin) -> Replacement:

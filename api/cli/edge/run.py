@@ -64,6 +64,8 @@ def run(
     from api.edge.server.process import Settings, origin_context
     from api.server.certificates import Certificate
     from api.server.sockets import bind
+    from cluster.local.owner import act_as_owner
+    from cluster.local.sudo import give_up_root
 
     if size < _SIZE_BYTES_MIN:
         raise click.BadParameter("a cache has at least 1MiB", param_hint="--size")
@@ -75,6 +77,8 @@ def run(
     _check_networks(proxies)
     token = _token(directory, token_file, origins)
     origin_context(token)  # unusable certificates are refused before anything starts
+    act_as_owner(directory, starts=True, mark="chunks/*")
+    give_up_root()  # before the certificate, which the edge must be able to read again
     tls = Certificate(tls_cert, tls_key or "").context if tls_cert else None
     with ExitStack() as held:
         held.callback(os.close, _lock(directory))

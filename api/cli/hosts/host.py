@@ -31,6 +31,7 @@ from api.cli.hosts.protocol import PORTS, Token
 from api.cli.hosts.settings import apply_settings
 from api.cli.hosts.shared_secret import read_secret, shared_token
 from api.cli.local.first_start import disk_option, public_options, root_key_option, take_public_access
+from api.cli.local.named_paths import start_as_owner
 from api.cli.local.up import create_cluster, stop_cluster, supervisor_command
 from api.cli.options import directory_argument
 from api.cli.output import print_error, say, unwrap_interrupt
@@ -125,6 +126,8 @@ def host(
     os.environ.pop(VARIABLE, None)  # the supervisor would apply the file before the other hosts have joined
     take_public_access(dict(first_start))
     folder = directory_of(directory).absolute()
+    first_start = start_as_owner(folder, first_start | {"secret": secret_file, "settings": settings}, serves=True)
+    secret_file, settings = first_start.pop("secret"), first_start.pop("settings")
     shape: dict[str, Any] = {
         "listen": listen or None,
         "admin_listen": admin_listen or None,

@@ -3,6 +3,7 @@
 The command serves the invitation in its own process, so the port for joining hosts is open only while it runs.
 """
 
+import dataclasses
 import os
 import secrets
 import shlex
@@ -47,6 +48,7 @@ from cluster.identity import self_signed
 from cluster.local.hints import program, status
 from cluster.local.hosts import own_host
 from cluster.local.sections import move_member, write_members
+from cluster.local.sudo import readable
 from cluster.local.supervisor import RUN_NAME
 from cluster.ports import host_ports, listen_address
 from cluster.text import human_seconds
@@ -104,7 +106,9 @@ def invite(
     if replace is not None and hosts not in (None, 1):
         raise click.UsageError("--replace invites one host")
     access, config = take_public_access(public), config_of(directory)
+    secret_file = readable(secret_file)
     if access is not None:
+        access = dataclasses.replace(access, certificate=readable(access.certificate), key=readable(access.key))
         check_public_access(config, access)
     config = open_to_hosts(config, address)
     if access is not None:

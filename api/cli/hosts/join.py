@@ -38,6 +38,7 @@ from api.cli.hosts.invite import follow_members
 from api.cli.hosts.protocol import PORTS, ROLES, Grant, Join, Joined, Token, decode_token
 from api.cli.hosts.returning import check_returning, leave_old_cluster
 from api.cli.local.first_start import disk_option, public_endpoint
+from api.cli.local.named_paths import start_as_owner
 from api.cli.local.up import start_detached
 from api.cli.metadata.member import replace_member
 from api.cli.metadata.voters import add_member
@@ -123,7 +124,8 @@ def join(
     see command lines.
     """
     known = decode_token(sys.stdin.readline().strip() if token == _STDIN else token)
-    if not join_cluster(known, directory_of(directory), address, zone, disks, apis=apis, discard_newer=discard_newer):
+    start_as_owner(folder := directory_of(directory), {"disks": disks})
+    if not join_cluster(known, folder, address, zone, disks, apis=apis, discard_newer=discard_newer):
         sys.exit(CommandExit.INCOMPLETE)
 
 

@@ -8,6 +8,7 @@ from api.cli.hosts.invite import prepared_invitation
 from api.cli.options import Duration, config_of, dir_option
 from api.cli.output import say
 from api.cli.session import operate
+from cluster.local.sudo import readable
 
 
 @click.command(short_help="Put a new host in the place of a lost one.")
@@ -26,5 +27,5 @@ def replace(host: str, expires: int, secret_file: Path | None, force: bool, dire
     Run it on any other host. The printed token is a secret. If it was interrupted, run it again.
     """
     config = config_of(directory)
-    with prepared_invitation(config, 1, expires, secret_file, host, force=force) as serve:
+    with prepared_invitation(config, 1, expires, readable(secret_file), host, force=force) as serve:
         say(operate(config, serve))

@@ -30,6 +30,7 @@ from api.cli.local.first_start import (
     take_public_access,
 )
 from api.cli.local.folders.folder_set import HANG_S, FolderSet
+from api.cli.local.named_paths import start_as_owner
 from api.cli.options import copies_option, directory_argument, shape_of, shape_options
 from api.cli.output import say
 from api.client import known_clusters
@@ -55,6 +56,7 @@ from cluster.local.hosts import (
     read_change,
     refuse_copy,
 )
+from cluster.local.owner import act_as_owner, refuse_files_of_root
 from cluster.local.public import advice_for, has_authority
 from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.supervisor import PID_FILE, RUN_NAME, Supervisor, already_running, locked
@@ -82,7 +84,8 @@ def init(directory: str | None, **shape: Any) -> None:
     With --address, it is the first host of several: see `trilith host add`. Only programs of this host reach it, unless
     you give --public-url.
     """
-    create_cluster(directory_of(directory), shape)
+    folder = directory_of(directory)
+    create_cluster(folder, start_as_owner(folder, shape))
 
 
 def create_cluster(folder: Path, shape: dict[str, Any]) -> None:
@@ -176,6 +179,7 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], apply_file: 
     5 this host does not serve; 8 it serves, but something is missing.
     """
     folder = directory_of(directory)
+    shape = start_as_owner(folder, shape, serves=True)
     if unused := sorted(name for name, value in os.environ.items() if value and name.startswith("MINIO_")):
         say(f"these variables are not used: {', '.join(unused)}; only `trilith server` reads the variables of MinIO")
     refuse_minio_data([folder])
@@ -206,7 +210,7 @@ def run_on_folders(folders: FolderSet, shape: dict[str, Any], steps: Sequence[fo
     is_first = True
     try:
         while _run_host(folders, shape, steps, forks=is_first):
-            is_first = False
+            is_first, shape = False, shape | {"root_key_file": None}  # that file may be gone
             folders.refresh()
             if not is_work_folder(folders.base) and not folders.can_run_in_place():
                 folders.use_work_folder()
@@ -218,19 +222,14 @@ def run_on_folders(folders: FolderSet, shape: dict[str, Any], steps: Sequence[fo
 
 
 def _check_folder(folder: Path) -> None:
-    """Raises Refused (RecoveryUnderWay, CopiedFolder, UnsafeFolder) if `up` must not run in the folder."""
+    """Raises Refused (RecoveryUnderWay, CopiedFolder, WrongOwner) if `up` must not run in the folder."""
+    refuse_files_of_root(folder)
     refuse_unfinished_recovery(folder)
     with suppress_refused("BadConfig"):
         refuse_copy(config := load(folder / FILE_NAME))
         if has_moved(config):
             message = f"{folder} is a folder of a server that was moved or copied; give all of them to `trilith server`"
             raise Refused("CopiedFolder", message)
-    run = folder / RUN_NAME
-    with contextlib.suppress(OSError):
-        if os.geteuid() == 0 != run.stat().st_uid and not is_supervised(folder):
-            with tempfile.TemporaryFile(dir=run) as trial:  # a share may give all files to one user
-                if os.fstat(trial.fileno()).st_uid == 0:  # the owner could not read the new files
-                    raise Refused("UnsafeFolder", f"{run} is not a folder of this user")
 
 
 def _run_host(folders: FolderSet, shape: dict[str, Any], steps: Sequence[foreground.Step], *, forks: bool) -> bool:
@@ -317,6 +316,8 @@ def service(directory: str | None, user: str, edge: str | None) -> None:
     if os.access(folder / FILE_NAME, os.R_OK):
         config = load(folder / FILE_NAME)
         drives += [config.path(node.directory) for nodes in (config.member, config.chunkd) for node in nodes]
+        drives += [config.path(node.directory).parent for node in config.member]  # a replacement writes there
+        drives += [config.path(config.audit.directory)]
     else:
         say(f"{folder / FILE_NAME} cannot be read, so the unit waits for no drives but that of {folder}")
     click.echo(unit(executable, str(folder), user or folder.owner(), drives), nl=False)
@@ -507,9 +508,10 @@ def down(directory: str | None) -> None:
     If the cluster has several hosts, this stops only this one.
     """
     folder = directory_of(directory)
+    act_as_owner(folder)
     stop_cluster(folder)
     if directory is None and not (folder / FILE_NAME).exists():  # stopping is too drastic for a guess
-        for other in known_clusters.known():
+        for other in known_clusters.with_services():
             say(f"`{program()} down {shlex.quote(str(other))}` stops the one that you have started there")
 
 

@@ -1,5 +1,6 @@
 """What `trilith backup add`, `list`, `verify` and `remove` do with full backups."""
 
+import os
 import shlex
 import sys
 import tempfile
@@ -26,6 +27,7 @@ from cluster.config import Config
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.identity import write_cluster_keys
+from cluster.local.owner import act_as_owner
 from cluster.log import quiet
 from cluster.text import human_bytes, plural
 from metaraft.protocol.commands.backups import BackupSchedule, ForgetBackup
@@ -221,6 +223,8 @@ def _opened(text: str, directory: str | None, key_file: Path | None) -> Iterator
     elif is_remote(text) and key_file is None:
         with suppress(TrilithError):  # `open_destination` asks for the key
             config = config_of(None)
+    elif not is_remote(text) and os.geteuid() == 0:  # the locks and the index must stay usable for the schedule
+        act_as_owner(root_folder(text))
     scratch = Path(tempfile.gettempdir() if config is None else config.home)
     with meter() as progress, open_destination(text, scratch, config, key_file, progress) as destination:
         yield destination

@@ -15,6 +15,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.identity import speaks_tcp
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.sections import write_members
+from cluster.local.sudo import provide_drive
 from metaraft.members.folders import incarnation_of, prepare_successor
 from metaraft.members.operator import Member, Operator, member_of
 from metaraft.members.replace import Replacement
@@ -119,6 +120,8 @@ def replace_member(
             f"{name} is the only member: there is no other to copy the metadata from. It mends itself when it "
             "starts. If it cannot, run `trilith recover DIRECTORY`, or `trilith backup restore FILE DIRECTORY`",
         )
+    if not other_host:
+        provide_drive(config.path(node.directory))
     with sole_command(config, node):
         _replace(config, node, address=address, other_host=other_host, new_successor=new_successor, yes=yes)
 
@@ -235,6 +238,7 @@ def prepare(name: str, incarnation: str, listen: str, directory: str | None) -> 
         )
     if listen:
         new_address(config, listen)
+    provide_drive(config.path(node.directory))
 
     async def act(operator: Operator) -> SlotAssignment:
         assigned = (await operator.leader()).in_force.assignments.get(node.slot)

@@ -14,8 +14,9 @@ from typing import Any
 import click
 import msgspec
 
-from api.backup.opening import canonical, is_destination, open_destination
+from api.backup.opening import canonical, is_destination, is_remote, open_destination
 from api.cli.local.first_start import absolute_folders
+from api.cli.local.named_paths import prepare_folder
 from api.cli.local.up import start_and_report, stop_cluster
 from api.cli.metadata.recovery_report import Findings, Server, next_steps, print_findings
 from api.cli.metadata.verified import check_named_keys, verify_backup
@@ -45,9 +46,12 @@ from cluster.identity import Credentials, read_cluster_keys, read_credentials, w
 from cluster.local import hints
 from cluster.local.create import Shape, require_utf8_path
 from cluster.local.hosts import is_this_host
+from cluster.local.owner import act_as_owner, refuse_files_of_root
 from cluster.local.public import advice_for
 from cluster.local.restored import MADE_FILE, PLAN_FILE, RECOVERING, Restored, Snapshot
+from cluster.local.services import refuse_outside_sandbox
 from cluster.local.setup import Setup
+from cluster.local.sudo import readable, require_access
 from cluster.local.supervisor import PID_FILE, RUN_NAME, locked
 from cluster.ports import require_reachable_name
 from cluster.process import read_pid
@@ -123,6 +127,7 @@ def recover(directory: str, **given: Any) -> None:
         require_reachable_name(options.address)
         if not is_this_host(options.address):
             raise Refused("BadAddress", f"{options.address} is not an address of this host")
+    options = _as_owner(directory_of(directory), options)
     with _work_folder(folder):
         if (plan := steps.stored_plan(folder)) is not None:
             _continue(folder, plan, options)
@@ -133,6 +138,24 @@ def recover(directory: str, **given: Any) -> None:
             with redirect_stdout(sys.stderr if options.as_json else sys.stdout):
                 code = _start(folder, plan, options)
     sys.exit(code or (CommandExit.OK if plan.is_whole else CommandExit.INCOMPLETE))
+
+
+def _as_owner(folder: Path, options: _Options) -> _Options:
+    """Act as the owner of the folder, and return the options with files that the owner can read."""
+    is_file = options.backup is not None and not is_destination(options.backup)
+    act_as_owner(folder, starts=True)
+    refuse_files_of_root(folder)
+    for disk in map(Path, options.disks):
+        refuse_outside_sandbox(folder, disk)
+        require_access(disk)
+    for one in options.member_dir:
+        prepare_folder(folder, Path(one), plan=options.plan)
+    if options.backup and is_file:
+        options = dataclasses.replace(options, backup=str(readable(Path(options.backup))))
+    elif options.backup and not is_remote(options.backup):
+        require_access(Path(options.backup))
+    key, root = readable(options.cluster_key_file), readable(options.credentials_file)
+    return dataclasses.replace(options, cluster_key_file=key, credentials_file=root)
 
 
 @contextmanager

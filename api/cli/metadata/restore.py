@@ -1,5 +1,6 @@
 """`trilith backup restore` and `adopt`: create a cluster from a backup, with the old disks (docs/restore.md)."""
 
+import os
 import shlex
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -11,6 +12,7 @@ import msgspec
 
 from api.backup.opening import is_destination
 from api.cli.local.first_start import disk_option, member_dir_option, public_options
+from api.cli.local.named_paths import start_as_owner
 from api.cli.local.up import address_option, new_shape
 from api.cli.metadata.full_backup import run_option
 from api.cli.metadata.full_restore import FullRestore
@@ -24,8 +26,11 @@ from chunkd.adopt import look
 from cluster.config import FILE_NAME, Config, Identity, load
 from cluster.errors import Refused
 from cluster.local.create import Origin, create, require_utf8_path
+from cluster.local.owner import act_as_owner
 from cluster.local.restored import Restored, Snapshot, read_restored
+from cluster.local.services import refuse_outside_sandbox
 from cluster.local.setup import unpack_setup
+from cluster.local.sudo import readable, require_access
 from cluster.local.supervisor import RUN_NAME, locked
 from cluster.text import plural
 from metaraft.backup.backup_file import read_setup
@@ -77,9 +82,12 @@ def restore(
     """
     folder = directory_of(directory).resolve()
     require_utf8_path(folder)
+    is_full = is_destination(file)
+    shape = start_as_owner(directory_of(directory), shape)
+    cluster_key_file, credentials_file = readable(cluster_key_file), readable(credentials_file)
     own_key = folder / Identity().cluster_key
     key_file = cluster_key_file or (own_key if own_key.exists() else None)
-    if is_destination(file):
+    if is_full:
         if hosts_first and not shape["address"]:
             raise click.UsageError("--hosts-first needs --address")
         FullRestore(
@@ -95,7 +103,7 @@ def restore(
             hosts_first=hosts_first,
         ).run(as_json=as_json)
         return
-    path = Path(file)
+    path = readable(Path(file))
     path.stat()  # a mistyped folder is reported as missing
     if run_name or no_read or lose_chunks or hosts_first or shape["disks"]:
         raise click.UsageError("--run, --no-read, --lose-chunks, --hosts-first and --disk are for a full backup")
@@ -141,6 +149,9 @@ def adopt(folder: Path, directory: str | None, name: str | None, owner: str | No
     base = directory_of(directory)
     folder = folder.resolve()
     require_utf8_path(folder)
+    act_as_owner(base, starts=True)
+    refuse_outside_sandbox(base, folder)
+    require_access(folder, os.W_OK)
     with locked(base / RUN_NAME):
         config = load(base / FILE_NAME)
         found = look(folder)

@@ -1,5 +1,7 @@
 """`trilith backup add --every`, `schedules` and `unschedule`: full backups that the cluster makes by itself."""
 
+from pathlib import Path
+
 import click
 
 from api.admin.action import Admin
@@ -14,6 +16,7 @@ from api.client.ports import find_remote_operator
 from api.client.progress import shown
 from cluster.config import Config
 from cluster.errors import Refused
+from cluster.local.services import refuse_outside_sandbox
 from cluster.text import human_seconds
 from metaraft.protocol.commands.backups import EVERY_S_MAX, BackupSchedule, SetBackupSchedule
 
@@ -25,6 +28,8 @@ def check_schedule(config: Config, text: str, every_s: int) -> None:
     if is_remote(text) and not text.startswith(TARGET):
         advice = f"define the bucket with `trilith target add`, and give {TARGET}NAME"
         raise click.UsageError(f"a schedule cannot use the keys of this shell; {advice}")
+    if not is_remote(text):
+        refuse_outside_sandbox(Path(config.home), Path(canonical(text)))
     if not config.steward:
         raise Refused("NoSteward", "stewards make the scheduled backups, and this cluster has none")
 

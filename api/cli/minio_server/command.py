@@ -19,7 +19,7 @@ from api.cli.local.folders.folder_set import FolderSet
 from api.cli.local.up import run_on_folders
 from api.cli.minio_server import settings
 from api.cli.minio_server.buckets import default_buckets, make_bucket
-from api.cli.minio_server.folders import check_usable, expand, foreign_folders
+from api.cli.minio_server.folders import check_usable, expand, foreign_folders, serve_as_owner
 from api.cli.minio_server.targets import given_targets, store_targets
 from api.cli.minio_server.variables import Variables
 from api.cli.options import apis_option, copies_option, shape_of
@@ -90,6 +90,7 @@ def server(
     targets = given_targets(variables)
     if variables.unused:
         say(f"these variables are not used: {', '.join(variables.unused)}")
+    serve_as_owner(paths)
     with FolderSet(paths, is_server=True, check=check_usable) as folders:
         first = shape | {"port": listeners["port"], "root_key": key or settings.WELL_KNOWN_KEY}
         folders.open(partial(_create, folders, first))

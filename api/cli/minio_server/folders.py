@@ -2,21 +2,27 @@
 
 import os
 import re
+import stat
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 
 from api.cli.local.folders.folder import Access
 from api.cli.local.folders.folder_set import HANG_S
+from api.cli.local.named_paths import start_as_owner
 from api.operations.names import invalid_bucket
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, suppress_refused
 from cluster.limits import HOST_DISKS_MAX
+from cluster.local.accounts import account_of
 from cluster.local.create import refuse_minio_data, require_shared_maps
 from cluster.local.hosts import is_open_to_hosts, refuse_copy
+from cluster.local.owner import other_owner, refuse_files_of_root
 from cluster.local.restored import ASIDE, refuse_unfinished_recovery
 from cluster.local.supervisor import RUN_NAME
 
+_IN_EVERY_IMAGE = (*range(100), 65534)  # the user ids of accounts such as `www-data` and `nobody`
 _RANGE = re.compile(r"\{([0-9]{1,9})\.\.\.([0-9]{1,9})\}")
 _OWN = re.compile(rf"(meta|chunk)-[0-9]+(\..*)?|{ASIDE}-.*|{RUN_NAME}|lost\+found|\..*")
 
@@ -54,8 +60,32 @@ def _expand(word: str) -> Iterator[str]:
         yield word
 
 
+def serve_as_owner(folders: Sequence[Path]) -> None:
+    """If root starts a server on the folders of an account of this system, continue as that account.
+
+    MinIO's image runs as root on volumes of any user id. Those ids have no account in the image, so it stays root.
+    Raises Refused (WrongOwner).
+    """
+    owners: dict[Path, int] = {}
+
+    def look(folder: Path) -> None:
+        if (owner := other_owner(folder)) and not owner.st_mode & stat.S_IWOTH:  # a new volume is for any user
+            owners[folder] = owner.st_uid
+
+    for access in [Access().start(partial(look, one)) for one in folders if os.geteuid() == 0]:
+        access.wait(HANG_S)
+    found = {
+        one: owners[one] for one in folders if owners.get(one, 0) not in _IN_EVERY_IMAGE and account_of(owners[one])
+    }
+    for folder, uid in found.items():
+        if os.path.exists(folder / FILE_NAME) or [*found.values()] == [uid] * len(folders):
+            start_as_owner(folder, {}, serves=True)
+            return
+
+
 def check_usable(folder: Path) -> None:
-    """Raises Refused (FolderNotEmpty, RecoveryUnderWay, BadFolder) for a folder on which no server may start."""
+    """Raises Refused (FolderNotEmpty, RecoveryUnderWay, BadFolder, WrongOwner) if no server may start on a folder."""
+    refuse_files_of_root(folder)
     refuse_minio_data([folder])
     refuse_unfinished_recovery(folder)
     with suppress_refused("BadConfig"):

@@ -9,13 +9,13 @@ import click
 from api.cli.grammar import Verbs
 from api.cli.monitoring.dashboard import dashboard as build_dashboard
 from api.cli.monitoring.targets import Node, find_targets, hosts_of, unreachable
-from api.cli.options import dir_option
+from api.cli.options import config_of, dir_option
 from api.cli.output import print_json, say
 from api.client.endpoint import existing_directory, find
 from api.client.http import Client, decode
 from api.operator.metrics.token import PREFIX, derived_tokens
 from api.operator.schema import StatusFacts
-from cluster.config import FILE_NAME, Config, load
+from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import Unavailable
 from cluster.identity import make_token, read_token, speaks_tcp
@@ -58,7 +58,7 @@ def scrape_config(directory: str | None) -> None:
     none."""
     folder = existing_directory(directory)
     running = urlsplit(read_endpoints(folder).operator)
-    config = load(folder / FILE_NAME)
+    config = config_of(directory)
     token = config.path(config.metrics.token_file)
     is_common = _provide_token(config, token)
     targets = _targets(folder, config, running.netloc)

@@ -16,6 +16,7 @@ from cluster.config import Config
 from cluster.errors import Refused
 from cluster.local import public
 from cluster.local.hosts import local_nodes_only, own_host
+from cluster.local.sudo import readable
 from cluster.ports import all_addresses
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
@@ -44,7 +45,7 @@ def set_certificate(chain: Path, key: Path, directory: str | None) -> None:
     """
     config = config_of(directory)
     sharing = Sharing(config)
-    public.install(_folder(config), chain, key)
+    public.install(_folder(config), readable(chain), readable(key))
     _spread(config, sharing)
 
 

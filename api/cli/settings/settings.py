@@ -11,6 +11,7 @@ import click
 import msgspec
 
 from api.cli.grammar import Verbs
+from api.cli.local.named_paths import prepare_folder
 from api.cli.options import config_of, dir_option, json_option
 from api.cli.output import print_json, say
 from api.cli.sharing import Sharing
@@ -66,8 +67,9 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, directory: str
     """
     if not assignments and file is None:
         raise click.UsageError("give KEY=VALUE or --file; `trilith settings list --all` shows the keys")
+    sections = {} if file is None else read_sections(file.read_bytes(), file)  # perhaps only root can read it
     config, values = config_of(directory), dict[str, Any]()
-    for name, section in ({} if file is None else read_sections(file.read_bytes(), file)).items():
+    for name, section in sections.items():
         if isinstance(section, dict):
             values |= dict.fromkeys(key for key in setting_keys(config) if key.startswith(f"{name}."))
             values |= {_known(config, f"{name}.{key}"): value for key, value in section.items()}
@@ -121,6 +123,8 @@ def _change(config: Config, values: dict[str, Any]) -> None:
     change_settings(config, values, write=False)  # refuse a bad value before anything is connected
     sharing = Sharing(config)
     wanted = change_settings(config, values, write=False)
+    if values.get("audit.directory"):
+        prepare_folder(Path(config.home), Path(config.home, values["audit.directory"]))
     sharing.publish({SETTING + key: msgspec.json.encode(value) for key, value in values.items()})
     click.echo(f"changed {_names(values)}; the API processes restart one after another")
     if (wanted.limits, wanted.timings) != (config.limits, config.timings):

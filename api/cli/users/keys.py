@@ -186,8 +186,8 @@ def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None
 
     The old one works for two more hours.
     """
-    config = config_of(directory)
     secret = random_credentials().secret_key if secret_key_file is None else _read_secret(secret_key_file)
+    config = config_of(directory)  # after the file, which perhaps only root can read
     if not _ROOT_SECRET.fullmatch(secret):
         raise Refused("BadSecret", "the secret key is not valid: 8 to 128 printable ASCII characters without spaces")
     from api.cli.sharing import Sharing  # 0.1 s, which the other commands on keys do not need

@@ -1,0 +1,76 @@
+"""The installed systemd units of clusters, and the folders that their sandboxes make read-only (systemd.exec(5)).
+
+This reads the unit files, so it works for every user, and also while a service is stopped.
+"""
+
+import os
+import shlex
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from cluster.errors import Refused
+from cluster.local.systemd import HOME_FOLDERS, SYSTEM_FOLDERS, unit_word
+
+UNIT_FOLDERS = (Path("/usr/lib/systemd/system"), Path("/run/systemd/system"), Path("/etc/systemd/system"))
+"""A file in a later folder replaces a file of the same name."""
+
+_OFF = ("no", "false", "off", "0")
+
+
+class Service(NamedTuple):
+    """A unit that runs `trilith up` on a folder. `settings` has the words of each key."""
+
+    name: str
+    folder: Path
+    settings: dict[str, list[str]]
+
+    def can_write(self, path: Path) -> bool:
+        """The rule with the longest path decides."""
+        system, home = ((self.settings.get(key) or ["no"])[-1] for key in ("ProtectSystem", "ProtectHome"))
+        levels = {"strict": ("/",), "full": SYSTEM_FOLDERS} | dict.fromkeys(_OFF, ())
+        rules = dict.fromkeys(levels.get(system, {*SYSTEM_FOLDERS} - {"/etc"}), False)
+        rules |= dict.fromkeys(() if home in _OFF else HOME_FOLDERS, False)
+        for key in ("ReadWritePaths", "ReadOnlyPaths", "InaccessiblePaths"):
+            rules |= {word.lstrip("-+"): key == "ReadWritePaths" for word in self.settings.get(key, ())}
+        real = {Path(os.path.realpath(text)): is_open for text, is_open in rules.items()}
+        return next((real[one] for one in (path, *path.parents) if one in real), True)
+
+
+def services() -> Iterator[Service]:
+    """The units of the Debian package and of `trilith service`, under any name."""
+    for name, file in _files("*.service").items():
+        with suppress(OSError, ValueError):
+            if "\nDescription=Trilith object store " in (text := file.read_text()):
+                drop_ins = (one.read_text() for one in _files(f"{name}.d/*.conf").values())
+                settings = _parse("\n".join((text, *drop_ins)))
+                _program, verb, folder, *_ = settings.get("ExecStart", ())
+                if verb == "up":
+                    yield Service(name, Path(folder.replace("$$", "$")), settings)
+
+
+def refuse_outside_sandbox(cluster: Path, folder: Path) -> None:
+    """Raises Refused (BadFolder) if the service of the cluster in the folder `cluster` could not write to `folder`."""
+    for one in services():
+        real = Path(os.path.realpath(folder))
+        if os.path.realpath(one.folder) == os.path.realpath(cluster) and not one.can_write(real):
+            raise Refused(
+                "BadFolder",
+                f"{real} is read-only for {one.name}. Choose a folder in /mnt, /srv or /var. Or create the folder, "
+                f"add `ReadWritePaths={unit_word(f'-{real}')}` under `[Service]` with `sudo systemctl edit "
+                f"{one.name}`, and restart the service",
+            )
+
+
+def _files(pattern: str) -> dict[str, Path]:
+    return dict(sorted({file.name: file for folder in UNIT_FOLDERS for file in folder.glob(pattern)}.items()))
+
+
+def _parse(text: str) -> dict[str, list[str]]:
+    settings: dict[str, list[str]] = {}
+    for line in text.replace("\\\n", " ").splitlines():
+        key, _, value = map(str.strip, line.partition("="))
+        with suppress(ValueError):  # a comment with an apostrophe
+            settings[key] = [*settings.get(key, ()), *shlex.split(value.replace("%%", "%"))] if value else []
+    return settings
