@@ -39,7 +39,7 @@ def module_engine():
             engine = Engine(stack.enter_context(podman.isolated(folder)), {}, podman.build, stack)
         else:
             pytest.skip("containers need TRILITH_TEST_ENGINE, or root and `.ci/packages deploy`")
-        if engine.line[-1] == "podman":
+        if engine.is_podman:
             address = engine.environment_of_compose["DOCKER_HOST"] = f"unix://{folder}/engine.sock"
             service = stack.enter_context(subprocess.Popen([*engine.line, "system", "service", "--time=0", address]))
             stack.callback(service.terminate)

@@ -59,6 +59,16 @@ class Engine:
         """Run a command of the engine, as `call` does. Paths must be absolute."""
         return call(*self.line, *words, **options)
 
+    @property
+    def is_podman(self) -> bool:
+        return self.line[-1] == "podman"
+
+    @property
+    def locked_down(self) -> list[str]:
+        """The options for a container with no privileges, no writable /tmp and an unchanged /etc/passwd."""
+        as_docker = ["--passwd=false", "--read-only-tmpfs=false"] if self.is_podman else []
+        return ["--read-only", "--cap-drop=ALL", "--security-opt=no-new-privileges", *as_docker]
+
     def image(self, target: str = "", checkout: Path = ROOT) -> str:
         """Build a target of a checkout's Containerfile, and return the name of the image."""
         name = f"localhost/trilith-test:{target or 'default'}-{_digest_of_context(checkout)}"

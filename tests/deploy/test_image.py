@@ -9,7 +9,6 @@ from tests.deploy.engine import Failed, s3_client
 
 DATA = "stored in chunks\n" * 1000
 PUT, GET = ("trilith", "put", "-", "default/key"), ("trilith", "cat", "default/key")
-LOCKED_DOWN = ("--read-only", "--cap-drop=ALL", "--security-opt=no-new-privileges")
 
 
 def test_a_new_container_with_another_name_and_port_serves_the_objects_of_the_volume(engine, image):
@@ -24,6 +23,35 @@ def test_a_new_container_with_another_name_and_port_serves_the_objects_of_the_vo
         assert httpx2.get(link, trust_env=False).text == DATA
         container.retry("trilith", "status")
         assert container.run("stat", "--format=%u", "/data/credentials.json") == "1000\n"
+        assert container.stop() == 0
+
+
+@pytest.mark.parametrize(
+    ("target", "user", "command"),
+    [
+        ("", "1000650000:0", ()),
+        ("", "1026:100", ("server", "/data/{1...4}")),
+        ("minio", "12345:12345", ("server", "/data")),
+        ("", "0", ()),
+    ],
+)
+def test_any_user_id_runs_with_nothing_writable_but_the_volume(engine, folder, target, user, command):
+    image = engine.image(target)
+    # Docker gives a new volume the owner and the mode of the image's folder. Podman changes the owner.
+    no_volume = ["--image-volume=ignore"] if engine.is_podman else []
+    engine.run("--user=0", f"--volume={folder}:/copy", "--entrypoint=cp", *no_volume, image, "-a", "/data", "/copy")
+    options = [f"--user={user}", f"--volume={folder}/data:/data", *engine.locked_down]
+    options += [f"--env=TRILITH_DIR={command[1].replace('{1...4}', '1')}"] if command else []
+    for is_first in (True, False):
+        container = engine.start(*options, "--env=MINIO_DEFAULT_BUCKETS=default", image, *command)
+        container.retry("timeout", "5", "mc", "ready", "local")
+        container.run("sh", "-c", "mc alias set own http://localhost:9000 user password && mc ready own")
+        if is_first:
+            container.retry(*PUT, given=DATA)
+            container.run("trilith", "sync", "/etc/skel", "s3://default/files")
+            container.run("trilith", "settings", "set", "s3.region=eu-west-1")
+        assert container.retry(*GET) == DATA
+        container.retry("trilith", "status")
         assert container.stop() == 0
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from api.cli.local.first_start import checked_root_key, root_key
-from api.cli.minio_server.variables import Variables
+from api.cli.minio_server.variables import Variables, docker_secret
 from cluster.config import Config, S3Config
 from cluster.disk import write_file
 from cluster.errors import Refused
@@ -22,12 +22,17 @@ _CERTIFICATE, _KEY = "public.crt", "private.key"
 
 
 def given_root_key(variables: Variables) -> Credentials | None:
-    """The root key in MinIO's variables, or else in Trilith's. Raises Refused (NoKeys)."""
+    """The root key in MinIO's variables, or else in Trilith's. Raises Refused (NoKeys).
+
+    The secrets `access_key` and `secret_key` of Docker stand in for missing variables, as in MinIO's image.
+    """
     user, password = variables.secret("ROOT_USER", "ACCESS_KEY"), variables.secret("ROOT_PASSWORD", "SECRET_KEY")
-    if user or password:
-        return checked_root_key(Credentials(user, password), "MINIO_ROOT_USER and MINIO_ROOT_PASSWORD")
     file = os.environ.get("TRILITH_ROOT_KEY_FILE")
-    return root_key(Path(file) if file else None)
+    if not (user or password) and (own := root_key(Path(file) if file else None)):
+        return own
+    key = Credentials(user or docker_secret("access_key"), password or docker_secret("secret_key"))
+    source = "MINIO_ROOT_USER and MINIO_ROOT_PASSWORD" if user or password else "the secrets access_key and secret_key"
+    return checked_root_key(key, source) if key.access_key or key.secret_key else None
 
 
 def replace_root_key(config: Config, key: Credentials) -> None:

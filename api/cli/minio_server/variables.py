@@ -1,5 +1,6 @@
 """Reads MinIO's variables, and remembers which were used, so that the start can name all others."""
 
+import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
@@ -66,6 +67,15 @@ class Variables:
             if value := self.text(name):
                 return value
         return ""
+
+
+def docker_secret(name: str) -> str:
+    """The value of a secret of Docker, or the empty string if there is none. Raises as `Variables`."""
+    if not os.path.exists(file := _SECRETS / name):
+        return ""
+    if not (value := read_secret(file)):
+        raise Refused("BadConfig", f"the secret {file} is empty")
+    return value
 
 
 def _assignments(file: Path) -> dict[str, str]:

@@ -1,0 +1,33 @@
+"""Compose files that were written for MinIO run under Docker's Compose, with only the image changed."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.deploy.engine import call
+
+DATA = "stored in chunks\n" * 1000
+FOR_BOTH_IMAGES = ("init-container", "folder-as-bucket", "only-secrets")
+
+
+@pytest.mark.parametrize(
+    ("target", "name"),
+    [("minio", name) for name in (*FOR_BOTH_IMAGES, "older-names", "no-command", "four-drives")]
+    + [("", name) for name in FOR_BOTH_IMAGES],
+)
+def test_a_service_becomes_healthy_and_a_new_container_has_its_objects(engine, folder, target, name):
+    (folder / "user").write_text("shop\n")
+    (folder / "password").write_text("from-a-secret\n")
+    project = engine.compose(Path(__file__).with_name("minio_services.yaml"), folder, engine.image(target))
+    container = project.container(name)
+    for use in ("mc pipe store/files/key", "mc cat store/files/key"):
+        project.up(name)
+        container.wait_healthy()
+        labels = container.inspect()["Config"]["Labels"]
+        script = [f"mc alias set store {container.url()} {labels['key']}", labels.get("init", "true"), use]
+        output = call(
+            "sh", "-c", " && ".join(script), given=DATA, environment={"HOME": str(folder), "MC_UPDATE": "off"}
+        )
+        assert container.stop() == 0
+        project("rm", "--force", "--volumes", name)  # keeps only the volumes that the file names
+    assert output.endswith(DATA)
