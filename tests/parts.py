@@ -12,7 +12,7 @@ PARTS = (*GATE, "cluster", "nodes", "exhaustive", "models", "faults", "long", "c
 
 FAULTS = "tests/probe/test_chaos.py"
 
-_TOOLS = tuple(f"tests/clients/{name}" for name in ("browser", "console", "test_helm", "test_prometheus", "test_site"))
+_TOOLS = tuple(f"tests/clients/{name}" for name in ("browser", "console", "test_prometheus", "test_site"))
 
 
 def part_of(test_id, markers):

@@ -218,3 +218,6 @@ PREDECESSORS: dict[str, Entry] = {
     "replicate": Lazy(".objects.replication:replicate"),
 }
 """Commands of earlier releases that have a successor. They work as before, and the help does not list them."""
+
+INTERNAL: dict[str, Entry] = {"chart-job": Lazy(".hosts.chart_job:chart_job")}
+"""Commands that only Trilith's own deployment files run. The help does not list them."""

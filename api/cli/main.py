@@ -9,7 +9,7 @@ from typing import cast
 import click
 from click.shell_completion import CompletionItem
 
-from api.cli.commands import LISTED, PREDECESSORS, SECTIONS, Entry, Lazy
+from api.cli.commands import INTERNAL, LISTED, PREDECESSORS, SECTIONS, Entry, Lazy
 from api.cli.grammar import load
 
 _EPILOG = """`trilith COMMAND --help` explains a command. `ls` and `rm` are short for `list` and `remove`.
@@ -72,7 +72,7 @@ class _Commands(click.Group):
         return list(LISTED)
 
     def get_command(self, _ctx: click.Context, cmd_name: str) -> click.Command | None:
-        entry = LISTED.get(cmd_name) or PREDECESSORS.get(cmd_name)
+        entry = LISTED.get(cmd_name) or PREDECESSORS.get(cmd_name) or INTERNAL.get(cmd_name)
         return load(entry.source) if isinstance(entry, Lazy) else entry
 
     def format_commands(self, _ctx: click.Context, formatter: click.HelpFormatter) -> None:

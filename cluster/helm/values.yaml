@@ -26,7 +26,7 @@ settings: ""
 apply: ""
 
 storage:
-  size: 100Gi
+  size: 100Gi  # a larger size also expands the existing volumes, if their class allows that
   className: ""  # default: that of Kubernetes
 
 service:
@@ -47,8 +47,12 @@ ingress:
     nginx.ingress.kubernetes.io/proxy-read-timeout: "300"
     nginx.ingress.kubernetes.io/proxy-send-timeout: "300"
 
+# Without `limits.memory`, the limit is 2Gi, or the request if that is higher. Buffers and caches follow the limit.
 resources:
   requests: {cpu: 500m, memory: 1Gi}
+
+# Fields of the pods' security context, such as {runAsUser: 2000, fsGroup: 2000}. Choose the user before the installation.
+podSecurityContext: {}
 
 # More environment variables, such as those of OpenTelemetry: [{name: OTEL_EXPORTER_OTLP_ENDPOINT, value: http://...}]
 env: []

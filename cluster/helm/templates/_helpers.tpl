@@ -18,22 +18,47 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{ .Values.existingSecret | default (printf "%s-join" (include "trilith.name" .)) }}
 {{- end }}
 
+{{/* The size of the volumes in the installed StatefulSet. Empty if there is none, or Helm cannot ask Kubernetes. */}}
+{{- define "trilith.installedSize" -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "trilith.name" .) }}
+{{- (first .spec.volumeClaimTemplates).spec.resources.requests.storage }}
+{{- end }}
+{{- end }}
+
 {{- define "trilith.hook" -}}
-name: {{ include "trilith.secret" . }}
+name: {{ include "trilith.name" . }}-prepare
 labels: {{- include "trilith.labels" . | nindent 2 }}
 annotations:
-  helm.sh/hook: pre-install,pre-upgrade
-  helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+  helm.sh/hook: {{ if not .Values.existingSecret }}pre-install,{{ end }}pre-upgrade,pre-rollback
+{{- end }}
+
+{{/* The default limit is not in values.yaml, where it would conflict with a higher request. */}}
+{{- define "trilith.resources" -}}
+{{- $resources := .Values.resources | default dict | deepCopy }}
+{{- $request := ($resources.requests).memory | default 0 | toString }}
+{{- $unit := regexFind "[A-Za-z]*$" $request }}
+{{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 }}
+{{- $limit := gt (mulf (trimSuffix $unit $request) (get $units $unit)) 0x1p31 | ternary $request "2Gi" }}
+{{- merge $resources (dict "limits" (dict "memory" $limit)) | toYaml }}
+{{- end }}
+
+{{/*
+The image or the platform chooses the user. A new volume needs a group, which OpenShift chooses itself.
+An installation keeps the ids that it has, because they own the files in its volumes.
+*/}}
+{{- define "trilith.securityContext" -}}
+{{- $context := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
+{{- if not (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
+{{- $context = set $context "fsGroup" 1000 }}
+{{- end }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "trilith.name" .) }}
+{{- $context = mergeOverwrite $context (pick .spec.template.spec.securityContext "runAsUser" "runAsGroup" "fsGroup") }}
+{{- end }}
+{{- mergeOverwrite $context (.Values.podSecurityContext | default dict) | toYaml }}
 {{- end }}
 
 {{- define "trilith.pod" -}}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 1000
-  runAsGroup: 1000
-  fsGroup: 1000
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
+securityContext: {{- include "trilith.securityContext" . | nindent 2 }}
 {{- with .Values.imagePullSecrets }}
 imagePullSecrets: {{- toYaml . | nindent 2 }}
 {{- end }}

@@ -8,7 +8,7 @@ spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ $name }}-hosts
   podManagementPolicy: Parallel  # the pods form the cluster together
-  minReadySeconds: 30  # a pod is ready with its API; its member and its disk follow
+  minReadySeconds: 10
   selector:
     matchLabels: {{- include "trilith.selector" . | nindent 6 }}
   template:
@@ -18,7 +18,7 @@ spec:
         checksum/settings: {{ print .Values.settings (.Values.apply | default "") | sha256sum }}  # a change restarts the pods, one at a time
     spec:
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 90
+      terminationGracePeriodSeconds: 390  # 300 for preStop
       {{- include "trilith.pod" . | nindent 6 }}
       {{- if .Values.spread }}
       affinity:
@@ -61,9 +61,24 @@ spec:
             timeoutSeconds: 10
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /minio/health/cluster/read, port: objects}
-            timeoutSeconds: 5
-          resources: {{- toYaml .Values.resources | nindent 12 }}
+            httpGet: {path: "/minio/health/cluster/read?caught-up=true", port: objects}
+            periodSeconds: 5
+            timeoutSeconds: 10
+          {{- if ge (int .Values.replicas) 3 }}
+          # A rolling update ignores the disruption budget. So a pod waits while the cluster takes writes only with it.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - timeout
+                  - "300"
+                  - sh
+                  - -c
+                  - |
+                    ask() { curl -fs -m 20 --noproxy "*" "http://127.0.0.1:9000/minio/health/cluster$1"; }
+                    while ask && ! ask "?maintenance=true"; do sleep 2; done
+          {{- end }}
+          resources: {{- include "trilith.resources" . | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}

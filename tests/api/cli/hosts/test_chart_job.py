@@ -1,10 +1,12 @@
 """The job of the Helm chart, against a scripted API server of Kubernetes."""
 
 import json
+from contextlib import nullcontext
 
+import click
 import pytest
 
-from api.cli.hosts.kubernetes_secret import create_secret
+from api.cli.hosts.chart_job import ApiServer, bytes_of, create_secret
 from api.cli.hosts.shared_secret import read_secret
 from tests.api.client.http_script import answering, scripted
 from tests.cluster.outside_server import server  # noqa: F401 - a fixture
@@ -15,11 +17,19 @@ def test_the_secret_is_created_and_one_that_exists_is_left_alone(server, tmp_pat
     (tmp_path / "root.pem").rename(tmp_path / "ca.crt")
     (tmp_path / "namespace").write_text("stores")
     (tmp_path / "token").write_text("abc\n")
-    with scripted(answering(status, b"why"), tls=server) as script:
-        reason = create_secret("join", "localhost", script.port, tmp_path)
-    assert reason == ("Kubernetes refused to create the secret join: 403 b'why'" if fails else None)
+    outcome = pytest.raises(click.ClickException, match=r"refused POST .*why") if fails else nullcontext()
+    with scripted(answering(status, b'{"message": "why"}'), tls=server) as script, outcome:
+        create_secret(ApiServer("localhost", script.port, tmp_path), "join")
     [seen] = script.seen
     assert seen.head.startswith(b"POST /api/v1/namespaces/stores/secrets ")
     assert seen.header("authorization") == "Bearer abc"
     (tmp_path / "secret").write_text(json.loads(seen.body)["stringData"]["secret"])
     assert read_secret(tmp_path / "secret")
+
+
+def test_sizes_are_compared_by_their_values():
+    assert bytes_of("1536Gi") == bytes_of("1.5Ti") == 3 << 39
+    assert bytes_of("100G") == bytes_of("1e+11") == bytes_of("100000000k") == 10**11
+    for wrong in ("100GB", "", "0", "-1Gi"):
+        with pytest.raises(click.UsageError):
+            bytes_of(wrong)
