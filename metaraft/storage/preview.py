@@ -14,9 +14,10 @@ from metaraft.query import dispatch
 from metaraft.query.dispatch import Answer
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import CHANGE, Membership, is_batch
-from metaraft.rows.lmdb import LmdbReader, errors
+from metaraft.rows.lmdb import errors
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.schema import Reader
+from metaraft.rows.verified_gaps import GapVerifyingReader
 from metaraft.state.machine import Machine, membership
 from metaraft.storage.inspect import read_applied
 
@@ -30,7 +31,7 @@ class Preview:
         self._initial_membership = initial_membership
         with errors(directory):
             self._txn = env.begin()
-            self.rows = _ChangedRows(LmdbReader(self._txn))
+            self.rows = _ChangedRows(GapVerifyingReader(self._txn))
             self.applied = read_applied(self.rows).index
             self.machine = Machine(self.rows)
 

@@ -8,7 +8,7 @@ from itertools import islice
 import pytest
 import trio
 
-from cluster.errors import Unavailable
+from cluster.errors import Corrupt, Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.steward import RenewShare
@@ -52,6 +52,19 @@ def test_a_preview_has_the_rows_that_the_database_gets_later(tmp_path, seed):
                 store.apply(part)
                 with store.reader() as rows:
                     assert replicated(preview.rows) == replicated(rows)
+
+
+def test_a_preview_does_not_deny_a_row_whose_key_is_damaged(tmp_path):
+    with closing(new_store(tmp_path / "s")) as store:
+        store.apply(list(islice(run(0), 30)))
+        with store.reader() as rows:
+            key = max((key for key, _ in rows.scan(b"\0", b"\xff")), key=len)
+        with closing(store.preview()) as preview, (tmp_path / "s" / DATA_FILE).open("r+b", buffering=0) as file:
+            damaged = file.read(store.used_bytes).replace(key, key[:-1] + bytes([key[-1] ^ 1]))
+            file.seek(0)
+            file.write(damaged)
+            with pytest.raises(Corrupt):
+                preview.rows.get(key)
 
 
 @pytest.mark.parametrize(
