@@ -23,8 +23,8 @@ else:
 
 IS_LINUX = sys.platform == "linux"
 
-_NEWER_CALLS = {"x86_64": (327, 328, 435, 439), "aarch64": (286, 287, 435, 439)}
-"""preadv2, pwritev2, clone3 and faccessat2, which glibc tries before the older calls."""
+_NEWER_CALLS = {"x86_64": (318, 327, 328, 435, 439), "aarch64": (278, 286, 287, 435, 439)}
+"""getrandom, preadv2, pwritev2, clone3 and faccessat2, which glibc and awscrt try before the older calls."""
 
 _PR_SET_SECCOMP, _PR_SET_NO_NEW_PRIVS, _MODE_FILTER = 22, 38, 2  # linux/prctl.h
 _LOAD_NUMBER, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x15, 0x06  # linux/bpf_common.h
@@ -49,7 +49,7 @@ def report_refused_calls_as_missing() -> None:
     """
     if IS_LINUX and sys.maxsize > 2**32:
         newer = _NEWER_CALLS.get(os.uname().machine, ())
-        # With these arguments, a call that reaches the kernel does nothing, and fails with another error.
+        # With these arguments, a call that reaches the kernel does nothing.
         refused = [one for one in newer if libc.syscall(one, -1, 0, 0, 0, 0) < 0 and ctypes.get_errno() == errno.EPERM]
         if refused:
             fail_calls(refused, errno.ENOSYS)

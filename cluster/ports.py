@@ -59,6 +59,24 @@ def listen_address(host: str, port: int) -> tuple[socket.AddressFamily, socket.S
     return family, kind, protocol, address
 
 
+def socket_for(host: str, port: int) -> tuple[socket.socket, Any]:
+    """A new socket, and the address to bind it to. `::` means all addresses of IPv6 and IPv4, or only of IPv4 if the
+    kernel has no IPv6. Raises OSError."""
+    if host == "::" and not socket.has_dualstack_ipv6():
+        host = "0.0.0.0"  # noqa: S104
+    family, kind, protocol, address = listen_address(host, port)
+    made = socket.socket(family, kind, protocol)
+    if host == "::":
+        made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)  # whatever net.ipv6.bindv6only says
+    return made, address
+
+
+def plain_address(address: tuple[Any, ...]) -> tuple[str, int]:
+    """The host and port in an address of a connection. A socket on `::` shows IPv4 addresses as `::ffff:10.0.0.1`."""
+    host, port = address[:2]
+    return host[7:] if host[:7] == "::ffff:" and "." in host else host, port
+
+
 def check_exposure(node: ApiConfig, listen: str) -> None:
     """Raises Refused (InsecureListen) if keys would cross a network unencrypted."""
     host, _ = parse_listen(listen)
@@ -117,7 +135,7 @@ def all_addresses(host: str) -> str:
 def reachable(listen: str) -> str:
     """`HOST:PORT` that a client on this machine can dial, for a listen address that may be a wildcard."""
     host, port = parse_listen(listen)
-    return join_listen({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host), port)  # noqa: S104
+    return join_listen("127.0.0.1" if host in ("0.0.0.0", "::") else host, port)  # noqa: S104 - many hosts lack ::1
 
 
 def listens_on_all_addresses(port: int) -> bool:
@@ -159,10 +177,10 @@ def reserved_ports(apis: Sequence[ApiConfig]) -> Iterator[dict[str, tuple[str, s
 def _hold(listen: str, stack: contextlib.ExitStack) -> str:
     host, port = parse_listen(listen)
     try:
-        family, kind, protocol, address = listen_address(host, port)
         if port != 0 and (error := _bind_error(host, port)):  # another listener, which would share the port
             raise error
-        held = stack.enter_context(socket.socket(family, kind, protocol))
+        held, address = socket_for(host, port)
+        stack.enter_context(held)
         held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         held.bind(address)
     except OSError as error:
@@ -219,8 +237,8 @@ def _bind_error(host: str, port: int) -> OSError | None:
     """Why a process could not listen at this address, or None. The probe omits SO_REUSEPORT, so a shared port counts as
     in use too."""
     try:
-        family, kind, protocol, address = listen_address(host, port)
-        with socket.socket(family, kind, protocol) as probe:
+        probe, address = socket_for(host, port)
+        with probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind(address)
     except OSError as error:

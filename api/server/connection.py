@@ -44,6 +44,7 @@ from api.server.http1 import (
 from api.server.sending import Sender, TakeBack
 from cluster.errors import Refused
 from cluster.log import get_logger
+from cluster.ports import plain_address
 from cluster.rpc.streams import TlsConnection
 
 _JOIN_BYTES_MAX = 72 * 1024
@@ -99,7 +100,7 @@ class Connection:
     async def _serve(self) -> None:
         stream = self._stream
         try:
-            self.client, self.server = stream.socket.getpeername()[:2], stream.socket.getsockname()[:2]
+            self.client, self.server = map(plain_address, (stream.socket.getpeername(), stream.socket.getsockname()))
         except OSError:  # closed before it was served
             return
         address = self.sender.address = self.client[0]

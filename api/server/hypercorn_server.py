@@ -16,7 +16,7 @@ from hypercorn.events import Closed, Event, RawData, Updated
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import AppWrapper, ASGIFramework, ConnectionState
-from hypercorn.utils import parse_socket_addr, wrap_app
+from hypercorn.utils import wrap_app
 
 from api.server.connection_limits import (
     HANDSHAKE_S,
@@ -31,6 +31,7 @@ from api.server.connection_limits import (
 )
 from api.server.hypercorn_protocol import StrictProtocol, StrictTaskGroup
 from cluster.log import get_logger
+from cluster.ports import plain_address
 
 _SEND_IDLE_S = 60.0
 """A client that reads nothing for this long is disconnected, because Hypercorn cannot release lent buffers."""
@@ -65,10 +66,10 @@ class StrictServer(TCPServer):
         """Serve the connection to its end."""
         stream = self._stream
         try:
-            client = parse_socket_addr(stream.socket.family, stream.socket.getpeername())
+            client = plain_address(stream.socket.getpeername())
         except OSError:  # closed before it was served
             return
-        address = client[0] if client else ""
+        address = client[0]
         full = self._connections.refusal(address)
         if full is not None:
             await reject_connection(stream, self._connections.refuse(full, next(self._ids), address))
@@ -77,7 +78,7 @@ class StrictServer(TCPServer):
         try:
             with trio.fail_after(HANDSHAKE_S):
                 await stream.handshake()
-            await self._serve(client, parse_socket_addr(stream.socket.family, stream.socket.getsockname()))
+            await self._serve(client, plain_address(stream.socket.getsockname()))
         except (OSError, trio.BrokenResourceError, trio.TooSlowError):
             return  # caused by the client; no state is left behind
         except Exception:  # noqa: BLE001 - must not end the process

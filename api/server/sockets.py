@@ -9,7 +9,7 @@ from typing import NamedTuple
 import trio
 
 from cluster.errors import Refused
-from cluster.ports import join_listen, listen_address, parse_listen
+from cluster.ports import join_listen, parse_listen, socket_for
 
 BACKLOG = 1024
 
@@ -24,8 +24,7 @@ def bind(listen: str, *, shared: bool) -> socket.socket:
     """
     host, port = parse_listen(listen)
     try:
-        family, kind, protocol, address = listen_address(host, port)
-        bound = socket.socket(family, kind, protocol)
+        bound, address = socket_for(host, port)
     except OSError as error:
         raise Refused("CannotListen", f"cannot listen on {listen}: {error}") from error
     try:

@@ -32,6 +32,7 @@ from cluster.config import (
     ApiConfig,
     ChunkdConfig,
     Config,
+    Identity,
     MemberConfig,
     S3Config,
     StewardConfig,
@@ -47,7 +48,7 @@ from cluster.limits import UNIX_PATH_BYTES_MAX
 from cluster.local.forks import as_fork, prepare_forks
 from cluster.local.hints import recover
 from cluster.local.hosts import is_this_host
-from cluster.local.public import CERTIFICATE, PublicAccess, has_authority, provide
+from cluster.local.public import CERTIFICATE, KEY, PublicAccess, has_authority, provide
 from cluster.local.restored import ASIDE, RESTORED_FILE, Restored, write_restored
 from cluster.local.role_logs import reason_in
 from cluster.local.settings import SHARED
@@ -249,6 +250,9 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
         host = shape.address or "127.0.0.1"
         ports = host_ports(host, len(names)) if shape.address else free_ports(len(names))
         listens = {name: str(TcpAddress(host, port)) for name, port in zip(names, ports, strict=True)}
+    # The port in a loopback URL is this host's own port. So that port serves TLS itself, and no other port opens.
+    loopback = shape.public.loopback if shape.public else ""
+    listen = loopback if loopback and shape.listen == Shape.listen else shape.listen
     sizes = [drive_bytes(directory / folder) for folder in shape.disks or chunkds]
     return Config(
         format=FORMAT,
@@ -279,16 +283,18 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
         api=tuple(
             ApiConfig(
                 name=f"api-{n}",
-                object_listen=join_listen(shape.listen, shape.port),
+                object_listen=join_listen(listen, shape.port),
                 operator_listen=join_listen(shape.admin_listen, shape.admin_port),
                 insecure_listen=shape.insecure_listen,
+                tls_cert=f"{Identity().tls}/{CERTIFICATE}" if loopback else "",
+                tls_key=f"{Identity().tls}/{KEY}" if loopback else "",
             )
             for n in range(1, shape.apis + 1)
         ),
         steward=(StewardConfig(name=STEWARD_NAME),),
         s3=S3Config()
         if shape.public is None
-        else S3Config(public_url=shape.public.url, public_listen=all_addresses(shape.address)),
+        else S3Config(public_url=shape.public.url, public_listen=loopback or all_addresses(shape.address)),
         base=str(directory),
     )
 

@@ -31,6 +31,7 @@ from cluster import import_lazily
 from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.identity import make_key, sign_certificate
+from cluster.ports import is_loopback
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -74,6 +75,12 @@ class PublicAccess:
     names: tuple[str, ...] = ()
     certificate: Path | None = None
     key: Path | None = None
+
+    @property
+    def loopback(self) -> str:
+        """The address in the URL if only this machine can reach it; otherwise empty."""
+        host = urlsplit(self.url).hostname or ""
+        return "127.0.0.1" if host.rpartition(".")[2] == "localhost" else host if is_loopback(host) else ""
 
 
 def provide(folder: Path, access: PublicAccess, hosts: Iterable[str]) -> None:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.volumes import Volume, volume_of, volume_of_mount
+from cluster.volumes import Volume, _mount_id, _mount_id_by_path, volume_of, volume_of_mount
 
 
 def test_folders_have_the_same_volume_only_on_the_same_file_system(tmp_path: Path) -> None:
@@ -50,3 +50,8 @@ def test_the_drive_is_found_below_partitions_and_logical_volumes(
 def test_a_drive_has_a_name_for_people_only_if_it_is_a_device_or_a_pool() -> None:
     drives = ("boot/sda", "boot/zfs:tank", "boot/0:24", "")
     assert [Volume("", drive).drive_name for drive in drives] == ["sda", "zfs:tank", "", ""]
+
+
+@pytest.mark.parametrize("folder", ["/", "/proc", "/proc/self", "/dev/shm", "/usr/lib"])
+def test_the_mount_is_also_found_by_its_path(folder: str) -> None:
+    assert _mount_id_by_path(Path(folder)) == _mount_id(Path(folder))

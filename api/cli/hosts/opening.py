@@ -146,6 +146,8 @@ def other_hosts(config: Config) -> set[str]:
 
 def check_public_access(config: Config, access: PublicAccess) -> None:
     """Raises Refused (BadConfig, BadKeys, BadName) if this host cannot serve clients in that way."""
+    if access.loopback:
+        raise Refused("BadConfig", f"other machines cannot reach {access.url}; give --public-url a name of the hosts")
     check_access(config.path(config.identity.tls), access)
     warning = plain_port_warning(config)
     for api in local_nodes_only(config).api:

@@ -110,7 +110,7 @@ def new_shape(options: dict[str, Any]) -> Shape:
         if given.get("chunkds") not in (None, len(disks)):
             raise click.UsageError("each --disk has one chunk daemon; leave out --chunkds")
         given["chunkds"] = len(disks)
-    if given["public"] is not None and not is_loopback(given.get("listen") or Shape.listen):
+    if given["public"] and not (given["public"].loopback or is_loopback(given.get("listen") or Shape.listen)):
         raise click.UsageError("--public-url opens the object port with TLS; leave out --s3-listen")
     if given.get("address") is None:
         return shape_of(given)

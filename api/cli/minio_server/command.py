@@ -30,6 +30,7 @@ from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
 from cluster.identity import Credentials, read_credentials
 from cluster.limits import MIB
+from cluster.linux import require_linux
 from cluster.local.create import DRAFT_NAME, create
 from cluster.local.endpoints import Endpoints
 from cluster.local.hosts import is_open_to_hosts
@@ -81,6 +82,7 @@ def server(
     Each FOLDER is one disk, so a single folder keeps one copy of each object. Other commands take any of the folders
     as --dir. The start names each MINIO_ variable that it does not use.
     """
+    require_linux()
     _exit_at_sigterm()
     variables = Variables(os.environ)
     paths = expand(words or variables.text("VOLUMES", "DATA_DIR").split() or [_default_folder()])
@@ -120,7 +122,7 @@ def _listeners(variables: Variables, address: str | None, console: str | None) -
     """The options of `trilith up` for both ports. Raises Refused (BadAddress)."""
 
     def parse(text: str) -> tuple[str, int]:
-        return parse_listen(f"0.0.0.0:{port}" if (port := text.removeprefix(":")).isdigit() else text)
+        return parse_listen(f"[::]:{port}" if (port := text.removeprefix(":")).isdigit() else text)
 
     host, port = parse(address or variables.text("ADDRESS", "API_PORT_NUMBER") or ":9000")
     console = (

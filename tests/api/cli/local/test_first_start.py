@@ -45,6 +45,20 @@ def test_init_takes_disks_a_root_key_and_a_public_url(tmp_path: Path) -> None:
     assert "ShapeFixed" in CliRunner().invoke(main, ["up", str(folder), "--address", "192.0.2.1"]).output
 
 
+@pytest.mark.usefixtures("unprepared")
+@pytest.mark.parametrize(
+    ("words", "listen"),
+    [("localhost:9000", "127.0.0.1"), ("[::1]:9000", "[::1]"), ("localhost:9000 --s3-listen 0.0.0.0", "0.0.0.0")],
+)
+def test_a_loopback_url_serves_tls_and_opens_no_further_address(tmp_path: Path, words: str, listen: str) -> None:
+    done = CliRunner().invoke(main, ["init", str(tmp_path), *f"--public-url https://{words}".split()])
+    assert done.exit_code == 0, done.output
+    config = load(tmp_path / FILE_NAME)
+    assert config.api[0].object_listen == f"{listen}:9000"
+    assert config.path(config.api[0].tls_cert).is_file()
+    assert config.s3.public_listen in ("127.0.0.1", "::1")
+
+
 def test_a_public_url_of_a_host_that_has_left_is_named_with_the_remedy(tmp_path: Path) -> None:
     config = make_config(tmp_path, s3=S3Config(public_url="https://10.0.0.1:9000", public_listen="0.0.0.0"))
     assert stale_url_advice(config, ["10.0.0.1"], "10.0.0.2").endswith("set s3.public_url=https://10.0.0.2:9000")
