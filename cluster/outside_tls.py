@@ -7,6 +7,7 @@ authority (`cluster.identity`).
 import contextlib
 import os
 import ssl
+import sys
 
 _BUNDLE_VARIABLES = ("CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE")
 """Variables that name further authorities. OpenSSL itself reads SSL_CERT_FILE and SSL_CERT_DIR."""
@@ -32,7 +33,7 @@ def outside_context(ca_file: str | None = None) -> ssl.SSLContext:
     if not ca_file:
         bundles = {os.environ.get(name, "") for name in _BUNDLE_VARIABLES}
         if not os.environ.get("SSL_CERT_FILE"):
-            bundles.update(_SYSTEM_BUNDLES)
+            bundles.update(["/etc/ssl/cert.pem"] if sys.platform == "darwin" else _SYSTEM_BUNDLES)
         for bundle in filter(None, bundles):
             with contextlib.suppress(OSError):  # as OpenSSL skips an unusable SSL_CERT_FILE
                 context.load_verify_locations(bundle)

@@ -55,8 +55,9 @@ def login(
     _confirm_plain_http([first, *others, *(require_endpoints(operator_endpoint) if operator_endpoint else ())], yes=yes)
     access = Access(first, "", "", fallbacks=tuple(others), confirmed=False)
     authority = _authority(access, pin, ca or os.environ.get("AWS_CA_BUNDLE"))
-    with tempfile.NamedTemporaryFile(buffering=0) as trusted:
+    with tempfile.NamedTemporaryFile(delete_on_close=False) as trusted:
         trusted.write(authority)
+        trusted.close()  # so that Windows lets OpenSSL open it
         access = replace(access, ca_file=trusted.name if authority else None)
         objects = _with_keys(find_port(access, "object"), access_key, secret_key_file)
         with Client(objects) as client, suppress_refused("AccessDenied"):  # a valid key need not have this right

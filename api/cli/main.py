@@ -4,7 +4,7 @@ import importlib
 import os
 import sys
 from io import TextIOWrapper
-from typing import cast
+from typing import Any, cast
 
 import click
 from click.shell_completion import CompletionItem
@@ -51,6 +51,14 @@ def _summary(entry: Entry) -> str:
 class _Commands(click.Group):
     """The commands of `api.cli.commands`."""
 
+    def main(self, *args: Any, **others: Any) -> Any:
+        if sys.platform == "win32":
+            from api.cli.windows import prepare_console
+
+            prepare_console()
+        # On Windows, click would expand `*`, `~`, `$NAME` and `%NAME%` even between quotes, and so change keys.
+        return super().main(*args, windows_expand_args=False, **others)
+
     def invoke(self, ctx: click.Context) -> object:
         from api.cli.output import reporting_errors
         from cluster.errors import Refused
@@ -72,6 +80,11 @@ class _Commands(click.Group):
         return list(LISTED)
 
     def get_command(self, _ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name == "chaos" and sys.platform != "linux":  # its modules cannot even be imported
+            from cluster.linux import require_linux
+
+            any_words = {"ignore_unknown_options": True, "allow_extra_args": True}
+            return click.Command(cmd_name, any_words, require_linux, help=_summary(LISTED[cmd_name]))
         entry = LISTED.get(cmd_name) or PREDECESSORS.get(cmd_name) or INTERNAL.get(cmd_name)
         return load(entry.source) if isinstance(entry, Lazy) else entry
 

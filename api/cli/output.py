@@ -5,7 +5,9 @@ command with a code of `CommandExit` and a one-line message, with `--json` also 
 """
 
 import contextlib
+import errno
 import os
+import stat
 import sys
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -64,6 +66,8 @@ def reporting_errors() -> Iterator[None]:
         except BrokenPipeError:
             raise
         except (TrilithError, OSError) as error:
+            if sys.platform == "win32" and _is_closed_pipe(error):
+                raise BrokenPipeError from error
             context = click.get_current_context(silent=True)
             print_error(error, as_json=context is not None and context.meta.get("as_json", False))
             sys.exit(exit_code(error))
@@ -73,6 +77,12 @@ def reporting_errors() -> Iterator[None]:
         sys.exit(CommandExit.BROKEN_PIPE)
     except KeyboardInterrupt:
         sys.exit(CommandExit.INTERRUPTED)
+
+
+def _is_closed_pipe(error: Exception) -> bool:
+    """Windows reports a write to a closed pipe as EINVAL."""
+    is_invalid = isinstance(error, OSError) and error.errno == errno.EINVAL and error.filename is None
+    return is_invalid and stat.S_ISFIFO(os.fstat(1).st_mode)
 
 
 _WAYS_OUT = {
@@ -149,7 +159,7 @@ def print_json(value: Any) -> None:
 def _as_utf8(value: Any) -> Any:
     match value:
         case str():
-            return value.encode(errors="surrogateescape").decode(errors="backslashreplace")
+            return value.encode(errors=sys.getfilesystemencodeerrors()).decode(errors="backslashreplace")
         case dict():
             return {_as_utf8(name): _as_utf8(each) for name, each in value.items()}
         case list() | tuple():

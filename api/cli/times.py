@@ -91,7 +91,7 @@ def _of_clock(given: re.Match[str], now_s: float) -> float:
         at = datetime.combine(_day(given["day"], today), _time_of_day(given), zone)
         moments = [at.replace(fold=fold).timestamp() for fold in (0, 1)]
         shown = [datetime.fromtimestamp(moment, UTC).astimezone(zone) for moment in moments]
-    except (ValueError, OverflowError) as error:
+    except (ValueError, OverflowError, OSError) as error:  # Windows has no local time before 1970
         raise _invalid(text, f"is no time: {error}") from None
     if moments[0] > moments[1]:
         raise _invalid(text, "did not exist, because the clocks were put forward then")

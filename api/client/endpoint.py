@@ -33,6 +33,7 @@ from api.client import known_clusters, profiles
 from api.client.progress import shown
 from cluster.config import FILE_NAME, Config, Identity, TcpAddress, address, load
 from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.linux import IS_LINUX, require_linux
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import start
 from cluster.local.hosts import is_this_host, local_nodes_only
@@ -85,9 +86,10 @@ class Access:
 
 
 def directory_of(option: str | None) -> Path:
-    """The folder of the local cluster. Raises Refused (NeedsShell) if the user asks for a profile instead."""
+    """The folder of the local cluster. Raises Refused: NeedsShell if the user asks for a profile, NeedsLinux."""
     if name := profiles.by_option() if option else profiles.requested():
         raise _needs_shell(name)
+    require_linux()
     return Path(option or os.environ.get("TRILITH_DIR") or DEFAULT_DIRECTORY)
 
 
@@ -136,11 +138,11 @@ def _store_changes(folder: Path, before: object) -> None:
 
 
 def _chosen_directory(option: str | None) -> Path:
-    folder = directory_of(option)
     if option or _has_folder():
-        return folder
-    if name := profiles.default():
+        return directory_of(option)
+    if name := profiles.requested() or profiles.default():
         raise _needs_shell(name)
+    folder = directory_of(None)
     started = known_clusters.with_services()
     if len(started) > 1:
         choices = " or ".join(f"--dir {shlex.quote(str(each))}" for each in started)
@@ -151,7 +153,8 @@ def _chosen_directory(option: str | None) -> Path:
 
 
 def _has_folder() -> bool:
-    return bool(os.environ.get("TRILITH_DIR")) or os.path.exists(Path(DEFAULT_DIRECTORY, FILE_NAME))
+    """On another system than Linux, `./data` can only be the volume of a container."""
+    return bool(os.environ.get("TRILITH_DIR")) or (IS_LINUX and os.path.exists(Path(DEFAULT_DIRECTORY, FILE_NAME)))
 
 
 def _needs_shell(profile: str) -> Refused:
@@ -175,6 +178,8 @@ def find(directory: str | None, endpoint: str | None, *, operator: bool = False)
     """
     if (remote := find_remote(directory, endpoint, operator=operator)) is not None:
         return remote
+    if not (IS_LINUX or directory or _has_folder()):
+        raise Refused("NoProfile", "no cluster is named; run `trilith login URL`, or give --endpoint")
     may_be_exported = not (directory or operator)
     folder = existing_directory(directory)
     try:

@@ -90,6 +90,7 @@ def _detect_lost_host(connected: socket.socket) -> None:
     """A host without power sends no reset. Keepalive tells it from a server that only takes long to respond."""
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     options = {"TCP_KEEPIDLE": LOST_S // 3, "TCP_KEEPINTVL": LOST_S // 3, "TCP_KEEPCNT": 2}
+    options["TCP_KEEPALIVE"] = options["TCP_KEEPIDLE"]  # its name on macOS
     for name, value in options.items():
-        if hasattr(socket, name):  # only Linux has all
+        if hasattr(socket, name):
             connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

@@ -474,6 +474,8 @@ def _has_response(connection: http.client.HTTPConnection) -> bool:
     """Whether the server has responded already. Always False for TLS, where readable bytes may be a session ticket."""
     if connection.sock is None or isinstance(connection.sock, ssl.SSLSocket):
         return False
+    if not hasattr(select, "poll"):  # Windows, and some builds for macOS
+        return bool(select.select([connection.sock], [], [], 0)[0])
     poll = select.poll()
     poll.register(connection.sock, select.POLLIN)
     return bool(poll.poll(0))

@@ -5,6 +5,9 @@ target folder, or to an invalid file name, is refused instead of being changed.
 """
 
 import contextlib
+import ntpath
+import re
+import sys
 from collections.abc import Container, Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -30,7 +33,7 @@ class Name:
         try:
             text.encode()
         except UnicodeEncodeError:
-            shown = text.encode("utf-8", "surrogateescape")
+            shown = text.encode("utf-8", sys.getfilesystemencodeerrors())
             raise Refused("InvalidKey", f"{shown!r} is not valid UTF-8, which keys must be") from None
 
     def __str__(self) -> str:
@@ -79,6 +82,27 @@ def relative_to(prefix: str, key: str) -> str:
     return key[prefix.rfind("/") + 1 :]
 
 
+def with_slashes(path: str) -> str:
+    """A local path as it was typed, with `/` between its names. On Windows, a drive becomes the first name."""
+    if sys.platform == "win32":
+        return re.sub(r"^([A-Za-z]:)", r"/\1/", path).replace("\\", "/")
+    return path
+
+
+def is_local_path(text: str) -> bool:
+    """Whether the form of an argument shows that it is a file or a folder: `/a`, `./a`, and on Windows `C:a` or a
+    backslash where the bucket would be."""
+    first = text.partition("/")[0]
+    return text.startswith("/") or first in (".", "..") or with_slashes(first) != first
+
+
+def is_file_name(name: str) -> bool:
+    """Whether this system takes the text for the name of an ordinary file, and leaves it as it is."""
+    if sys.platform == "win32" and ("\\" in name or ":" in name or ntpath.isreserved(name)):
+        return False
+    return name not in ("", ".", "..") and "\0" not in name and len(name.encode()) <= 255
+
+
 def file_for(folder: Path, key: str, prefix: str, folders: Container[Path] = ()) -> Path:
     """The file below `folder` for a key found under `prefix`.
 
@@ -86,7 +110,7 @@ def file_for(folder: Path, key: str, prefix: str, folders: Container[Path] = ())
     `folders` that other keys need (`a` beside `a/b`).
     """
     parts = relative_to(prefix, key).split("/")
-    if any(part in ("", ".", "..") or "\0" in part or len(part.encode()) > 255 for part in parts):
+    if not all(map(is_file_name, parts)):
         raise Refused(
             "UnsafeKey", f"key {key!r} cannot be a file below {folder}; get it by itself: trilith get BUCKET/KEY FILE"
         )

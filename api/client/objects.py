@@ -9,9 +9,9 @@ import hashlib
 import mimetypes
 import os
 import sys
-import tempfile
 from base64 import b64encode
 from collections.abc import Callable
+from functools import cache, partial
 from io import BufferedReader
 from pathlib import Path
 from typing import Any, BinaryIO, cast
@@ -47,8 +47,14 @@ def put_file(client: Client, file: Path, target: Name, meter: Meter, headers: di
 
 def content_type(name: str) -> str:
     """The content type guessed from a file's name."""
-    kind, encoding = mimetypes.guess_file_type(name)
+    kind, encoding = _guesser()(name)
     return kind if kind is not None and encoding is None else "application/octet-stream"  # .tar.gz is not a tar file
+
+
+@cache
+def _guesser() -> Callable[[str], tuple[str | None, str | None]]:
+    """Windows' registry is left out, because programs put types there such as text/plain for `.js`."""
+    return mimetypes.MimeTypes().guess_file_type if sys.platform == "win32" else mimetypes.guess_file_type
 
 
 def put_stream(client: Client, target: Name, meter: Meter, headers: dict[str, str]) -> dict[str, Any]:
@@ -95,12 +101,14 @@ def get_file(client: Client, source: Name, file: Path, meter: Meter) -> int:
             return _fetch(client, source, special, meter)
     file = Path(os.path.realpath(file))
     file.parent.mkdir(parents=True, exist_ok=True)
-    descriptor, temporary = tempfile.mkstemp(dir=file.parent, prefix=".trilith-")
+    # Not `mkstemp`, which on Windows tries names almost without end in a folder that it may not write.
+    temporary, mode = file.with_name(f".trilith-{os.urandom(8).hex()}"), 0o600 if file.exists() else 0o666
     try:
-        with os.fdopen(descriptor, "wb") as opened:
+        with open(temporary, "xb", opener=partial(os.open, mode=mode)) as opened:
             size = _fetch_again(client, source, opened, meter)
             opened.flush()
-            os.fchmod(opened.fileno(), file.stat().st_mode & 0o777 if file.exists() else 0o666 & ~_umask())
+            if sys.platform != "win32" and file.exists():
+                os.fchmod(opened.fileno(), file.stat().st_mode & 0o777)
             os.fsync(opened.fileno())
         os.replace(temporary, file)
     except BaseException:
@@ -174,12 +182,6 @@ class _Check:
         if self._crc:
             return self._crc == f"{self._value:016x}"
         return not self._sha256 or self._sha256 == f"sha-256=:{b64encode(self._hasher.digest()).decode()}:"  # RFC 9530
-
-
-def _umask() -> int:
-    mask = os.umask(0)
-    os.umask(mask)
-    return mask
 
 
 def copy(client: Client, source: Name, target: Name, headers: dict[str, str] | None = None) -> dict[str, Any]:

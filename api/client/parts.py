@@ -6,6 +6,7 @@ is compared by its digest and not sent. If a thread fails, or on an interrupt, a
 
 import hashlib
 import os
+import sys
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
@@ -106,7 +107,9 @@ class Sender:
         threads = min(jobs, len(wanted))
         with ThreadPoolExecutor(threads, thread_name_prefix="part") as pool:
             try:
-                wait([pool.submit(self._work) for _ in range(threads)], return_when=FIRST_EXCEPTION)
+                running = {pool.submit(self._work) for _ in range(threads)}
+                while running and self._failure is None:  # on Windows, Ctrl-C takes effect only between two waits
+                    running = wait(running, 0.5, FIRST_EXCEPTION).not_done
             finally:
                 self._stop()
         if self._failure is not None:
@@ -181,6 +184,17 @@ def _has_md5(response: Response) -> bool:
     return headers.get(name) != "aws:kms" and f"{name}-customer-algorithm" not in headers
 
 
+_seeking = threading.Lock()
+
+
+def _read_at(descriptor: int, size: int, offset: int) -> bytes:
+    if sys.platform == "win32":  # it has no pread
+        with _seeking:
+            os.lseek(descriptor, offset, os.SEEK_SET)
+            return os.read(descriptor, size)
+    return os.pread(descriptor, size, offset)
+
+
 class _Stopped(Exception):
     """The upload is being stopped."""
 
@@ -201,7 +215,7 @@ class _Reading:
         """The next bytes, empty at the end of the part or of the file."""
         if self._stopping.is_set():
             raise _Stopped
-        data = os.pread(self._descriptor, min(size, self._stop - self._at), self._at)
+        data = _read_at(self._descriptor, min(size, self._stop - self._at), self._at)
         self._at += len(data)
         self.md5.update(data)
         self.sha256.update(data)

@@ -12,6 +12,7 @@ from typing import Annotated
 import click
 import msgspec
 
+from api.client.names import is_file_name
 from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.text import decode_json
@@ -74,7 +75,7 @@ def read(name: str) -> Profile:
 
 def save(name: str, profile: Profile, authority: bytes) -> None:
     """Add or replace a profile. `authority` is PEM, or empty for the system's authorities. Raises Refused (BadName)."""
-    _folder().mkdir(mode=0o700, parents=True, exist_ok=True)
+    _folder().mkdir(mode=0o700, parents=True, exist_ok=True)  # on Windows, only this mode protects the files
     if authority:
         write_file(authority_file(name), authority)
     document = msgspec.json.encode(msgspec.structs.replace(profile, has_authority=bool(authority)))
@@ -95,7 +96,10 @@ def file_of(name: str) -> Path:
     """The file with the URLs and the key. Raises Refused (BadName)."""
     if not _NAME.fullmatch(name):
         raise Refused("BadName", f"{name!r} cannot name a profile; use letters, digits, dots, hyphens and underscores")
-    return _folder() / f"{name}.json"
+    file = _folder() / f"{name}.json"
+    if not is_file_name(file.name) or (file.exists() and name not in names()):
+        raise Refused("BadName", f"this system takes {name!r} for a device or for another profile; use another name")
+    return file
 
 
 def authority_file(name: str) -> Path:

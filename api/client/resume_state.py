@@ -8,6 +8,7 @@ upload. An unreadable file is treated as empty: the upload starts from scratch.
 import contextlib
 import hashlib
 import os
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated
@@ -43,7 +44,8 @@ class ResumeFile:
 
     def read(self) -> State | None:
         """The stored state, or None."""
-        raw = os.pread(self._descriptor, _BYTES_MAX, 0)
+        os.lseek(self._descriptor, 0, os.SEEK_SET)
+        raw = os.read(self._descriptor, _BYTES_MAX)
         try:
             return msgspec.json.decode(raw, type=State)
         except UNDECODABLE:
@@ -52,7 +54,8 @@ class ResumeFile:
     def write(self, state: State) -> None:
         """Store the state durably."""
         self.clear()
-        os.pwrite(self._descriptor, msgspec.json.encode(state), 0)
+        os.lseek(self._descriptor, 0, os.SEEK_SET)
+        os.write(self._descriptor, msgspec.json.encode(state))
         os.fsync(self._descriptor)
 
     def clear(self) -> None:
@@ -83,10 +86,14 @@ def open_state(endpoint: str, target: Name, file: Path) -> Iterator[ResumeFile]:
     try:
         yield ResumeFile(descriptor)
     finally:
-        if os.fstat(descriptor).st_size == 0:
-            with contextlib.suppress(FileNotFoundError):
+        is_empty = os.fstat(descriptor).st_size == 0
+        if sys.platform == "win32":  # it removes no file that this process or the next one has open
+            os.close(descriptor)
+        if is_empty:
+            with contextlib.suppress(FileNotFoundError, PermissionError):
                 path.unlink()
-        os.close(descriptor)
+        if sys.platform != "win32":
+            os.close(descriptor)
 
 
 def _lock(path: Path, busy: str) -> int:

@@ -1,9 +1,10 @@
 """The Unix users of this system, and the user of this process."""
 
 import os
-import pwd
 import shlex
 from pathlib import Path
+
+from cluster.linux import pwd
 
 
 def chown_hint(folder: Path) -> str:
@@ -11,7 +12,7 @@ def chown_hint(folder: Path) -> str:
     return f"`sudo chown -R {name_of(os.geteuid())} {shlex.quote(str(folder))}`"
 
 
-def account_of(uid: int) -> pwd.struct_passwd | None:
+def account_of(uid: int) -> "pwd.struct_passwd | None":
     """The user ids in a container often have no account."""
     try:
         return pwd.getpwuid(uid)

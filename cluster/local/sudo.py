@@ -20,6 +20,7 @@ from typing import IO
 
 from cluster.disk import is_read_only, sync_directory
 from cluster.errors import Refused
+from cluster.linux import libc
 from cluster.local.accounts import account_of, chown_hint, name_of, was_root
 from cluster.volumes import is_mount_point
 from cluster.work_folder import home_of
@@ -27,8 +28,6 @@ from cluster.work_folder import home_of
 _LINKS_MAX = 40  # as in the kernel
 _PR_SET_DUMPABLE, _PR_SET_KEEPCAPS, _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 4, 8, 47, 2  # linux/prctl.h
 _CAPABILITY_VERSION_3, _CAP_NET_BIND_SERVICE = 0x20080522, 10  # linux/capability.h
-
-_libc = ctypes.CDLL(None)
 
 
 def become(owner: os.stat_result, folder: Path) -> None:
@@ -57,23 +56,23 @@ def become(owner: os.stat_result, folder: Path) -> None:
 def give_up_root() -> None:
     """Drop root's rights for good, before this process begins to serve."""
     if was_root():
-        _libc.prctl(_PR_SET_KEEPCAPS, 1, 0, 0, 0)
+        libc.prctl(_PR_SET_KEEPCAPS, 1, 0, 0, 0)
         os.setresgid(-1, -1, os.getegid())
         os.setresuid(-1, -1, os.geteuid())
         _allow_low_ports()
-        _libc.prctl(_PR_SET_DUMPABLE, 1, 0, 0, 0)  # otherwise root keeps this process's files in /proc
+        libc.prctl(_PR_SET_DUMPABLE, 1, 0, 0, 0)  # otherwise root keeps this process's files in /proc
 
 
 def _allow_low_ports() -> None:
     """Give this process and its children the one capability that the systemd unit gives (capabilities(7))."""
     header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0)
     sets = (ctypes.c_uint32 * 6)()  # effective, permitted and inheritable; then their upper halves
-    _libc.capget(header, sets)
+    libc.capget(header, sets)
     kept = sets[1] & 1 << _CAP_NET_BIND_SERVICE
     sets[:] = [kept, sets[1], kept, 0, sets[4], 0] if was_root() else [kept, kept, kept, 0, 0, 0]
-    if _libc.capset(header, sets) != 0:
+    if libc.capset(header, sets) != 0:
         raise Refused("WrongOwner", f"root cannot drop its rights; run this command as user {name_of(os.geteuid())}")
-    _libc.prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE, _CAP_NET_BIND_SERVICE, 0, 0)
+    libc.prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE, _CAP_NET_BIND_SERVICE, 0, 0)
 
 
 @contextmanager

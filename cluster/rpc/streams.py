@@ -488,7 +488,7 @@ def take_over(stream: trio.SocketStream, tls: ssl.SSLContext | None, peer: str |
 def _read_buffer() -> memoryview:
     """A buffer whose pages take memory only once they are written. Most connections receive small frames, and the
     tracebacks of broken ones keep hundreds of buffers until the next collection of cycles."""
-    return memoryview(mmap.mmap(-1, READ_BYTES, flags=mmap.MAP_PRIVATE))
+    return memoryview(mmap.mmap(-1, READ_BYTES, access=mmap.ACCESS_COPY))  # MAP_PRIVATE, which Windows lacks
 
 
 class _Scratch(threading.local):

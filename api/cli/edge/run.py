@@ -13,6 +13,7 @@ from api.cli.options import Size
 from api.origin.token import Token, parse_token
 from cluster.errors import Refused
 from cluster.limits import MIB
+from cluster.linux import require_linux
 from cluster.ports import is_loopback, join_listen
 from cluster.typed_files import read_text
 
@@ -60,6 +61,7 @@ def run(
     \b
     TRILITH_EDGE_TOKEN=... trilith edge run /var/cache/trilith --port 9000 --size 100GiB
     """
+    require_linux()
     from api.edge.cache.store import Store
     from api.edge.server.process import Settings, origin_context
     from api.server.certificates import Certificate

@@ -41,6 +41,7 @@ from api.host_sync.registration import read_registry
 from cluster.backoff import Backoff
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused, TrilithError, suppress_refused
+from cluster.linux import require_linux
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hosts import is_named, is_this_host
 from cluster.local.restored import JOINING_FILE
@@ -117,6 +118,7 @@ def host(
     All hosts run this command with the same list and the same secret. The first host of the list lets those join that
     are added to it. They get its root key and its certificate for clients.
     """
+    require_linux()
     read_hosts(hosts)  # refuse a bad list and a bad secret before anything starts
     read_secret(secret_file)
     if apply_file:

@@ -53,6 +53,7 @@ from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.identity import make_key, peer_role
+from cluster.linux import require_linux
 from cluster.local.api_processes import default_apis
 from cluster.local.create import ensure_private_folder, require_utf8_path
 from cluster.local.endpoints import read_endpoints
@@ -123,6 +124,7 @@ def join(
     If it was interrupted, run it again. With - as TOKEN it is read from standard input: other users of this host can
     see command lines.
     """
+    require_linux()
     known = decode_token(sys.stdin.readline().strip() if token == _STDIN else token)
     start_as_owner(folder := directory_of(directory), {"disks": disks})
     if not join_cluster(known, folder, address, zone, disks, apis=apis, discard_newer=discard_newer):

@@ -15,6 +15,7 @@ from api.cli.output import meter, print_json, say
 from api.client.progress import shown
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
+from cluster.linux import require_linux
 from cluster.text import human_bytes, plural
 from metaraft.backup.backup_file import Manifest, read_manifest
 
@@ -73,6 +74,7 @@ def save(
 @json_option
 def show(folder: str, directory: str | None, cluster_key_file: Path | None, as_json: bool) -> None:
     """List the runs and backup files in DESTINATION, the oldest first. This does not verify them."""
+    require_linux()
     if not is_destination(folder):
         raise click.UsageError(f"{folder!r} is no folder, target:NAME or URL")
     has_runs = is_remote(folder) or root_folder(folder).is_dir()
@@ -118,6 +120,7 @@ def verify(
 
     Exit codes: 7 the metadata is damaged; 8 chunks or keys are missing, or another file is damaged.
     """
+    require_linux()
     if is_destination(file) or run_name:
         found = full_backup.verify(file, directory, cluster_key_file, run_name, read=read, as_json=as_json)
     else:

@@ -27,6 +27,7 @@ from cluster.config import Config
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.identity import write_cluster_keys
+from cluster.linux import require_linux
 from cluster.local.owner import act_as_owner
 from cluster.log import quiet
 from cluster.text import human_bytes, plural
@@ -147,6 +148,7 @@ def remove(
 
     Without a RUN or --keep, this only frees what interrupted commands have left.
     """
+    require_linux()
     if names and keep:
         raise click.UsageError("give either runs or --keep")
     with _opened(text, directory, cluster_key_file) as destination:

@@ -124,7 +124,7 @@ def _direction(client: Client, source: str, target: str, *, recursive: bool) -> 
 
 def _is_path(text: str) -> bool:
     """No bucket's name begins like this."""
-    return text == "-" or text.startswith(("/", "."))
+    return text == "-" or names.is_local_path(text) or text.startswith(".")
 
 
 def _is_url(text: str) -> bool:

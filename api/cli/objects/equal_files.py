@@ -9,6 +9,7 @@ lost or damaged, `sync` reads the files again.
 import contextlib
 import hashlib
 import os
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -38,8 +39,17 @@ class EqualFiles:
 
     def add(self, facts: os.stat_result, key: str, etag: str) -> None:
         """Remember that a file is equal to an object. `facts` must be from before the file was read."""
-        if facts.st_ctime < self._settled_s:
+        if 0 < facts.st_ctime < self._settled_s:  # FAT has no change time on Windows
             self.confirmed.add(_fingerprint(facts, key, etag))
+
+
+def facts_of(file: Path) -> os.stat_result:
+    """The facts for a fingerprint. On Windows, `stat` gives the time of creation as ctime, and only `fstat` gives the
+    change time."""
+    if sys.platform == "win32":
+        with file.open("rb") as opened:
+            return os.fstat(opened.fileno())
+    return file.stat()
 
 
 @contextlib.contextmanager

@@ -20,6 +20,7 @@ from api.client.endpoint import Access, find
 from api.client.http import Client
 from api.client.progress import shown
 from api.client.removal import removing
+from api.client.spellings import Spellings
 from api.native.schema import ObjectEntry
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX
@@ -116,7 +117,7 @@ def upload(
                 else:
                     stored.append(put_file(file, name, replaces=entry is not None))
         else:
-            name = names.target_for(names.parse(target), source)
+            name = names.target_for(names.parse(target), names.with_slashes(source))
             stored.append(put_file(Path(source), name))
     if as_json:
         print_json(
@@ -162,7 +163,7 @@ def files_below(folder: Path, target: names.Name, skipped: Skipped) -> tuple[lis
         for path in [root / name for name in folders + files]:
             if path.is_file():
                 found.append(path)
-            elif path.is_symlink() or not path.is_dir():
+            elif path.is_symlink() or path.is_junction() or not path.is_dir():
                 left_out.add(path)
                 say(f"left out: {shown(str(path))} ({'a link to no file' if path.is_symlink() else 'no file'})")
     prefix = names.as_folder(target.key)
@@ -247,11 +248,12 @@ def fetch_each(
     Raises Refused (NotAFolder).
     """
     _require_folder(folder)
-    folders = names.folders_for(folder, keys, prefix)
+    folders, spellings = names.folders_for(folder, keys, prefix), Spellings(folder)
     for key in keys:
         with skipped.errors_of(key):
             file = names.file_for(folder, key, prefix, folders)
             try:
+                spellings.claim(file)
                 _require_folder(file.parent)
                 if file.is_symlink() and not file.exists():
                     _require_folder(file.resolve().parent, exists=True)
@@ -311,8 +313,11 @@ def _suggesting_recursive(client: Client, name: names.Name) -> Iterator[None]:
 
 def _single(name: names.Name, target: str) -> tuple[str, Path]:
     folder = Path(target)
-    is_folder = target.endswith("/") or folder.is_dir()
-    return name.key, names.file_for(folder, name.key, name.key) if is_folder else folder
+    if not (names.with_slashes(target).endswith("/") or folder.is_dir()):
+        return name.key, folder
+    file = names.file_for(folder, name.key, name.key)
+    Spellings(folder).claim(file)
+    return name.key, file
 
 
 def _fetched_lines(files: list[dict[str, Any]]) -> Iterator[str]:

@@ -26,7 +26,7 @@ from typing import Literal
 import click
 
 from api.cli.kept_encryption import KeptEncryption
-from api.cli.objects.equal_files import EqualFiles, equal_files
+from api.cli.objects.equal_files import EqualFiles, equal_files, facts_of
 from api.cli.objects.objects import fetch_each, files_below, keys_of_files, require_objects_below
 from api.cli.options import reaches_cluster
 from api.cli.output import Skipped, meter, print_json, say
@@ -37,6 +37,7 @@ from api.client.http import Client
 from api.client.names import Name
 from api.client.progress import Meter, shown
 from api.client.removal import removing
+from api.client.spellings import folded
 from api.native.schema import ObjectEntry
 from cluster.errors import Refused
 from cluster.text import human_bytes
@@ -139,7 +140,7 @@ def _is_upload(source: str, target: str) -> bool:
 
 def _kind(text: str) -> Literal["folder", "bucket"] | None:
     """Whether the form of a name makes it a folder or a bucket. None if it could be either."""
-    if text in (".", "..") or text.startswith(("/", "./", "../")):
+    if names.is_local_path(text):
         return "folder"
     return "bucket" if text.startswith(("s3://", "trilith://")) else None
 
@@ -187,9 +188,9 @@ def _store(
 ) -> None:
     """Store a file, and again if it changed during a long upload. Raises Refused (FileChanged)."""
     for _ in range(_STORES_MAX):
-        before, started = file.stat(), time.monotonic()
+        before, started = facts_of(file), time.monotonic()
         stored = multipart.put_file(access, client, file, name, progress, headers, multipart.UploadOptions(), say)
-        after = file.stat()
+        after = facts_of(file)
         is_same = (before.st_ctime_ns, before.st_ino) == (after.st_ctime_ns, after.st_ino)
         if is_same:
             equal.add(before, name.key, stored["etag"])
@@ -201,7 +202,7 @@ def _store(
 def _is_uploaded(
     client: Client, bucket: str, entry: ObjectEntry, file: Path, options: Options, equal: EqualFiles
 ) -> bool:
-    facts = file.stat()
+    facts = facts_of(file)
     if entry.unreadable is True or facts.st_size != entry.size:
         return False
     if not options.checksum and _has_time(facts, _created_s(entry)):
@@ -256,8 +257,14 @@ def _delete_files(folder: Path, kept: list[Path], options: Options, result: Resu
         say(f"left out: {shown(str(error.filename))} ({error.strerror})")
 
     needed = {file.resolve() for file in kept}  # a link may lead to another place in the folder
+    alike = {folded(file): file for file in needed}  # the folder may list a name in another Unicode form
+
+    def is_needed(file: Path) -> bool:
+        twin = alike.get(folded(file))
+        return file in needed or (twin is not None and twin.exists() and twin.samefile(file))
+
     plan = [  # plan first, because a deletion could break links
-        (root, [file for file in map(root.joinpath, files) if file.is_file() and file.resolve() not in needed])
+        (root, [file for file in map(root.joinpath, files) if file.is_file() and not is_needed(file.resolve())])
         for root, _, files in folder.walk(top_down=False, on_error=leave_out)
     ]
     for root, others in plan:

@@ -1,0 +1,37 @@
+"""Makes the command behave on Windows as it does on other systems."""
+
+import ctypes
+import os
+import sys
+import threading
+from io import TextIOWrapper
+
+from cluster.exit_codes import CommandExit
+
+assert sys.platform == "win32"
+
+_OUTPUTS, _VIRTUAL_TERMINAL = (-11, -12), 4  # winbase.h, consoleapi.h
+
+_CLEANUP_S = 3.0
+"""How long an interrupted command has to end by itself (chosen)."""
+
+
+def prepare_console() -> None:
+    """Use UTF-8 also for files and pipes, turn on escape sequences, and let Ctrl-C always end the command."""
+    for stream in () if os.environ.get("PYTHONIOENCODING") else (sys.stdout, sys.stderr):
+        if isinstance(stream, TextIOWrapper):
+            stream.reconfigure(encoding="utf-8", errors="backslashreplace")
+    kernel, mode = ctypes.windll.kernel32, ctypes.c_uint()
+    for handle in map(kernel.GetStdHandle, _OUTPUTS):
+        if kernel.GetConsoleMode(handle, ctypes.byref(mode)):
+            kernel.SetConsoleMode(handle, mode.value | _VIRTUAL_TERMINAL)
+    kernel.SetConsoleCtrlHandler(_end_soon, True)
+
+
+@ctypes.WINFUNCTYPE(ctypes.c_int, ctypes.c_uint)
+def _end_soon(_event: int) -> bool:
+    """Ctrl-C interrupts no wait for a socket or a lock, so KeyboardInterrupt may come only after minutes."""
+    timer = threading.Timer(_CLEANUP_S, os._exit, [CommandExit.INTERRUPTED])
+    timer.daemon = True
+    timer.start()
+    return False  # Python's handler runs next

@@ -1,0 +1,57 @@
+"""Keeps a download from replacing a file of another name.
+
+The file systems of macOS and Windows, and shares and memory cards on Linux, take several names for one file: names that
+differ in case or in Unicode form, and short names such as `PROGRA~1`. Their rules differ, so this module asks the file
+system: a name that exists, but that its folder does not list, belongs to another file.
+"""
+
+import os
+import unicodedata
+from contextlib import suppress
+from pathlib import Path
+
+from cluster.errors import Refused
+
+
+class Spellings:
+    """The paths below a folder that one command writes."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        # Paths are kept as text, because on Windows two `Path` are equal if they differ only in case.
+        self._listed: dict[str, set[str]] = {}
+        self._claimed: dict[str, str] = {}
+
+    def claim(self, file: Path) -> None:
+        """Raises Refused (UnsafeKey) if the file, or a folder above it, exists under another name."""
+        path = self._folder
+        for name in file.relative_to(self._folder).parts:
+            path /= name
+            first = self._claimed.get(composed := _composed(str(path)))
+            with suppress(PermissionError):  # a folder may allow writing, but no listing
+                if first != name and os.path.lexists(path) and not self._is_own(path, first):
+                    raise Refused(
+                        "UnsafeKey",
+                        f"{path} exists in another spelling, which this file system takes for the same name; move "
+                        "that file or folder, or get the object by itself: trilith get BUCKET/KEY FILE",
+                    )
+            self._claimed.setdefault(composed, name)
+
+    def _is_own(self, path: Path, first: str | None) -> bool:
+        """`first` is the name in another Unicode form, if an earlier key has claimed that. Without such a key, any form
+        counts, because HFS+ changes the form of each new name."""
+        folder = str(path.parent)
+        if first is not None:
+            return {first, path.name} <= {*os.listdir(folder)}
+        if _composed(path.name) not in self._listed.get(folder, ()):
+            self._listed[folder] = {*map(_composed, os.listdir(folder))}
+        return _composed(path.name) in self._listed[folder]
+
+
+def folded(path: Path) -> str:
+    """A text that is equal for paths that differ only in case or in Unicode form."""
+    return _composed(str(path)).casefold()
+
+
+def _composed(text: str) -> str:
+    return unicodedata.normalize("NFC", text)
