@@ -123,8 +123,9 @@ class LineLogger:
 
 
 def _is_pipe(file: TextIO | None) -> bool:
+    """The socket of the journal counts too."""
     try:
-        return file is not None and stat.S_ISFIFO(os.fstat(file.fileno()).st_mode)
+        return file is not None and stat.S_IFMT(os.fstat(file.fileno()).st_mode) in (stat.S_IFIFO, stat.S_IFSOCK)
     except (OSError, ValueError):
         return False
 

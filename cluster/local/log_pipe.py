@@ -32,6 +32,7 @@ class LogPipe:
         self._ends: tuple[int, int] | None = None
         self._tail = self._pending = b""
         self._file: Callable[[], Path] = Path
+        self._show: Callable[[bytes], None] | None = None
         self._busy: set[Path] = set()
         self._flushing = trio.Lock()
         self._is_open = trio.Event()
@@ -50,9 +51,12 @@ class LogPipe:
         return reason_in(self._tail)
 
     @asynccontextmanager
-    async def written_to(self, file: Callable[[], Path]) -> AsyncIterator[None]:
-        """Append the output to the file that `file` names at the time. The end of the context closes the pipe."""
-        self._file = file
+    async def written_to(
+        self, file: Callable[[], Path], show: Callable[[bytes], None] | None = None
+    ) -> AsyncIterator[None]:
+        """Append the output to the file that `file` names at the time, and pass it to `show`. The end of the context
+        closes the pipe."""
+        self._file, self._show = file, show
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._run)
@@ -70,6 +74,8 @@ class LogPipe:
             with suppress(BlockingIOError):
                 new = os.read(self._ends[0], _PIPE_BYTES) if self._ends else b""
                 self._tail = (self._tail + new)[-_TAIL_BYTES:]
+                if new and self._show:
+                    self._show(new)
                 self._pending += new if len(self._pending) < 8 * _PIPE_BYTES else b""
             if self._pending and (file := self._file()) not in self._busy:
                 lines, self._pending = self._pending, b""

@@ -21,7 +21,8 @@ Rules:
 * The lock file shows that a supervisor runs. The children end with their supervisor, and the next supervisor waits for
   those that are still ending.
 * A full disk or a closed terminal does not end the supervisor. Output that cannot be written is dropped.
-* The roles write their logs to pipes (`log_pipe`), so a drive that hangs stops no request.
+* The roles write their logs to pipes (`log_pipe`), so a drive that hangs stops no request. Their warnings also go to
+  standard error (`shown_log`).
 """
 
 import contextlib
@@ -49,6 +50,7 @@ from cluster.local.exits import End, describe_exit, ends_within, is_ready, reada
 from cluster.local.forks import as_fork, prepare_forks
 from cluster.local.hosts import local_nodes_only
 from cluster.local.log_pipe import LogPipe
+from cluster.local.shown_log import Warnings
 from cluster.log import get_logger
 from cluster.ports import reachable
 from cluster.process import (
@@ -301,7 +303,7 @@ class Supervisor:
 
     async def _supervise(self, child: Child) -> None:
         try:
-            async with child.log.written_to(partial(self.log_file, child.name)):
+            async with child.log.written_to(partial(self.log_file, child.name), Warnings(child.name).show):
                 await self._keep_running(child)
         finally:
             child.ended.set()

@@ -1,0 +1,128 @@
+"""Shows the warnings of all roles on the supervisor's standard error, which is a container's log or the journal.
+
+The log files have all lines. Here repeated lines are left out, and lines are dropped while nobody reads them.
+"""
+
+import atexit
+import io
+import os
+import re
+import sys
+import threading
+import time
+from collections import Counter
+from collections.abc import Buffer, Iterator
+from contextlib import suppress
+
+from cluster.limits import KIB
+
+DETACHED_VARIABLE = "TRILITH_DETACHED"
+"""Set for a supervisor in the background. Its standard error is a file that nothing rotates, so it shows no lines."""
+
+PERIOD_S = 60.0
+REPEATS_MAX = 3
+"""Lines of one node with the same event, in one period (chosen)."""
+TEXT_LINES_MAX = 100
+"""The same for lines that are not JSON: enough for a traceback."""
+
+_LEVEL = re.compile(rb'"level": ?"(warning|error|critical)"')  # inside a value, the quotes would be escaped
+_EVENT = re.compile(rb'"event": ?"(\w*)')
+_TEXT = re.compile(rb"\n[^{\n]")
+_PRIORITIES = {b"warning": "<4>", b"error": "<3>", b"critical": "<2>"}  # sd-daemon(3)
+_PENDING_BYTES_MAX = 256 * KIB
+_WRITE_S = 0.1  # a slower write continues in the background
+
+
+class Warnings:
+    """Selects the lines to show from the output of one node."""
+
+    def __init__(self, node: str) -> None:
+        self._node = node
+        self._counts = Counter[bytes | None]()
+        self._period_end = 0.0
+
+    def show(self, output: bytes) -> None:
+        if sys.stderr is not None and DETACHED_VARIABLE not in os.environ:
+            with suppress(OSError):
+                if lines := [*self.select(output, time.monotonic())]:
+                    is_journal = _is_journal()
+                    sys.stderr.write("".join(f"{_PRIORITIES[level] * is_journal}{line}\n" for level, line in lines))
+
+    def select(self, output: bytes, now: float) -> Iterator[tuple[bytes, str]]:
+        """The level and the text of each line to show."""
+        if output.startswith(b"{") and not _LEVEL.search(output) and not _TEXT.search(output):
+            return  # usually there are only requests
+        if now >= self._period_end:
+            self._counts, self._period_end = Counter(), now + PERIOD_S
+        for line in filter(None, output.splitlines()):
+            if not line.startswith(b"{"):
+                level, kind, most, prefix = b"error", None, TEXT_LINES_MAX, f"{self._node}: "
+            elif found := _LEVEL.search(line):
+                level, kind, most, prefix = found[1], b"".join(_EVENT.findall(line)), REPEATS_MAX, ""
+            else:
+                continue
+            self._counts[kind] += 1
+            if self._counts[kind] <= most:
+                yield level, prefix + line.decode(errors="replace")
+            elif self._counts[kind] == most + 1:
+                what = f"`{kind.decode()}`" if kind else "such"
+                yield level, f"{self._node}: more {what} lines of this minute are only in run/{self._node}.log"
+
+
+def _is_journal() -> bool:
+    """Whether standard error leads to the journal (systemd.exec(5), $JOURNAL_STREAM)."""
+    facts = os.fstat(2)
+    return os.environ.get("JOURNAL_STREAM") == f"{facts.st_dev}:{facts.st_ino}"
+
+
+def unblock_stderr() -> None:
+    """From here on, no write to `sys.stderr` waits for a reader that has stopped, or for a drive that hangs."""
+    if sys.stderr is not None and sys.stderr is sys.__stderr__:
+        writer = BackgroundWriter(sys.stderr.fileno())
+        sys.stderr = io.TextIOWrapper(writer, sys.stderr.encoding, "backslashreplace", write_through=True)
+        atexit.register(writer.wait, 20 * _WRITE_S)
+
+
+class BackgroundWriter(io.RawIOBase):
+    """Writes to a descriptor in a thread, which exists only while there is something to write. O_NONBLOCK would not
+    work for a file, and would also change the descriptor for the shell."""
+
+    name = "<stderr>"
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self._pending = b""
+        self._lock = threading.Lock()
+        self._thread: threading.Thread | None = None
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, content: Buffer, /) -> int:
+        """Queue the bytes, or drop them if the queue is full."""
+        new = bytes(content)
+        with self._lock:
+            self._pending += new if len(self._pending) < _PENDING_BYTES_MAX else b""
+            if self._thread is not None or not self._pending:
+                return len(new)
+            with suppress(RuntimeError):  # no thread can start; the next write tries again
+                (thread := threading.Thread(target=self._drain, daemon=True)).start()
+                self._thread = thread
+        self.wait(_WRITE_S)
+        return len(new)
+
+    def wait(self, seconds: float) -> None:
+        """Wait until all is written, or for this long."""
+        if (thread := self._thread) is not None:
+            thread.join(seconds)
+
+    def _drain(self) -> None:
+        while True:
+            with self._lock:
+                left, self._pending = self._pending, b""
+                if not left:
+                    self._thread = None
+                    return
+            with suppress(OSError):  # the terminal was closed, or the drive is full
+                while left:
+                    left = left[os.write(self._descriptor, left) :]

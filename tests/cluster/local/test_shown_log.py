@@ -1,0 +1,43 @@
+"""The warnings of the roles on the supervisor's standard error."""
+
+import json
+import os
+
+from cluster.local.shown_log import PERIOD_S, REPEATS_MAX, BackgroundWriter, Warnings
+
+
+def line(level, event, **more):
+    return json.dumps({**more, "event": event, "level": level}).encode() + b"\n"
+
+
+def shown(warnings, output, now=0.0):
+    return [text for _, text in warnings.select(output, now)]
+
+
+def test_only_warnings_errors_and_tracebacks_are_shown():
+    request, warning = line("info", "request", path='"level": "error"\nx'), line("warning", "disk_down")
+    assert shown(Warnings("a"), request * 2) == []
+    assert shown(Warnings("a"), request + warning + request) == [warning.decode().strip()]
+    assert shown(Warnings("a"), request + b"Traceback\n") == ["a: Traceback"]
+
+
+def test_a_repeated_event_is_limited_and_hides_no_other():
+    warnings, flood = Warnings("a"), line("warning", "overloaded") * 1000
+    *_, note, other = first = shown(warnings, flood + line("critical", "failed"))
+    assert (len(first), "run/a.log" in note, "failed" in other) == (REPEATS_MAX + 2, True, True)
+    assert shown(warnings, flood, PERIOD_S - 1) == []
+    assert shown(warnings, flood, PERIOD_S) == first[:-1]
+
+
+def test_a_pipe_that_nobody_reads_loses_lines_and_blocks_nothing():
+    reading, writing = os.pipe()
+    with open(reading, "rb", buffering=0) as reader, open(writing, "wb"), BackgroundWriter(writing) as writer:
+        for _ in range(100):
+            writer.write(b"x" * 100_000)
+        received = b""
+        while b"!" not in received:
+            received += reader.read(1 << 20)
+            writer.write(b"!")
+        reader.close()
+        writer.wait(60)
+    assert len(received) < 3_000_000
