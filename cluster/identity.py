@@ -26,7 +26,6 @@ from cluster import import_lazily
 from cluster.config import Config, NodeConfig, TcpAddress, address, role_of
 from cluster.disk import is_read_only, write_file
 from cluster.errors import Refused
-from cluster.linux import pwd
 from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys
 from cluster.text import NotJson, decode_json, decode_text
 

@@ -13,11 +13,13 @@ import os
 import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 from cluster.disk import checked
+from cluster.exit_codes import RoleExit
+from cluster.installed import REPLACED, guard_imports
 from cluster.linux import libc, report_refused_calls_as_missing, resource
-from cluster.log import configure
+from cluster.log import configure, get_logger
 from cluster.work_folder import identity_of
 
 if TYPE_CHECKING:  # most importers are commands, which use click
@@ -39,7 +41,14 @@ def start_role(role: str, parser: "ArgumentParser") -> "Namespace":
     report_refused_calls_as_missing()
     configure(role, options.node)
     allow_open_files()
+    guard_imports(_restart_role)
     return options
+
+
+def _restart_role() -> NoReturn:
+    """End at once, as every role may. An exception could pass for a failure of the work that needs the module."""
+    get_logger("process").warning("program_replaced", reason=REPLACED)
+    os._exit(RoleExit.AGAIN)
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:

@@ -25,6 +25,7 @@ from cluster.local.accounts import account_of, chown_hint, name_of, was_root
 from cluster.volumes import is_mount_point
 from cluster.work_folder import home_of
 
+_PROGRAM = (sys.executable, os.__file__, __file__)  # the owner imports further modules, and starts processes
 _LINKS_MAX = 40  # as in the kernel
 _PR_SET_DUMPABLE, _PR_SET_KEEPCAPS, _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 4, 8, 47, 2  # linux/prctl.h
 _CAPABILITY_VERSION_3, _CAP_NET_BIND_SERVICE = 0x20080522, 10  # linux/capability.h
@@ -38,7 +39,7 @@ def become(owner: os.stat_result, folder: Path) -> None:
     groups += filter(None, os.getgroups() if folder.stat().st_uid != uid or not account else ())  # a pod's fsGroup
     subject = f"{home_of(str(folder))} belongs to user {name_of(uid)}"
     install = "install Trilith and its Python where all users can read them, such as in /opt"
-    needed = dict.fromkeys((sys.executable, os.__file__, __file__), install)
+    needed = dict.fromkeys(_PROGRAM, install)
     needed[os.path.realpath(folder)] = "let that user enter the folders above it"
     try:
         os.setgroups(groups)

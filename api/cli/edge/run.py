@@ -131,6 +131,7 @@ def _run(settings: "Settings") -> None:
 
     from api.edge.server.process import run_edge
     from api.server.lifetime import await_signal, tune_process
+    from cluster.installed import execute_again, guard_imports
     from cluster.limits import Timings
     from cluster.log import configure, get_logger
     from cluster.process import allow_open_files
@@ -147,5 +148,6 @@ def _run(settings: "Settings") -> None:
         if url.startswith("http:") and not is_loopback(urlsplit(url).hostname or ""):
             get_logger("edge").warning("origin_without_tls", origin=url)
     allow_open_files()
+    guard_imports(execute_again)
     tune_process()
     trio.run(until_signal)

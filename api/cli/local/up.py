@@ -40,6 +40,7 @@ from cluster.disk import free_bytes
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from cluster.exit_codes import CommandExit
 from cluster.identity import file_version, read_credentials
+from cluster.installed import ProgramReplaced, restarting_if_replaced
 from cluster.limits import MIB, Timings
 from cluster.local.address import address_advice, apply_change, own_servers
 from cluster.local.api_processes import set_apis
@@ -59,6 +60,7 @@ from cluster.local.hosts import (
 from cluster.local.owner import act_as_owner, refuse_files_of_root
 from cluster.local.public import advice_for, has_authority
 from cluster.local.restored import refuse_unfinished_recovery
+from cluster.local.shown_log import DETACHED_VARIABLE, unblock_stderr
 from cluster.local.supervisor import PID_FILE, RUN_NAME, Supervisor, already_running, locked
 from cluster.local.systemd import unit
 from cluster.ports import is_loopback, join_listen, parse_listen, require_reachable_name, reserved_ports
@@ -205,6 +207,7 @@ def run_in_foreground(folder: Path, shape: dict[str, Any], steps: Sequence[foreg
         run_on_folders(folders, shape, steps)
 
 
+@restarting_if_replaced()
 def run_on_folders(folders: FolderSet, shape: dict[str, Any], steps: Sequence[foreground.Step]) -> None:
     """As `run_in_foreground`, on folders that are open."""
     is_first = True
@@ -216,7 +219,7 @@ def run_on_folders(folders: FolderSet, shape: dict[str, Any], steps: Sequence[fo
                 folders.use_work_folder()
             (folders.base / RUN_NAME / PID_FILE).touch()  # its time tells when the processes have read their settings
     finally:
-        with contextlib.suppress(OSError, TrilithError):
+        with contextlib.suppress(OSError, TrilithError, ProgramReplaced):
             folders.refresh()
     say("stopped")
 
@@ -252,6 +255,7 @@ def _run_host(folders: FolderSet, shape: dict[str, Any], steps: Sequence[foregro
         supervisor = Supervisor(config, say=say, ports=ports)
         if forks:
             supervisor.fork_children()
+        unblock_stderr()  # after the forks, because it starts threads
         try:
             return trio.run(foreground.run, supervisor, whole, config, folders, change, steps)
         except* (OSError, TrilithError) as errors:
@@ -440,6 +444,7 @@ def start_detached(folder: Path, shape: dict[str, Any]) -> None:
             stdin=subprocess.DEVNULL,
             stdout=sink,
             stderr=sink,
+            env=os.environ | {DETACHED_VARIABLE: "1"},
             start_new_session=True,
         )
         deadline = time.monotonic() + foreground.READY_S

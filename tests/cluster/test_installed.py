@@ -1,0 +1,27 @@
+"""A running process imports no module of a version that was installed later. `tests/deploy` has this with pip."""
+
+import importlib
+import os
+import sys
+
+import pytest
+
+from cluster.installed import ProgramReplaced, guard_imports
+
+
+@pytest.mark.parametrize("install", [os.unlink, lambda file: os.utime(file, (1, 1))])
+def test_a_late_import_from_a_replaced_package_restarts_the_process(tmp_path, monkeypatch, install):
+    def restart():
+        raise ProgramReplaced
+
+    (package := tmp_path / tmp_path.name).mkdir()
+    for name in ("__init__", "early", "late"):
+        (package / f"{name}.py").touch()
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "meta_path", [*sys.meta_path])
+    guard_imports(restart)
+    importlib.import_module(f"{package.name}.early")
+    install(package / "__init__.py")
+    importlib.import_module(f"{package.name}.early")
+    with pytest.raises(ProgramReplaced):
+        importlib.import_module(f"{package.name}.late")
