@@ -10,6 +10,7 @@ import msgspec
 import trio
 
 from cluster import import_lazily, import_with
+from cluster.memory import memory_budget
 
 # Quart imports a debugger for its tests, and Hypercorn imports HTTP/2, which is turned off. They take 2 MiB.
 _UNUSED = ("pdb", "priority", "h2", "h2.connection", "h2.events", "h2.exceptions")
@@ -78,7 +79,7 @@ def fit_connections(config: Config, files: int) -> Config:
     """
     own = FILES_KEPT + config.limits.chunk_connections_max * len(config.chunkd)
     most = max(1, (files - own) // 2)  # on each of two ports
-    if most >= config.limits.connections_max:
+    if most >= memory_budget.connections_max(config.limits):
         return config
     get_logger("api").warning("fewer_connections", connections_max=most, open_files_max=files)
     return msgspec.structs.replace(config, limits=msgspec.structs.replace(config.limits, connections_max=most))

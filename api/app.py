@@ -230,7 +230,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     process = Process(node, lambda: port.in_flight, lambda: len(connections.open))
     key_problems = KeyProblems(data.keys)
     status = Status(config, meta, data.nodes, process, key_problems, keyring.root)
-    admin = AdminDialect(Components(iam.services, data.authorizer, operations, status.read))
+    admin = AdminDialect(Components(iam.services, data.authorizer, operations, status.read), data.buffers)
     router = Router(native, s3.dialect, iam, admin, website, config.s3.domains)
     edges = Registry(meta, deadline_s)
     edge_calls = RegisterCalls(edges, config.cluster_id, data.nodes.space)

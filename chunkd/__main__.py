@@ -6,7 +6,6 @@ unmounted disk).
 """
 
 import argparse
-import ctypes
 import signal
 import sys
 from pathlib import Path
@@ -24,14 +23,11 @@ from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
 from cluster.idle import allow_idling
-from cluster.limits import MIB
 from cluster.local.hints import replace_disk
 from cluster.log import get_logger
 from cluster.outside_proxy import set_proxy
-from cluster.process import leaves, notify_ready, start_role, use_one_heap
+from cluster.process import keep_freed_memory, leaves, notify_ready, start_role, use_one_heap
 from cluster.rpc.catch_up import catch_up
-
-_M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD = -1, -2, -3  # malloc.h
 
 LISTED_S = 0.05
 """A start waits this long for the list of the chunks, so that a small disk reports their number at once (chosen)."""
@@ -135,11 +131,8 @@ def open_store(node: ChunkdConfig, config: Config) -> Store:
 
 
 def keep_memory() -> None:
-    """Make malloc keep freed buffers: new pages cost a fault per 4 KiB (up to ten times the cost of the copy)."""
-    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
-    if mallopt is not None:  # glibc only
-        for option, value in ((_M_MMAP_THRESHOLD, 512 * MIB), (_M_TRIM_THRESHOLD, 64 * MIB), (_M_TOP_PAD, 4 * MIB)):
-            mallopt(option, value)
+    """Make malloc keep freed buffers, in one heap."""
+    keep_freed_memory()
     use_one_heap()  # otherwise each thread that has compacted keeps its own 4 MiB
 
 

@@ -19,6 +19,8 @@ import trio
 from chunkd.protocol.host_ceiling import Direction
 from chunkd.protocol.patience import BEGIN_SHARE, WAIT_SHARE, give_up_at, part_of
 from cluster.errors import Unavailable
+from cluster.limits import CHUNK_BYTES
+from cluster.memory import memory_budget
 
 SHARE = 0.25
 
@@ -41,7 +43,8 @@ class Budget:
 
     def __init__(self) -> None:
         self._turns = trio.StrictFIFOLock()
-        self._transfers = {"in": trio.Semaphore(TRANSFERS_MAX), "out": trio.Semaphore(TRANSFERS_MAX)}
+        self._most = memory_budget.count(4 * CHUNK_BYTES, TRANSFERS_MAX)
+        self._transfers = {"in": trio.Semaphore(self._most), "out": trio.Semaphore(self._most)}
         self._turn_began = math.inf
         self._rest_until = self._yield_until = -math.inf
         self._clients = 0
@@ -51,7 +54,7 @@ class Budget:
     @property
     def has_transfers(self) -> bool:
         """Whether background transfers are running."""
-        return any(free.value < TRANSFERS_MAX for free in self._transfers.values())
+        return any(free.value < self._most for free in self._transfers.values())
 
     @contextmanager
     def client(self) -> Iterator[None]:

@@ -26,7 +26,8 @@ from chunkd.store.writer import ChunkWriter
 from chunkd.threads import ClientThreads, Threads
 from cluster.config import ChunkdConfig, Config
 from cluster.errors import Refused, TrilithError, Unavailable
-from cluster.limits import BLOCK_BYTES
+from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
+from cluster.memory import memory_budget
 from cluster.rpc.server import Reply, Request, TransferStream
 from cluster.rpc.shared_memory import map_passed_file
 
@@ -55,7 +56,11 @@ class Transfers:
         self._background = background
         self._transfer_ended = trio.Event()
         self._draining = False
+        self._large_bytes = memory_budget.count(16 * MIB, messages.PUT_PIECE_BYTES // MIB) * MIB
+        self._large_left = memory_budget.count(4 * self._large_bytes, 2 * self._limits.transfers_max)
         self._buffers: list[memoryview] = []
+        # A disk that stalls holds shared memory after its client has given up and replaced that memory.
+        self._mappings_left = memory_budget.count(2 * CHUNK_BYTES, self._limits.transfers_max)
 
     async def drain(self) -> None:
         """Refuse new transfers and wait a limited time for running ones."""
@@ -85,15 +90,17 @@ class Transfers:
                 await stream.send_response(_encode(messages.PutResponse(needed=False)))
                 return
             writer.cached = body.cached
+            # if all threads are busy, the chunk's memory would be held until one is free
+            as_file = body.as_file and stream.passes_files and self._threads.can_write and self._mappings_left > 0
+            self._mappings_left -= as_file
             try:
-                # if all threads are busy, the chunk's memory would be held until one is free
-                as_file = body.as_file and stream.passes_files and self._threads.can_write
                 await stream.send_response(_encode(messages.PutResponse(needed=True, as_file=as_file)))
                 if as_file:
                     await self._receive_shared(stream, writer, body)
                 else:
                     await self._receive(stream, writer, body.seen)
             finally:
+                self._mappings_left += as_file
                 await self._discard(writer)
             await stream.send_response(b"")
 
@@ -228,8 +235,9 @@ class Transfers:
         """Send a range. Cached bytes are read at once, and other bytes in a thread, with read-ahead."""
         read_ahead = False
         with self._buffer() as buffer:
-            for offset in range(start, stop, PIECE_BYTES):
-                view = buffer[: min(PIECE_BYTES, stop - offset)]
+            step = min(PIECE_BYTES, len(buffer))
+            for offset in range(start, stop, step):
+                view = buffer[: min(step, stop - offset)]
                 if not chunk.read_nowait(view, offset):
                     if not stream.responded:
                         await stream.send_response(response)
@@ -273,11 +281,16 @@ class Transfers:
 
     @contextmanager
     def _buffer(self) -> Iterator[memoryview]:
-        """The buffer of a transfer, from a pool."""
-        buffer = self._buffers.pop() if self._buffers else piece_buffer(messages.PUT_PIECE_BYTES)
+        """The buffer of a transfer: a large one from a pool, or a small one if the budget allows no more of those."""
+        if not self._large_left:
+            yield piece_buffer(max(messages.EAGER_BYTES_MAX, messages.CALL_BYTES_MAX))
+            return
+        buffer = self._buffers.pop() if self._buffers else piece_buffer(self._large_bytes)
+        self._large_left -= 1
         try:
             yield buffer
         finally:
+            self._large_left += 1
             self._buffers.append(buffer)
 
 

@@ -48,7 +48,10 @@ UNIX_PATH_BYTES_MAX = 107
 
 
 class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """Sizes and counts. A request over a limit gets an error at once and never waits without end."""
+    """Sizes and counts. A request over a limit gets an error at once and never waits without end.
+
+    `cluster.memory` has the defaults that follow the memory limit. They are None here.
+    """
 
     # HTTP
     put_bytes_max: int = 5 * GIB  # one request, and so one part of an upload (S3: PutObject, UploadPart)
@@ -64,7 +67,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     json_body_bytes_max: int = 64 * KIB  # enough for every native call except the completion of an upload
     completion_bytes_max: int = 2 * MIB  # the completion of an upload: 10,000 parts with their ETags, indented
     transaction_bytes_max: int = 2 * MIB  # the JSON of a transaction, with the contents in it
-    connections_max: int = 4096  # per API process
+    connections_max: int | None = None  # per API process
     connections_per_address_max: int = 2048  # so one client cannot use all connections
     # Per API process, not counting stalled clients; further requests get 503 SlowDown.
     requests_in_flight_max: int = 512
@@ -78,12 +81,12 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     # Connections whose clients do not read, 256 KiB each. Above this number, the longest stalled ones are closed.
     stalled_connections_max: int = 1024
     # Memory of stalled connections, without their socket buffers. Above this size, the longest stalled ones are closed.
-    stalled_bytes_max: int = 256 * MIB
+    stalled_bytes_max: int | None = None
 
     # data path
     inline_bytes_max: int = 16 * KIB  # ceiling for inline_bytes
     inline_bytes: int = 4 * KIB  # objects up to this size are stored in the metadata
-    transfer_memory_bytes_max: int = 256 * MIB  # all chunk buffers of one API process together
+    transfer_memory_bytes_max: int | None = None  # all chunk buffers of one API process together
     upload_chunks_in_flight_max: int = 2  # per upload: one is received while another is stored
     chunk_connections_max: int = 32  # transfers at a time, and pooled connections, per API and daemon
 
@@ -103,7 +106,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     log_bytes_max: int | None = None  # None: follows the free space
     journal_segment_bytes: int = 64 * MIB
     journal_tail_bytes: int | None = None  # log kept for lagging members; None: follows the size of the database
-    journal_cache_bytes: int = 16 * MIB  # newest entries, kept in memory; older ones are read from the segments
+    journal_cache_bytes: int | None = None  # newest entries, kept in memory; older ones are read from the segments
     direct_read_bytes_max: int = 1024 * GIB  # largest database that an API reads itself, if the memory allows it
     feed_bytes_max: int = GIB  # all change feeds together, some five million changes; the largest are trimmed to fit
     scan_rows_max: int = 10_000  # rows scanned by one read call

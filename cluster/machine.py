@@ -1,24 +1,77 @@
-"""The cores and the memory that this machine or container may use (cgroups(7))."""
+"""The cores and the memory that this process may use: the machine's, or less by a limit of its cgroups (cgroups(7))."""
 
+import math
 import os
+import re
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-_CGROUP = Path("/sys/fs/cgroup")
+_PROCESS = Path("/proc/self")
 
 
 def cores() -> float:
-    """The cores of this process, or the container's CPU quota if that is lower."""
+    """The cores of this process, or its CPU quota if that is lower."""
     found = float(os.process_cpu_count() or 1)
-    with suppress(OSError, ValueError):  # no quota
-        quota, period = map(int, (_CGROUP / "cpu.max").read_text().split())
-        found = min(found, quota / period)
+    for group in _groups("cpu"):
+        words = _words(group, "cpu.max") or _words(group, "cpu.cfs_quota_us") + _words(group, "cpu.cfs_period_us")
+        if len(words) == 2 and words[0].isdecimal():  # `max` and -1 mean no quota
+            found = min(found, int(words[0]) / int(words[1]))
     return found
+
+
+def whole_cores() -> int:
+    """How many threads or processes can compute at the same time."""
+    return math.ceil(cores())
 
 
 def memory_bytes() -> int:
-    """The machine's memory, or the container's limit if that is lower."""
-    found = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    with suppress(OSError, ValueError):  # no limit
-        found = min(found, int((_CGROUP / "memory.max").read_text()))
-    return found
+    """The machine's memory, or the limit if there is one."""
+    return memory_limit() or _installed_bytes()
+
+
+def memory_limit() -> int | None:
+    """The lowest limit in bytes, if it is below the machine's memory. `memory.high` counts as a limit, because the
+    kernel nearly stops the processes above it."""
+    found: list[str] = []
+    for group in _groups("memory"):
+        found += _words(group, "memory.max") + _words(group, "memory.high")
+        if own := _words(group, "memory.limit_in_bytes"):  # version 1 also shows the limit of invisible ancestors
+            facts = _words(group, "memory.stat")
+            found += [*own, dict(zip(facts[::2], facts[1::2], strict=False)).get("hierarchical_memory_limit", "")]
+    return min((int(word) for word in found if word.isdecimal() and int(word) < _installed_bytes()), default=None)
+
+
+def _installed_bytes() -> int:
+    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+
+
+def _groups(controller: str) -> Iterator[Path]:
+    """The folders of this process's cgroup and of all its visible ancestors, in the hierarchy of a controller."""
+    entries = (line.split(":", 2) for line in _text(_PROCESS / "cgroup").splitlines())
+    paths = {name: Path(path) for _, names, path in entries for name in names.split(",")}
+    kind, own = ("cgroup", paths[controller]) if controller in paths else ("cgroup2", paths.get(""))
+    if own is None:
+        return
+    for line in _text(_PROCESS / "mountinfo").split("\n"):
+        mount, is_of_kind, options = line.partition(f" - {kind} ")
+        if is_of_kind and (kind == "cgroup2" or controller in options.split(",")):
+            root, place = map(_unescaped, mount.split(" ")[3:5])
+            if own.is_relative_to(root) and ".." not in (inner := own.relative_to(root)).parts:
+                yield from (place / one for one in (inner, *inner.parents))
+            else:  # a container's own cgroup, if it was mounted in another cgroup namespace
+                yield place
+
+
+def _unescaped(field: str) -> Path:
+    return Path(re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), field))
+
+
+def _words(group: Path, name: str) -> list[str]:
+    return _text(group / name).split()
+
+
+def _text(file: Path) -> str:
+    with suppress(OSError):
+        return os.fsdecode(file.read_bytes())
+    return ""

@@ -18,23 +18,25 @@ from typing import TYPE_CHECKING, NoReturn
 from cluster.disk import checked
 from cluster.exit_codes import RoleExit
 from cluster.installed import REPLACED, guard_imports
+from cluster.limits import GIB, MIB
 from cluster.linux import libc, report_refused_calls_as_missing, resource
 from cluster.log import configure, get_logger
+from cluster.memory import memory_budget
 from cluster.work_folder import identity_of
 
 if TYPE_CHECKING:  # most importers are commands, which use click
     from argparse import ArgumentParser, Namespace
 
 _PR_SET_PDEATHSIG = 1
-_M_ARENA_MAX = -8  # malloc.h
 _PIDFD_OPEN = 434  # the same on all architectures (Linux, scripts/syscall.tbl)
+_M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -2, -3, -8  # malloc.h
 
 READY_VARIABLE = "TRILITH_READY_FD"
 """Environment variable with the file descriptor to which a role writes one byte when it serves."""
 
 
 def start_role(role: str, parser: "ArgumentParser") -> "Namespace":
-    """Parse a role's command line, which always has `config` and `node`; set up its log and limit of open files."""
+    """Parse a role's command line, which always has `config` and `node`; set up its log and its limits."""
     parser.add_argument("--config", required=True, type=Path, metavar="FILE", help="cluster.toml")
     parser.add_argument("--node", required=True, metavar="NAME", help="the node's name in it")
     options = parser.parse_args()
@@ -42,6 +44,7 @@ def start_role(role: str, parser: "ArgumentParser") -> "Namespace":
     configure(role, options.node)
     allow_open_files()
     guard_imports(_restart_role)
+    adopt_memory_limit("api.steward" if role == "steward" else role)
     return options
 
 
@@ -84,6 +87,24 @@ def reuse_buffers() -> None:
     """Make glibc reuse freed buffers of some MiB from now on, instead of faulting their pages in each time. It raises
     its thresholds by itself when a larger block is freed (mallopt(3), M_MMAP_THRESHOLD)."""
     bytes(8 << 20)
+
+
+def adopt_memory_limit(role: str) -> None:
+    """Give this process its memory budget. Within a small one, the allocator keeps little freed memory."""
+    memory_budget.adopt(role)
+    if memory_budget.host_bytes < GIB:
+        use_one_heap()
+        keep_freed_memory()
+
+
+def keep_freed_memory() -> None:
+    """Make malloc keep freed buffers, as far as the budget allows. New pages cost a fault per 4 KiB, which is up to ten
+    times the cost of the copy."""
+    kept = memory_budget.size(1 / 16, 64 * MIB, MIB)
+    with contextlib.suppress(AttributeError):  # another C library than glibc
+        mallopt = libc.mallopt
+        for option, value in ((_M_MMAP_THRESHOLD, kept // 2), (_M_TRIM_THRESHOLD, kept), (_M_TOP_PAD, kept // 16)):
+            mallopt(option, value)
 
 
 def use_one_heap() -> None:

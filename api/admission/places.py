@@ -21,7 +21,8 @@ from api.http.messages import Request
 from api.http.networks import network_of
 from cluster.errors import Unavailable
 from cluster.fairness import FairSlots, current_caller
-from cluster.limits import KIB, Limits
+from cluster.limits import KIB, MIB, Limits
+from cluster.memory import memory_budget
 from metaraft.protocol.iam.rates import Rates
 
 WAIT_S = 5.0
@@ -35,6 +36,12 @@ SHARED_S = 10.0
 
 FREE_BYTES = 64 * KIB
 """The turn that begins a request also covers this much of each body (chosen)."""
+
+LARGE_BYTES = 16 * KIB
+"""A request that holds a larger document in memory needs `take_large_place` (chosen)."""
+
+LARGE_WAIT_S = 20.0
+"""How long a request waits for such a place (chosen)."""
 
 _CALLERS_MAX = 4096
 """Above this number, the turns of idle callers are forgotten."""
@@ -72,6 +79,8 @@ class Places:
         self.highest = limits.requests_in_flight_max
         self.slots = FairSlots(most or (lambda: self.highest), idle)
         self.look_ups = FairSlots(lambda: self.highest)
+        large_max = memory_budget.count(8 * MIB, self.highest, 4)
+        self.large = FairSlots(lambda: large_max) if large_max < self.highest else None
         self.wait_s = wait_s
         self.connections = connections
         self.rates = rates or RateLimiter()
@@ -103,6 +112,8 @@ class Ticket(msgspec.Struct):
     has_place: bool = False
     limits: dict[Limited, Rates] | None = None
     paced_until: float = -math.inf
+    large_caller: str | None = None  # for whom it has a place for large documents
+    responds: bool = False
 
     async def enter(self, request: Request | None = None, proven: Proven | None = None) -> None:
         """Take a place of an authenticated user, or else of the address, unless the request has asked for one before.
@@ -136,6 +147,13 @@ class Ticket(msgspec.Struct):
                 request.deadline += trio.current_time() - self.began
         if proven is not None and proven.rates is not None:
             self.limit(("user", user), proven.rates)
+
+    def leave_large_place(self) -> None:
+        """Undo `take_large_place`, because the response begins and its client may be slow."""
+        self.responds = True
+        if self.large_caller is not None and self.places.large is not None:
+            self.places.large.release(self.large_caller)
+            self.large_caller = None
 
     def limit(self, limited: Limited, rates: Rates) -> None:
         """Count the request once against the limits of a user or a bucket. Raises Unavailable (SlowDown)."""
@@ -180,6 +198,26 @@ async def look_up_place(owner: str = "") -> AsyncIterator[None]:
         yield
     finally:
         slots.release(caller)
+
+
+async def take_large_place() -> float:
+    """Within a small memory budget, limit the requests that hold a large document or a page of a listing. Decoded, each
+    may take megabytes. The request keeps the place until its response begins.
+
+    Returns the seconds waited, which must not count against the deadline. Raises Unavailable (SlowDown).
+    """
+    ticket = current_ticket.get()
+    if ticket is None or (slots := ticket.places.large) is None or ticket.large_caller is not None or ticket.responds:
+        return 0.0
+    caller, began = ticket.caller or network_of(ticket.client), trio.current_time()
+    if not slots.take_nowait(caller) and not await slots.take(caller, began + LARGE_WAIT_S):
+        message = f"the memory limit allows {slots.most()} listings or large documents at a time; try again"
+        raise Unavailable("SlowDown", message, retry_after_s=1)
+    if ticket.responds or ticket.large_caller is not None:  # by another task of the request
+        slots.release(caller)
+    else:
+        ticket.large_caller = caller
+    return trio.current_time() - began
 
 
 def _too_many(most: int, held: int) -> Unavailable:

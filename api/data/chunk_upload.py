@@ -2,8 +2,8 @@
 
 A chunk is stored in files, which are its replicas or its fragments. Another disk replaces one that fails. The chunk is
 stored once the files that were fsynced in this request make it durable (`metaraft.protocol.zones`). Files that are
-still in flight at that point are stragglers. Stragglers hold the chunk's buffer, so they are dropped when an upload
-waits for memory. A committed chunk whose files are not where they belong is reported to the steward.
+still in flight at that point are stragglers. Stragglers hold the chunk's buffer, so they get little time when an
+upload waits for memory. A committed chunk whose files are not where they belong is reported to the steward.
 
 A small replica is sent by a call without a task. That call has a copy of the bytes, so it is never cancelled.
 """
@@ -33,6 +33,9 @@ from metaraft.protocol.zones import Zones
 
 SPARE_DISKS = 10
 """A chunk is offered to twice as many disks as it has files, plus this number of disks (chosen)."""
+
+STRAGGLER_S = 0.5
+"""While memory is short, the last files of a durable chunk get this time (chosen). A cancelled file costs a repair."""
 
 _log = get_logger("writer")
 
@@ -111,6 +114,7 @@ class ChunkUpload(abc.ABC):
         self._errors: list[str] = []
         self._full: list[bytes] = []
         self._decided = trio.Event()
+        self._durable_at = 0.0
         self._failure: Unavailable | None = None
         self._in_commit: frozenset[Put] = frozenset()
         self._committed = False
@@ -138,6 +142,14 @@ class ChunkUpload(abc.ABC):
         for scope in self._running.values():
             if scope is not None:
                 scope.cancel()
+        self._maybe_release()
+
+    def hurry(self) -> None:
+        """As `drop`, but transfers to healthy disks may run until `STRAGGLER_S` after the chunk was durable."""
+        self._usable.clear()
+        for put, scope in self._running.items():
+            if scope is not None:
+                scope.deadline = self._durable_at + (0 if put.disk_id in self._failing else STRAGGLER_S)
         self._maybe_release()
 
     def for_commit(self) -> StoredChunk:
@@ -222,8 +234,9 @@ class ChunkUpload(abc.ABC):
         if not self._decided.is_set():
             if self.is_durable(self._zones, self.acks):
                 self._decided.set()
+                self._durable_at = trio.current_time()
                 if self._shared.buffers.waiting:
-                    self.drop()
+                    self.hurry()
                 elif self._chunk is not None:
                     self._shared.stragglers[self] = None
             elif not self.is_durable(self._zones, chosen := [*self.acks, *self._running]):

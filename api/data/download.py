@@ -14,7 +14,7 @@ from math import inf
 
 import trio
 
-from api.data.buffers import PIECE_BYTES, SMALL_BYTES, Buffer, BufferPool
+from api.data.buffers import HELD_S, PIECE_BYTES, SMALL_BYTES, Buffer, BufferPool
 from api.data.pipe import Pipe, filled
 from api.data.replica_reader import Sink
 from api.data.segments import Pages
@@ -68,6 +68,7 @@ class Download:
         self._piece: memoryview | None = None
         self._slow = False
         self._grows_at = inf
+        self._held_since = inf
 
     async def begin(self) -> None:
         """Fetch from the present offset, until the first piece is there. Raises what `Reader.open` raises."""
@@ -104,13 +105,14 @@ class Download:
         self._stream = _StreamSink(self._nursery, self._fetch, self._buffers)
         self._pipe = self._stream.pipe
         await self._pipe.wait_first()
+        self._held_since = trio.current_time()
 
     def end(self) -> None:
         """Stop fetching, and release all buffers."""
         if self._stream is not None:
             self._stream.scope.cancel()
         self._pipe = None
-        self._grows_at = inf
+        self._grows_at = self._held_since = inf
         buffers, self._buffers = self._buffers, []
         for buffer in buffers:
             buffer.release()
@@ -134,6 +136,8 @@ class Download:
         """The next piece. Raises what `Reader.open` raises: the bytes so far are right, and no more follow."""
         if self._at >= self._grows_at:
             self._maybe_grow()
+        if trio.current_time() >= self._held_since + HELD_S and self._buffers[0].is_wanted:
+            self.end()  # downloads take turns, because each may last for hours
         while True:
             if self._pipe is None:
                 if self._at == self._stop:

@@ -10,14 +10,14 @@ from itertools import batched
 import trio
 
 from api.data.chunk_upload import ChunkUpload, NamedChunk, Put, Resources
-from api.data.coding.fragments import buffer_bytes
+from api.data.coding.fragments import Shape, buffer_bytes
 from api.data.replica_upload import ReplicaUpload
 from api.data.space import METADATA_SHARE
 from api.data.stripe_upload import StripeUpload, encoded
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import CALL_BYTES_MAX
 from cluster.errors import TrilithError, Unavailable
-from cluster.limits import CHUNK_BYTES
+from cluster.limits import CHUNK_BYTES, MIB
 from cluster.log import get_logger
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.compression import FRAMES_BYTES_MAX
@@ -61,10 +61,13 @@ class PendingChunks:
         if (error := nodes.too_few(info, self.scheme)) is not None:
             raise error
 
-    @property
-    def buffer_bytes(self) -> int:
-        """The size of the buffer for a whole chunk: under a coded scheme it has room for the parity."""
-        return buffer_bytes(self.scheme) if isinstance(self.scheme, Coded) else CHUNK_BYTES
+    def buffer_bytes(self, length: int) -> int:
+        """The size of the buffer for a chunk of this length: under a coded scheme it has room for the parity. There are
+        few sizes, so that buffers are reused."""
+        scheme = self.scheme
+        if isinstance(scheme, Coded) and (length := Shape(scheme, length).stripe_bytes) > CHUNK_BYTES:
+            return buffer_bytes(scheme)
+        return max(MIB, 1 << (length - 1).bit_length())
 
     def chunks_max(self, *, compressed: bool) -> int:
         """About how many chunks fit into one command, with the most acknowledgements that they can have."""

@@ -3,7 +3,8 @@
 The request's task copies packets into buffers. Slower work runs in tasks of the writer's nursery. At most
 `limits.upload_chunks_in_flight_max` chunks are in flight, including the one being filled. The first failure of any task
 ends the request. A chunk starts in a small buffer, and moves to a whole-chunk buffer when the small one is full. If an
-upload has held a whole-chunk buffer for long while other uploads wait, it stores the bytes so far as a shorter chunk.
+upload has held a buffer for long while other transfers wait, it stores the bytes so far as a shorter chunk.
+While memory is short, its next chunks then get buffers that it can fill in time.
 Digests are of the plain bytes. A chunk is then compressed, encrypted, named and coded, in that order.
 """
 
@@ -14,7 +15,7 @@ from math import inf
 
 import trio
 
-from api.data.buffers import SMALL_BYTES, Buffer
+from api.data.buffers import HELD_S, SMALL_BYTES, Buffer
 from api.data.chunk_upload import NamedChunk, Resources
 from api.data.frames import SAMPLED_BYTES_MIN, compress, may_shrink
 from api.data.pending_chunks import PendingChunks
@@ -45,9 +46,6 @@ _COMPRESSED_INLINE_BYTES = 64 * KIB
 
 _RENEWED_AFTER_S = 1.0
 """Age at which an upload starts the task that renews its chunks (chosen). Most uploads end sooner."""
-
-_HELD_S = 2.0
-"""For how long an upload may fill one whole buffer while others wait for one (chosen, not measured)."""
 
 _SHORT_CHUNKS_MAX = 3400
 """After this many chunks an upload cuts no more short ones, so that a part stays within its 4,096 references.
@@ -98,6 +96,7 @@ class BodyReceiver:
         self._cached = cached
         self._inline_max = inline_max
         self._size = 0
+        self._announced: int | None = None
         self._digester = Digester(algorithms)
         self._to_digest: deque[tuple[Buffer, int, int]] = deque()
         self._digesting = False
@@ -110,6 +109,8 @@ class BodyReceiver:
         self._submitted = 0
         self._digest_until = 0
         self._held_since = 0.0
+        self._paced_bytes = CHUNK_BYTES  # about what the client sends in `HELD_S`
+        self._cut_at = CHUNK_BYTES
         self._renew_after = inf
         self._scope: trio.CancelScope | None = None
         self._tasks: set[trio.CancelScope] = set()
@@ -118,6 +119,7 @@ class BodyReceiver:
 
     async def receive(self, body: AsyncIterable[Packet], size: int | None) -> Received:
         """Take the whole body of `size` bytes (None: until it ends). Raises what `Writer.store` raises."""
+        self._announced = size
         if size is not None and size <= self._inline_max:
             return await self._receive(body, size)
         if size is not None and size <= INLINE_BYTES:  # it waits for no task, so no failure has to cancel it
@@ -146,18 +148,21 @@ class BodyReceiver:
             self._spawn(self._pending.renew_forever)
 
     def maybe_cut_nowait(self) -> bool:
-        """Store the bytes so far as a shorter chunk, if they have held a whole-chunk buffer for long."""
+        """Store the bytes so far as a shorter chunk, if they have held a buffer for long. Call it only while memory is
+        short. A first buffer is given up only for another upload."""
         buffer = self._buffer
-        if buffer is None or buffer.size < CHUNK_BYTES:
+        if buffer is None or trio.current_time() < self._held_since + HELD_S:
             return False
-        whole_chunks_max = self._limits.put_bytes_max // CHUNK_BYTES
-        chunks_max = self._pending.chunks_max(compressed=self._compressed)
-        if len(self._refs) >= min(_SHORT_CHUNKS_MAX, chunks_max - whole_chunks_max):
+        if (buffer.size == SMALL_BYTES and not buffer.is_wanted) or not self._may_shorten():
             return False
-        if trio.current_time() < self._held_since + _HELD_S:
-            return False
+        self._paced_bytes = max(MIB, self._filled // MIB * MIB)
         self._cut_nowait()
         return True
+
+    def _may_shorten(self) -> bool:
+        whole_chunks_max = self._limits.put_bytes_max // CHUNK_BYTES
+        chunks_max = self._pending.chunks_max(compressed=self._compressed)
+        return len(self._refs) < min(_SHORT_CHUNKS_MAX, chunks_max - whole_chunks_max)
 
     # ---- in the request's task
 
@@ -215,13 +220,14 @@ class BodyReceiver:
                 buffer = await self._begin()
             elif self._filled == buffer.size:
                 buffer = await self._grow(buffer)
-            part = data[: min(buffer.size, CHUNK_BYTES) - self._filled]
+            part = data[: min(buffer.size, self._cut_at) - self._filled]
             data = data[len(part) :]
             buffer.view[self._filled : self._filled + len(part)] = part
             self._filled += len(part)
             if self._filled - self._submitted >= _DIGEST_BYTES:
                 self._submit()
-            if self._filled == CHUNK_BYTES:
+            if self._filled == self._cut_at:
+                self._paced_bytes = min(CHUNK_BYTES, 2 * self._cut_at)
                 self._cut_nowait()
             elif self._shared.buffers.waiting:
                 self.maybe_cut_nowait()
@@ -231,13 +237,22 @@ class BodyReceiver:
         while self._storing >= max(1, self._limits.upload_chunks_in_flight_max):
             await self._progress.park()
         self._pending.drop_stragglers(self._limits.upload_stragglers_max)
-        self._buffer = await self._shared.buffers.acquire(SMALL_BYTES)
+        self._buffer = await self._shared.buffers.acquire_for_upload(SMALL_BYTES)
+        self._held_since = trio.current_time()
         return self._buffer
 
     async def _grow(self, small: Buffer) -> Buffer:
         """Move the chunk's bytes from the small buffer to a whole-chunk buffer."""
         assert not self._submitted, "a small buffer is not digested before it is cut"
-        large = await self._shared.buffers.acquire(self._pending.buffer_bytes)
+        buffers = self._shared.buffers
+        if trio.current_time() > self._held_since + HELD_S / 2:
+            self._paced_bytes = MIB
+        self._held_since = inf  # the small buffer must not be cut during the wait
+        is_short = buffers.all_waiting or buffers.lent_bytes > buffers.bytes_max // 2
+        length = self._cut_at = self._paced_bytes if is_short and self._may_shorten() else CHUNK_BYTES
+        if self._announced is not None:
+            length = min(length, self._announced - self._digest_until)
+        large = await buffers.acquire_for_upload(self._pending.buffer_bytes(length))
         try:
             await large.prepare()
         except BaseException:
@@ -344,11 +359,10 @@ class BodyReceiver:
                 self._key.apply_into(digest_until - length, data, into[: len(data)])
             return frames
 
-        buffers = self._shared.buffers
-        spare = self._digested < digest_until and buffers.lent_bytes < buffers.bytes_max // 2
-        into = (buffers.maybe_acquire_nowait(plain.size) if spare else None) or plain.keep()
+        spare = self._shared.buffers.maybe_acquire_like(plain) if self._digested < digest_until else None
+        into = spare or plain.keep()
         try:
-            if into is not plain and into.size >= CHUNK_BYTES:
+            if into is not plain and into.size > SMALL_BYTES:
                 await into.prepare()
             while into is plain and self._digested < digest_until:
                 await self._progress.park()

@@ -11,9 +11,9 @@ Rules:
 * A body that ends early, is too long, or breaks off leaves nothing but unreferenced chunks.
 """
 
-import os
 from collections.abc import AsyncIterable, AsyncIterator
 from contextlib import asynccontextmanager
+from itertools import islice
 
 import trio
 
@@ -28,6 +28,9 @@ from api.http.digests import ContentDigests, ExpectedDigests
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
 from cluster.idle import tick
+from cluster.limits import CHUNK_BYTES
+from cluster.machine import whole_cores
+from cluster.memory import memory_budget
 from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import StoredChunk
@@ -113,12 +116,12 @@ class Writer:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the background tasks of uploads: transfers to disks, digests, and reports after the commit."""
         async with trio.open_nursery() as nursery:
-            cores = max(2, os.cpu_count() or 2)
+            cores = max(2, whole_cores())
             self._shared = Resources(
                 self._nodes,
                 self._buffers,
                 self._config,
-                trio.CapacityLimiter(cores),
+                trio.CapacityLimiter(memory_budget.count(8 * CHUNK_BYTES, cores)),  # compression copies a chunk
                 trio.CapacityLimiter(cores - 1),
                 nursery,
                 self._late_acks,
@@ -134,8 +137,7 @@ class Writer:
                     await tick(_CHECK_S)
                     for upload in self._uploads:
                         upload.renew_if_long()
-                    if self._buffers.waiting:  # an upload may have held its buffer for too long by now
-                        self._free_memory()
+                    self._free_memory(self._buffers.all_waiting)  # an upload may have held a buffer for too long by now
             finally:
                 self._shared = None
 
@@ -237,12 +239,13 @@ class Writer:
             await trio.sleep(TRIM_S)
             await self._buffers.trim()
 
-    def _free_memory(self) -> None:
-        """Free memory for a waiting upload: cancel the oldest straggler, or cut a slowly filling chunk short."""
-        for straggler in self._stragglers:
+    def _free_memory(self, waiting: int = 1) -> None:
+        """Free a buffer for each waiting transfer: end the oldest stragglers, or cut slowly filling chunks short."""
+        for straggler in list(islice(self._stragglers, waiting)):
             del self._stragglers[straggler]
-            straggler.drop()
-            return
+            straggler.hurry()
+            waiting -= 1
         for upload in self._uploads:
-            if upload.maybe_cut_nowait():
+            if not waiting:
                 return
+            waiting -= upload.maybe_cut_nowait()

@@ -11,13 +11,13 @@ from copy import replace
 
 from api.access.call import Call, invocation_id
 from api.access.principal import ANONYMOUS, Principal, common_facts
+from api.admission.documents import DocumentMemory
 from api.http.messages import Request, Response, parse_query
 from api.iam.protocol.request import ANY_PARAMETERS, IamRequest, Operation, Operations, Services
 from api.iam.protocol.responses import VERSIONS, Service, error_response, result_response
 from api.s3.auth.authentication import match_key
 from api.s3.auth.payload import HEADER
 from api.s3.auth.signature import parse, verify
-from api.s3.protocol.documents import DocumentMemory
 from cluster.errors import Refused, TrilithError
 from cluster.limits import KIB, MIB
 

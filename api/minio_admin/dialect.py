@@ -15,6 +15,7 @@ import trio
 from api.access.call import Call
 from api.access.keyring import KnownKey
 from api.access.principal import common_facts
+from api.data.buffers import BufferPool
 from api.http.messages import Request, Response
 from api.iam.dialect import BODY_BYTES_MAX
 from api.minio_admin.encryption import Cipher
@@ -69,9 +70,9 @@ def is_admin_call(path: bytes, headers: Mapping[str, str]) -> bool:
 class AdminDialect:
     """Handles the calls. Its methods never raise a TrilithError."""
 
-    def __init__(self, parts: Components) -> None:
+    def __init__(self, parts: Components, buffers: BufferPool) -> None:
         self._parts = parts
-        self._cipher = Cipher()
+        self._cipher = Cipher(buffers)
 
     async def handle(self, request: Request) -> Response:
         """The response to a request, also for an error."""

@@ -11,12 +11,15 @@ from collections.abc import Callable
 
 import trio
 
+from api.data.buffers import BufferPool
 from cluster.errors import Refused, Unavailable
-from cluster.limits import KIB
+from cluster.limits import KIB, MIB
+from cluster.process import release_memory
 
 WAITING_MAX = 32
 """Requests that wait for a key derivation (chosen). One runs at a time, because it takes 64 MiB."""
 
+_ARGON2_BYTES = 64 * MIB
 _ARGON2_AES, _ARGON2_CHACHA, _PBKDF2_AES = range(3)
 _SALT_BYTES, _NONCE_BYTES, _TAG_BYTES = 32, 8, 16
 _HEAD_BYTES = _SALT_BYTES + 1 + _NONCE_BYTES
@@ -26,7 +29,8 @@ _PIECE_BYTES = 16 * KIB
 class Cipher:
     """Encrypts and decrypts in a thread. Its methods raise Unavailable (SlowDown) if too many requests wait."""
 
-    def __init__(self) -> None:
+    def __init__(self, buffers: BufferPool) -> None:
+        self._buffers = buffers
         self._limiter = trio.CapacityLimiter(1)
         self._requests = 0
 
@@ -43,7 +47,8 @@ class Cipher:
             raise Unavailable("SlowDown", f"{WAITING_MAX} encrypted admin calls are waiting; try again")
         self._requests += 1
         try:
-            return await trio.to_thread.run_sync(function, secret, data, limiter=self._limiter)
+            async with self._limiter, self._buffers.set_aside(_ARGON2_BYTES):
+                return await trio.to_thread.run_sync(function, secret, data)
         finally:
             self._requests -= 1
 
@@ -75,7 +80,9 @@ def _pieces(secret: str, head: bytes, data: bytes, *, seals: bool) -> bytes:
     if algorithms == _PBKDF2_AES:
         key = hashlib.pbkdf2_hmac("sha256", secret.encode(), salt, 8192)
     else:
-        key = Argon2id(salt=salt, length=32, iterations=1, lanes=4, memory_cost=64 * KIB).derive(secret.encode())
+        release_memory()
+        argon2 = Argon2id(salt=salt, length=32, iterations=1, lanes=4, memory_cost=_ARGON2_BYTES // KIB)
+        key = argon2.derive(secret.encode())
     aead = ChaCha20Poly1305(key) if algorithms == _ARGON2_CHACHA else AESGCM(key)
     tag = aead.encrypt(nonce + bytes(4), b"", None)
     convert, size = (aead.encrypt, _PIECE_BYTES) if seals else (aead.decrypt, _PIECE_BYTES + _TAG_BYTES)

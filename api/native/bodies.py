@@ -2,6 +2,8 @@
 
 import msgspec
 
+from api.admission.documents import document_memory
+from api.admission.places import LARGE_BYTES, take_large_place
 from api.encryption.headers import (
     encryption_headers,
 )
@@ -29,21 +31,23 @@ async def read_json[T](
 
 
 async def read_whole(request: Request, bytes_max: int, *, limit: str = "json_body_bytes_max") -> bytes:
-    """A small body. Raises Refused (EntityTooLarge)."""
+    """A small body. Raises Refused (EntityTooLarge), Unavailable (SlowDown)."""
     size = request.length or 0
-    body = bytearray()
-    if size <= bytes_max:
-        async for piece in request.body:
-            body += piece
-            if len(body) > bytes_max:
-                break
-    if max(size, len(body)) > bytes_max:
-        raise Refused(
-            "EntityTooLarge",
-            f"the body has more than {bytes_max} bytes, which is the limit for this call",
-            limit={limit: bytes_max},
-        )
-    return bytes(body)
+    with document_memory.buffer() as body:
+        if size <= bytes_max:
+            async for piece in request.body:
+                document_memory.append(body, piece)
+                if len(body) > bytes_max:
+                    break
+        if max(size, len(body)) > bytes_max:
+            raise Refused(
+                "EntityTooLarge",
+                f"the body has more than {bytes_max} bytes, which is the limit for this call",
+                limit={limit: bytes_max},
+            )
+        if len(body) > LARGE_BYTES:
+            request.deadline += await take_large_place()
+        return bytes(body)
 
 
 def refuse_body(request: Request, what: str) -> None:

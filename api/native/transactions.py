@@ -110,6 +110,7 @@ class TransactionHandler:
                 raise Refused("InvalidHeader", f"header {name[:80]!r} has no effect here; use the operations' fields")
         expected = expected_digests(request.headers)
         body = await read_whole(request.http, self.limits.transaction_bytes_max, limit="transaction_bytes_max")
+        request.call.deadline = max(request.call.deadline, request.http.deadline)  # the body may have waited for memory
         if expected.values:
             digester = Digester(expected.values)
             digester.update(body)

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from api.access.call import Call
+from api.admission.places import take_large_place
 from api.data.readability import Readability
 from api.operations.commits import read
 from metaraft.protocol.client import Metadata
@@ -178,6 +179,7 @@ class Listing:
         `limit` (1 or more) counts entries and prefixes together. `following` returns the fields of the query that
         continues at a response's `next_after`.
         """
+        call.deadline += await take_large_place()
         until, query = listing_until(self._clock(), call), msgspec.structs.replace(query, limit=limit)
 
         def room(responses: Sequence[F]) -> int:

@@ -1,6 +1,5 @@
 """Reads of objects: find a version, read its bytes or its parts, and open the source of a copy."""
 
-import os
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
@@ -27,6 +26,7 @@ from api.operations.commits import read
 from api.operations.values import Source, Unlocked
 from cluster.errors import Refused, Unavailable
 from cluster.limits import LIST_LIMIT_MAX
+from cluster.machine import whole_cores
 from metaraft.protocol.classes import class_name
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.objects import Condition
@@ -61,7 +61,7 @@ class Reads:
         self._keys = keys
         self._meta = meta
         self._reader = reader
-        self._threads = trio.CapacityLimiter(max(2, os.cpu_count() or 2))
+        self._threads = trio.CapacityLimiter(max(2, whole_cores()))
 
     async def find(
         self,

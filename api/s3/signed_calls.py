@@ -12,6 +12,7 @@ from functools import partial
 
 from api.access.call import invocation_id
 from api.access.principal import Context, Principal
+from api.admission.documents import document_memory
 from api.http.messages import Request
 from api.s3.auth.authentication import SignatureAuthentication
 from api.s3.auth.payload import HEADER
@@ -39,11 +40,11 @@ class SignedCalls:
         return sender.principal, request, Context(request.client, facts)
 
     async def _with_hash(self, request: Request) -> Request:
-        body = bytearray()
-        async for piece in request.body:
-            body += piece
-            if len(body) > self.bytes_max:
-                raise Refused("EntityTooLarge", f"the body has more than {self.bytes_max} bytes")
+        with document_memory.buffer() as body:
+            async for piece in request.body:
+                document_memory.append(body, piece)
+                if len(body) > self.bytes_max:
+                    raise Refused("EntityTooLarge", f"the body has more than {self.bytes_max} bytes")
 
         async def again() -> AsyncIterator[bytes]:
             yield bytes(body)

@@ -22,7 +22,6 @@ from api.server.connection_limits import (
     HANDSHAKE_S,
     HEAD_S,
     LINGER_S,
-    READ_BYTES,
     ClientGone,
     Connections,
     Stream,
@@ -206,8 +205,8 @@ class Connection:
 
     async def read_more(self) -> bytes:
         """The next bytes from the socket; b"" at the end. A fast client is read several times before others run."""
-        data = await self._stream.receive_some(READ_BYTES, at_once=self._reads_left > 0)
-        self._reads_left = (self._reads_left or _READS_IN_A_ROW) - 1 if len(data) == READ_BYTES else 0
+        data = await self._stream.receive_some(self._stream.read_bytes, at_once=self._reads_left > 0)
+        self._reads_left = (self._reads_left or _READS_IN_A_ROW) - 1 if len(data) == self._stream.read_bytes else 0
         return data
 
     def has_bytes(self) -> bool:

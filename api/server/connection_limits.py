@@ -24,6 +24,7 @@ from cluster.fairness import is_within_share
 from cluster.idle import tick
 from cluster.limits import KIB, Limits
 from cluster.log import get_logger
+from cluster.memory import memory_budget
 from cluster.rpc import streams
 
 _log = get_logger("http")
@@ -118,7 +119,7 @@ class Stalls:
                 self._stalled[sending] = sending.give_back()
         while len(self._stalled) > limits.stalled_connections_max:
             self.close_oldest("stalled_connections_max")
-        while sum(self._stalled.values()) > limits.stalled_bytes_max:
+        while sum(self._stalled.values()) > memory_budget.stalled_bytes_max(limits):
             self.close_oldest("stalled_bytes_max")
 
     def close_oldest(self, limit: str, address: str | None = None) -> bool:
@@ -148,6 +149,7 @@ class Connections:
 
     def __init__(self, limits: Limits, error_response: ErrorResponse) -> None:
         self.limits = limits
+        self.most = memory_budget.connections_max(limits)
         self.stalls = Stalls(limits)
         self._error_response = error_response
         self.open: set[Closable] = set()
@@ -162,8 +164,8 @@ class Connections:
         """
         limits, stalls = self.limits, self.stalls
         name = "connections_max"
-        if len(self.open) >= limits.connections_max and not stalls.close_oldest(name):
-            return _over(name, limits.connections_max)
+        if len(self.open) >= self.most and not stalls.close_oldest(name):
+            return _over(name, self.most)
         name = "connections_per_address_max"
         if self._addresses[address] >= limits.connections_per_address_max and not stalls.close_oldest(name, address):
             return _over(name, limits.connections_per_address_max)
@@ -199,7 +201,7 @@ class Connections:
         Stalled connections count as free, because a new connection closes one of them.
         """
         for name, most, used in (
-            ("connections_max", self.limits.connections_max, len(self.open)),
+            ("connections_max", self.most, len(self.open)),
             ("connections_per_address_max", self.limits.connections_per_address_max, self._addresses[address]),
         ):
             others = max(0, used - 1 - len(self.stalls))

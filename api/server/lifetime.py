@@ -1,6 +1,5 @@
 """The start and the end of a process that serves HTTP."""
 
-import ctypes
 import gc
 import os
 import signal
@@ -10,13 +9,12 @@ import trio
 
 from cluster.exit_codes import RoleExit
 from cluster.log import get_logger
+from cluster.process import keep_freed_memory
 
 _log = get_logger("api")
 
 _HARD_SHARE = 0.9
 """Share of `shutdown_s` after which the process exits even if something hangs, before the supervisor kills it."""
-
-_M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD = -1, -2, -3  # mallopt(3)
 
 
 def tune_process() -> None:
@@ -25,11 +23,7 @@ def tune_process() -> None:
     The allocator keeps freed memory in the process, because page faults dominate the cost of buffers. Python's garbage
     collector skips the objects that exist by now, because they last as long as the process.
     """
-    libc = ctypes.CDLL(None)
-    if hasattr(libc, "mallopt"):
-        libc.mallopt(_M_MMAP_THRESHOLD, 32 * 1024 * 1024)
-        libc.mallopt(_M_TRIM_THRESHOLD, 64 * 1024 * 1024)
-        libc.mallopt(_M_TOP_PAD, 4 * 1024 * 1024)
+    keep_freed_memory()
     gc.collect()
     gc.freeze()
     gc.set_threshold(20_000, 20, 50)

@@ -192,6 +192,7 @@ class ObjectPort:
         finally:
             if ticket.has_place:
                 self.places.slots.release(ticket.caller)
+            ticket.leave_large_place()
             current_ticket.set(None)
             current_caller.set(OWN_WORK)
             status, code, seconds = reply.status, reply.code, exchange.now() - began
@@ -245,6 +246,7 @@ class _Reply(msgspec.Struct):
 
     async def send(self, response: Response) -> None:
         exchange, ticket = self.exchange, self.ticket
+        ticket.leave_large_place()
         is_download = exchange.method == "GET"  # other requests have had their effect, and cannot be refused
         if response.stream is None or exchange.method == "HEAD":
             if ticket.limits and response.status < 300 and exchange.method != "HEAD":

@@ -21,6 +21,7 @@ from api.server.connection_limits import Connections, Stream
 from api.server.exchanges import Exchange
 from api.server.hypercorn_server import hypercorn_handler
 from api.server.sockets import Listener, TlsListener, has_arrivals
+from cluster.memory import memory_budget
 from cluster.rpc.streams import take_over
 
 DRAIN_S = 1.0
@@ -64,7 +65,10 @@ async def serve(
     handle = by_own if server == "own" else hypercorn_handler(app, connections, ids, context)
 
     async def accepted(tls: ssl.SSLContext | None, plain: trio.SocketStream) -> None:
-        await handle(take_over(plain, tls))
+        stream = take_over(plain, tls)
+        if (size := memory_budget.socket_bytes(len(connections.open) + 1)) is not None:
+            stream.limit_buffers(size)
+        await handle(stream)
 
     async def accept(listener: Listener) -> None:
         plain, tls = listener if isinstance(listener, TlsListener) else (listener, None)

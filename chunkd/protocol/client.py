@@ -45,6 +45,7 @@ from cluster.errors import (
 from cluster.fairness import current_caller
 from cluster.identity import NodeIdentity
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, KIB
+from cluster.memory import memory_budget
 from cluster.rpc.server import Channel, TransferPool, TransferStream
 from cluster.rpc.transfer import OnBytes
 
@@ -89,7 +90,7 @@ class ChunkClient:
         self.weight = node.weight
         self._hash_lists = HashLists() if hash_lists is None else hash_lists
         self._buffers: list[memoryview] = []
-        self._buffers_max = config.limits.chunk_connections_max
+        self._buffers_max = memory_budget.count(16 * PIECE_BYTES, config.limits.chunk_connections_max, 0)
         self.address = dial = address(node.dial or node.listen, config.base)
         self.published = dial
         """Where other daemons reach this one. It differs from `address` if the cluster has opened to other hosts since

@@ -3,6 +3,7 @@
 from collections import OrderedDict
 
 from cluster.limits import MIB
+from cluster.memory import memory_budget
 
 HASH_LISTS_BYTES_MAX = 16 * MIB
 """Size of the cache of hash lists; enough for 29 GiB of full chunks, or for 43,000 small ones."""
@@ -15,7 +16,7 @@ class HashLists:
     """LRU cache of verified hash lists by chunk id. May be shared by all clients."""
 
     def __init__(self, bytes_max: int = HASH_LISTS_BYTES_MAX) -> None:
-        self._bytes_max = bytes_max
+        self._bytes_max = memory_budget.size(1 / 32, bytes_max)
         self._bytes = 0
         self._lists: OrderedDict[bytes, tuple[int, bytes]] = OrderedDict()
 

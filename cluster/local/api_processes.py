@@ -1,11 +1,13 @@
 """How many API processes a host runs, and what they are called."""
 
 from collections.abc import Iterator
+from contextlib import suppress
+from copy import replace
 from itertools import count, islice
 
 from cluster import machine
 from cluster.config import Config, role_of
-from cluster.errors import Refused
+from cluster.errors import Refused, TrilithError
 from cluster.identity import make_node_certificate, speaks_tcp
 from cluster.limits import GIB
 from cluster.local.hosts import local_nodes_only
@@ -16,6 +18,10 @@ DEFAULT_APIS_MAX = 16
 MEMORY_PER_API = 2 * GIB
 """A busy process takes up to a quarter of this. The rest is for the other processes and for the page cache."""
 
+AUTOMATIC_FILE = "apis.automatic"
+"""A file beside the logs with the number of API processes, if nobody has chosen that number. It is no key of the
+configuration, which earlier releases would refuse."""
+
 
 def default_apis() -> int:
     """One API process for every two cores, as far as the memory allows.
@@ -23,6 +29,33 @@ def default_apis() -> int:
     An API process uses at most one core, and the other processes together need as much again.
     """
     return max(1, min(DEFAULT_APIS_MAX, int(machine.cores() / 2), machine.memory_bytes() // MEMORY_PER_API))
+
+
+def note_automatic(config: Config, number: int | None) -> None:
+    """Record that this host's API processes follow its machine and are `number` now. None: they are fixed."""
+    file = config.shown(config.run) / AUTOMATIC_FILE
+    with suppress(OSError):  # the number then stays as it is
+        if number is None:
+            file.unlink()
+        else:
+            file.parent.mkdir(mode=0o700, exist_ok=True)
+            file.write_text(f"{number}\n")
+
+
+def fit_apis(config: Config, given: int | None) -> Config:
+    """Give this host the API processes for a start: the `given` number, or the default for the present machine. A
+    number that was given earlier stays, and so do edited sections. Raises as `set_apis`."""
+    if given is not None:
+        config = set_apis(config, given)
+        note_automatic(config, None)
+        return config
+    with suppress(OSError, ValueError, TrilithError):  # not automatic, or the host cannot change its files
+        noted, wanted = int((config.shown(config.run) / AUTOMATIC_FILE).read_text()), default_apis()
+        own = local_nodes_only(config).api if noted != wanted else ()
+        if len(own) == noted and len({replace(api, name="") for api in own}) == 1:
+            config = set_apis(config, wanted)
+            note_automatic(config, wanted)
+    return config
 
 
 def further_names(first: str) -> Iterator[str]:

@@ -44,7 +44,7 @@ from cluster.config import (
 )
 from cluster.disk import sync_directory, write_file
 from cluster.errors import Refused
-from cluster.limits import UNIX_PATH_BYTES_MAX
+from cluster.limits import MIB, UNIX_PATH_BYTES_MAX
 from cluster.local.forks import as_fork, prepare_forks
 from cluster.local.hints import recover
 from cluster.local.hosts import is_this_host
@@ -55,6 +55,7 @@ from cluster.local.settings import SHARED
 from cluster.local.setup import Secrets, Setup, is_inside
 from cluster.local.supervisor import RUN_NAME, role_command
 from cluster.local.weights import FIRST_WEIGHT, drive_bytes, weight_for
+from cluster.machine import memory_bytes, whole_cores
 from cluster.ports import all_addresses, check_exposure, free_ports, host_ports, join_listen
 from cluster.process import end_with_parent
 from cluster.twin_files import FORMAT_NAME, disks_below, has_format, twins
@@ -372,10 +373,10 @@ def _create_keys(config: Config, shape: Shape, origin: Origin | None) -> None:
 
 
 def _prepare_all(draft: Path, config: Config, origin: Origin | None, *, forks: bool) -> None:
-    """Let each role prepare its folder, as many at once as there are cores. Raises Refused (PrepareFailed)."""
+    """Let each role prepare its folder, several at once. Raises Refused (PrepareFailed)."""
     nodes = [node for node in config.nodes if isinstance(node, MemberConfig | ChunkdConfig)]
     tie = end_with_parent()
-    for batch in batched(nodes, os.cpu_count() or 1, strict=False):
+    for batch in batched(nodes, max(1, min(whole_cores(), memory_bytes() // (128 * MIB))), strict=False):
         with ExitStack() as stack:
             started = []
             for node in batch:

@@ -52,6 +52,7 @@ from cluster.local.hosts import local_nodes_only
 from cluster.local.log_pipe import LogPipe
 from cluster.local.shown_log import Warnings
 from cluster.log import get_logger
+from cluster.memory import announce_roles
 from cluster.ports import reachable
 from cluster.process import (
     READY_VARIABLE,
@@ -510,6 +511,7 @@ class Supervisor:
     def _start(self, child: Child, *, forks: bool = False) -> tuple[subprocess.Popen[bytes], int]:
         """Start a process; returns it, and the pipe to which it writes when it is ready. Raises OSError."""
         command = child.command
+        announce_roles(role_of(one.node) for one in self.children)
         ready, ready_writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         first_step = as_fork(command, ready_writer) if forks else self._end_with_parent
         # Start the child in the main thread, because it ends with the thread that forks it. Give it its own process

@@ -22,6 +22,8 @@ from typing import cast, override
 
 import trio
 
+from cluster.memory import memory_budget
+
 READ_BYTES = 256 * 1024
 """Most that one read of frames takes."""
 
@@ -31,6 +33,9 @@ such clients, and trio's 16 KiB wake the sender too often."""
 
 _TRANSFER_UNSENT_BYTES_MAX = 2 * 1024 * 1024
 """The same limit for a transfer. Even a slow link must carry these bytes within `timings.transfer_idle_s`."""
+
+_TRANSFERS = 16
+"""Under a memory limit, each transfer gets the buffers of the client connection with this number (chosen)."""
 
 _TCP_NOTSENT_LOWAT = 25  # from linux/tcp.h; a Python built for old systems, such as conda's, lacks the constant
 
@@ -65,6 +70,9 @@ class Connection:
     unsent = False
     """Whether bytes that a send has taken are not in the kernel yet: see `drain`. Only with TLS."""
 
+    read_bytes = READ_BYTES
+    """How much a reader should take at once, if it keeps the bytes while it waits."""
+
     _holds_bytes = False  # a read has a result although the socket may not be readable
 
     def __init__(self, sock: socket.socket) -> None:
@@ -86,6 +94,12 @@ class Connection:
     async def handshake(self) -> None:
         """Agree on the encryption, if there is any."""
 
+    def limit_buffers(self, size: int) -> None:
+        """Let the kernel buffer about `size` bytes in each direction, and this process a part of that."""
+        self.read_bytes = min(READ_BYTES, size // 4)
+        for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
+            self.socket.setsockopt(socket.SOL_SOCKET, option, size // 2)  # the kernel doubles it (socket(7))
+
     def prepare_for_transfers(self) -> None:
         """Let the kernel buffer many bytes, and keep the connection while the peer is alive but does not read. The
         sender has its own timeout.
@@ -95,6 +109,8 @@ class Connection:
         if self.socket.family != socket.AF_UNIX:
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
             self.socket.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _TRANSFER_UNSENT_BYTES_MAX)
+        if (size := memory_budget.socket_bytes(_TRANSFERS)) is not None:
+            self.limit_buffers(size)
 
     async def receive(self) -> Buffer:
         """Receive 1 to READ_BYTES bytes; empty at the end of the stream. The buffer is valid until the next call."""
@@ -307,7 +323,8 @@ class TlsConnection(Connection):
     An end of the stream without TLS's close_notify is accepted, because frames and HTTP bodies carry their length.
     """
 
-    _STEP_BYTES = 7 * _RECORD_BYTES  # encrypted at once: it stays in the processor's cache, and fits two large packets
+    _fetch_bytes = _FETCH_BYTES
+    _step_bytes = 7 * _RECORD_BYTES  # encrypted at once: it stays in the processor's cache, and fits two large packets
     _TURN_BYTES = 2 * 1024 * 1024  # encrypted by one send, while other tasks wait for about 2 ms
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext, peer: str | None) -> None:
@@ -321,6 +338,11 @@ class TlsConnection(Connection):
         self._records = TlsRecords()
         self._record_s_max = inf
         self._end: ssl.SSLError | None = None  # a fault of TLS, or the peer's close_notify
+
+    @override
+    def limit_buffers(self, size: int) -> None:
+        super().limit_buffers(size)
+        self._step_bytes = self._fetch_bytes = min(self._step_bytes, max(1, size // 8 // _RECORD_BYTES) * _RECORD_BYTES)
 
     @override
     async def handshake(self) -> None:
@@ -376,9 +398,9 @@ class TlsConnection(Connection):
     @override
     def _read(self, view: memoryview) -> int:
         """Takes all that has arrived and fits, because a return to trio costs more than several records."""
-        size, fetched = self._decrypt(view) if self._holds_bytes else 0, _FETCH_BYTES
-        fetches_left = len(view) // _FETCH_BYTES + 2  # records with little or no data might never fill the view
-        while size < len(view) and self._end is None and fetched == _FETCH_BYTES and fetches_left:
+        size, fetched = self._decrypt(view) if self._holds_bytes else 0, self._fetch_bytes
+        fetches_left = len(view) // self._fetch_bytes + 2  # records with little or no data might never fill the view
+        while size < len(view) and self._end is None and fetched == self._fetch_bytes and fetches_left:
             fetches_left -= 1
             try:
                 fetched = self._fetch()
@@ -401,7 +423,7 @@ class TlsConnection(Connection):
     def _fetch(self) -> int:
         """Receive ciphertext, as `socket.recv_into`."""
         view = _scratch.cipher
-        data = view[: self.socket.recv_into(view)]
+        data = view[: self.socket.recv_into(view, self._fetch_bytes)]
         self._records.feed(data)
         return self._incoming.write(data)
 
@@ -449,9 +471,9 @@ class TlsConnection(Connection):
         try:
             for part in parts:
                 view = memoryview(part)
-                for start in range(0, len(view), self._STEP_BYTES):
-                    taken += self._tls.write(view[start : start + self._STEP_BYTES])
-                    if self._outgoing.pending >= self._STEP_BYTES and (not self._flush() or taken >= self._TURN_BYTES):
+                for start in range(0, len(view), self._step_bytes):
+                    taken += self._tls.write(view[start : start + self._step_bytes])
+                    if self._outgoing.pending >= self._step_bytes and (not self._flush() or taken >= self._TURN_BYTES):
                         return taken
         except ssl.SSLError as error:
             raise trio.BrokenResourceError(str(error)) from error

@@ -26,6 +26,7 @@ from typing import NoReturn, Self
 from cluster.disk import Disk, ReadingDisk, write_all
 from cluster.errors import Refused
 from cluster.limits import GIB, KIB, Limits
+from cluster.memory import memory_budget
 from metaraft.journal.entry_cache import EntryCache
 from metaraft.journal.index import LogIndex
 from metaraft.journal.preallocation import Preallocation
@@ -156,7 +157,7 @@ class Journal:
         self._term = recovered.term
         self._voted_for = recovered.voted_for
         self._index = recovered.index
-        self._cache = EntryCache(limits.journal_cache_bytes)
+        self._cache = EntryCache(memory_budget.journal_cache_bytes(limits))
         self._segments = {segment.header.sequence: segment for segment in recovered.segments}
         self._active = recovered.segments[-1]
         self._tail = self._active.end  # position of the next record in the active segment

@@ -33,7 +33,7 @@ from metaraft.mirror.drive import REMOVAL_S, Drive, device_of
 from metaraft.mirror.newer_state import NewerState
 from metaraft.mirror.placement import Place, choose
 from metaraft.mirror.reader import BASE, Mirror
-from metaraft.mirror.verification import verify, verify_in_child
+from metaraft.mirror.verification import child_turn, verify, verify_in_child
 from metaraft.mirror.writer import OWN_DRIVE_ROUTINE_BYTES, Writer, create, read_stored
 from metaraft.protocol.addresses import local_slots
 from metaraft.protocol.messages import Mended, MirrorState, MirrorStatus
@@ -376,7 +376,8 @@ class MirrorKeeper:
                 if self._is_shared(drive) and snapshot.size <= THREAD_BYTES_MAX:
                     await drive.call(verify, Mirror.of(folder), snapshot)
                 else:
-                    await verify_in_child(Mirror.of(folder), snapshot)
+                    async with child_turn(self._config):
+                        await verify_in_child(Mirror.of(folder), snapshot)
                 await self._read_settings()
                 await mirror.catch_up(self._commit(), self._setup)
                 await self._publish(mirror)
@@ -410,7 +411,8 @@ class MirrorKeeper:
             if (mirror := self._current) is not None:
                 with trio.CancelScope() as self._scrub_scope:
                     try:
-                        await verify_in_child(Mirror.of(mirror.folder))
+                        async with child_turn(self._config):
+                            await verify_in_child(Mirror.of(mirror.folder))
                         return await mirror.note(verified_s=time.time())
                     except Corrupt as error:
                         self._useless.add(mirror.folder)

@@ -10,14 +10,20 @@ import subprocess
 import sys
 import threading
 from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 import msgspec
 import trio
 
+from cluster.config import Config
+from cluster.disk import lock_file
 from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.exit_codes import RoleExit
+from cluster.limits import MIB
 from cluster.local.setup import unpack_setup
+from cluster.memory import memory_budget
 from metaraft.backup import backup_file
 from metaraft.mirror.drive import reason_of
 from metaraft.mirror.reader import Mirror
@@ -26,6 +32,9 @@ from trilith import __version__
 
 _EXIT_S = 1.0  # a process cannot be killed while it waits for a drive
 _NICENESS = 10
+_CHILD_BYTES = 24 * MIB
+_TURN_S = 60.0  # the drive of another member's mirror may hang
+_TURN_CHECK_S = 0.2
 
 
 def verify(mirror: Mirror, snapshot: SnapshotInfo | None = None) -> None:
@@ -42,6 +51,19 @@ def verify(mirror: Mirror, snapshot: SnapshotInfo | None = None) -> None:
             raise Corrupt("MirrorDamaged", f"the settings in {mirror.folder} are damaged")
     except (TrilithError, OSError) as error:
         raise Corrupt("MirrorDamaged", reason_of(error)) from error
+
+
+@asynccontextmanager
+async def child_turn(config: Config) -> AsyncIterator[None]:
+    """Let the members of a host run one child at a time, unless the memory budget of each has room for a child."""
+    with ExitStack() as held:
+        with trio.move_on_after(_TURN_S), suppress(OSError):
+            while memory_budget.own_bytes < _CHILD_BYTES:
+                with suppress(BlockingIOError):
+                    held.callback(os.close, lock_file(config.place(config.run) / "mirror-verification.lock"))
+                    break
+                await trio.sleep(_TURN_CHECK_S)
+        yield
 
 
 async def verify_in_child(mirror: Mirror, snapshot: SnapshotInfo | None = None) -> None:

@@ -4,7 +4,6 @@ Each of n processes checks every n-th row. So all read the same pages at about t
 once. This module is also the program of the child processes, and imports little for that reason.
 """
 
-import os
 import subprocess
 import sys
 from contextlib import ExitStack, closing
@@ -12,6 +11,9 @@ from pathlib import Path
 
 import lmdb
 
+from cluster.limits import MIB
+from cluster.machine import whole_cores
+from cluster.memory import memory_budget
 from cluster.process import end_with_parent
 from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash
 from metaraft.rows.lmdb import checked_rows, open_file
@@ -23,11 +25,14 @@ ROWS_MIN = 100_000
 PROCESSES_MAX = 8
 """Each process steps over all rows, which costs a twelfth of checking them (measured). So more would gain little."""
 
+_PROCESS_BYTES = 16 * MIB
+
 
 def set_hash_of(file: Path, txn: "lmdb.Transaction[bytes]") -> int:
     """Check all rows of the file, which is open in `txn`, and return their set hash. Blocking. Raises Corrupt (RowRot,
     StoreRot), OSError."""
-    parts = max(1, min(txn.stat()["entries"] // ROWS_MIN, os.process_cpu_count() or 1, PROCESSES_MAX))
+    most = memory_budget.count(_PROCESS_BYTES, min(whole_cores(), PROCESSES_MAX))
+    parts = max(1, min(txn.stat()["entries"] // ROWS_MIN, most))
     with ExitStack() as stack:
         children = {}
         for part in range(1, parts):

@@ -134,7 +134,7 @@ def _run(settings: "Settings") -> None:
     from cluster.installed import execute_again, guard_imports
     from cluster.limits import Timings
     from cluster.log import configure, get_logger
-    from cluster.process import allow_open_files
+    from cluster.process import adopt_memory_limit, allow_open_files
 
     async def until_signal() -> None:
         stopping = trio.Event()
@@ -149,5 +149,6 @@ def _run(settings: "Settings") -> None:
             get_logger("edge").warning("origin_without_tls", origin=url)
     allow_open_files()
     guard_imports(execute_again)
+    adopt_memory_limit("edge")
     tune_process()
     trio.run(until_signal)

@@ -54,7 +54,7 @@ from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavaila
 from cluster.exit_codes import CommandExit
 from cluster.identity import make_key, peer_role
 from cluster.linux import require_linux
-from cluster.local.api_processes import default_apis
+from cluster.local.api_processes import default_apis, note_automatic
 from cluster.local.create import ensure_private_folder, require_utf8_path
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import status
@@ -165,6 +165,7 @@ def join_cluster(
     config = load(folder / FILE_NAME)
     members = _read_members(config)
     follow_members(config, members)
+    note_automatic(config, None if apis else default_apis())
     (folder / JOINING_FILE).unlink()
     with suppress(TrilithError):  # the invitation may have ended; this host has joined anyway
         trio.run(_report, token, state.address)

@@ -35,7 +35,7 @@ from api.cli.options import copies_option, directory_argument, shape_of, shape_o
 from api.cli.output import say
 from api.client import known_clusters
 from api.client.endpoint import directory_of
-from cluster.config import FILE_NAME, Config, load
+from cluster.config import FILE_NAME, Config, load, role_of
 from cluster.disk import free_bytes
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from cluster.exit_codes import CommandExit
@@ -43,7 +43,7 @@ from cluster.identity import file_version, read_credentials
 from cluster.installed import ProgramReplaced, restarting_if_replaced
 from cluster.limits import MIB, Timings
 from cluster.local.address import address_advice, apply_change, own_servers
-from cluster.local.api_processes import set_apis
+from cluster.local.api_processes import fit_apis, note_automatic
 from cluster.local.create import STEWARD_NAME, Shape, create, refuse_minio_data
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, read_endpoints
 from cluster.local.exits import ends_within
@@ -63,6 +63,8 @@ from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.shown_log import DETACHED_VARIABLE, unblock_stderr
 from cluster.local.supervisor import PID_FILE, RUN_NAME, Supervisor, already_running, locked
 from cluster.local.systemd import unit
+from cluster.machine import memory_limit
+from cluster.memory import STARTED_SHARE, rest_bytes, shortage
 from cluster.ports import is_loopback, join_listen, parse_listen, require_reachable_name, reserved_ports
 from cluster.process import find_process, leaves, read_pid
 from cluster.work_folder import is_supervised, is_work_folder, live_folder
@@ -95,11 +97,17 @@ def create_cluster(folder: Path, shape: dict[str, Any]) -> None:
     refuse_minio_data([folder, *shape.get("disks", ())])
     with locked(folder / RUN_NAME):
         refuse_unfinished_recovery(folder)
-        made = create(folder, new_shape(shape))
+        made = _create(folder, shape)
     click.echo(f"made cluster {made.cluster_id} in {made.base}")
     if own_host(made):
         where = shlex.quote(str(folder))
         say(f"start it: {program()} up {where} --detach\nthen let others join: {program()} host add --dir {where}")
+
+
+def _create(folder: Path, shape: dict[str, Any], *, forks: bool = False) -> Config:
+    made = create(folder, new_shape(shape), forks=forks)
+    note_automatic(made, len(made.api) if shape.get("apis") is None else None)
+    return made
 
 
 def new_shape(options: dict[str, Any]) -> Shape:
@@ -203,7 +211,7 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], apply_file: 
 def run_in_foreground(folder: Path, shape: dict[str, Any], steps: Sequence[foreground.Step] = ()) -> None:
     """Run this host until a signal. `shape` has the options of `trilith up`."""
     with FolderSet([folder.resolve()], is_server=False, check=_check_folder) as folders:
-        folders.open(lambda: create(folder, new_shape(shape), forks=True))
+        folders.open(lambda: _create(folder, shape, forks=True))
         run_on_folders(folders, shape, steps)
 
 
@@ -245,6 +253,7 @@ def _run_host(folders: FolderSet, shape: dict[str, Any], steps: Sequence[foregro
     if advice := address_advice(whole):
         say(advice)
     foreground.check_startable(whole, config)
+    _check_memory(config)
     known_clusters.remember(folders.home, [one.path for one in folders.folders])
     if not config.member and not config.chunkd and not advice:
         say("no member and no chunk daemon has an address of this host; if one was just added, start this again")
@@ -260,6 +269,16 @@ def _run_host(folders: FolderSet, shape: dict[str, Any], steps: Sequence[foregro
             return trio.run(foreground.run, supervisor, whole, config, folders, change, steps)
         except* (OSError, TrilithError) as errors:
             raise next(leaves(errors)) from errors
+
+
+def _check_memory(config: Config) -> None:
+    """Warn of a low memory limit. Raises Refused (TooLittleMemory) if this host's processes cannot even start."""
+    limit, roles = memory_limit(), [role_of(node) for node in config.nodes]
+    if limit is not None and (text := shortage(limit, roles)):
+        text += ", or start fewer API processes with --apis" if len(config.api) > 1 else ""
+        if limit < STARTED_SHARE * rest_bytes(roles):
+            raise Refused("TooLittleMemory", text)
+        say(f"warning: {text}")
 
 
 def _change_address(folder: Path, new: str | None, peers: tuple[str, ...], *, detach: bool) -> bool:
@@ -356,8 +375,7 @@ def _config(folder: Path, shape: dict[str, Any]) -> Config:
     made_with = "unix" if config.member[0].listen.startswith("unix:") else "tcp"
     if shape.get("transport") not in (None, made_with):
         raise Refused("ShapeFixed", f"this cluster was made with --transport {made_with}")
-    if shape["apis"] is not None:
-        config = set_apis(config, shape["apis"])
+    config = fit_apis(config, shape["apis"])
     apis = tuple(
         msgspec.structs.replace(
             api,

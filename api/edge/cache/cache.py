@@ -1,6 +1,5 @@
 """The cache of an edge: turns references into verified bytes, from its disk or from the origin."""
 
-import os
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
@@ -18,6 +17,8 @@ from api.http.ranges import Span
 from api.origin.protocol import References
 from chunkd.protocol.chunk_format import block_count
 from cluster.limits import BLOCK_BYTES, Limits
+from cluster.machine import whole_cores
+from cluster.memory import memory_budget
 
 type Presence = Literal["hit", "partial", "collapsed", "miss"]
 """`collapsed`: the first block is missing, but is already being fetched for another request."""
@@ -31,10 +32,9 @@ class Cache:
         self.counters = Counters()
         fingerprints = Fingerprints()
         self._fills = Fills(nursery, store, upstream, self.counters, fingerprints)
-        threads = ThreadPoolExecutor(max(8, 2 * (os.cpu_count() or 1)), "cache")  # they also wait for the disk
-        self._sources = Sources(
-            store, self._fills, fingerprints, upstream, threads, self.counters, limits.transfer_memory_bytes_max
-        )
+        threads = ThreadPoolExecutor(max(8, 2 * whole_cores()), "cache")  # they also wait for the disk
+        memory_bytes = memory_budget.transfer_memory_bytes_max(limits)
+        self._sources = Sources(store, self._fills, fingerprints, upstream, threads, self.counters, memory_bytes)
 
     def close(self) -> None:
         """Wait for the reads in progress."""

@@ -19,6 +19,7 @@ from api.origin.protocol import GetBlocks, encode
 from chunkd.protocol.chunk_format import HASH_BYTES, block_count, first_wrong, invalid
 from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.limits import BLOCK_BYTES, MIB
+from cluster.memory import memory_budget
 
 SLICE_BLOCKS = MIB // BLOCK_BYTES
 
@@ -60,7 +61,8 @@ class Fills:
         self._counters = counters
         self._running: dict[bytes, list[_Fill]] = {}
         self._count = 0
-        self._places = trio.Semaphore(FETCHES_MAX)
+        self._most = memory_budget.count(8 * MIB, FETCHES_MAX, 4)
+        self._places = trio.Semaphore(self._most)
 
     def claimed(self, chunk_id: bytes) -> int:
         """The blocks of a chunk that are being fetched."""
@@ -69,7 +71,7 @@ class Fills:
     def read_ahead(self, chunk: Chunk, ticket: bytes, first: int, stop: int) -> None:
         """Begin to fetch the missing blocks in [first, stop), as far as there is room."""
         while missing := block_set(first, stop) & ~chunk.blocks & ~self.claimed(chunk.chunk_id):
-            if self._count >= FETCHES_MAX // 2 or not self._store.is_writable:
+            if self._count >= self._most // 2 or not self._store.is_writable:
                 return
             self._start(chunk, ticket, (missing & -missing).bit_length() - 1, stop)
 

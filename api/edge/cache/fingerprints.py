@@ -13,6 +13,7 @@ from xxhash import xxh3_128_digest
 from api.http.messages import Buffer
 from chunkd.protocol.chunk_format import block_count
 from cluster.limits import BLOCK_BYTES, MIB
+from cluster.memory import memory_budget
 
 MEMORY_BYTES_MAX = 16 * MIB
 """Enough for 56 GiB in whole chunks, or for 55,000 small chunks."""
@@ -46,7 +47,7 @@ class Fingerprints:
             known = self._chunks[chunk_id] = bytearray(block_count(length) * FINGERPRINT_BYTES)
             self._bytes += _ENTRY_BYTES + len(known)
         known[first * FINGERPRINT_BYTES : first * FINGERPRINT_BYTES + len(fingerprints)] = fingerprints
-        while self._bytes > MEMORY_BYTES_MAX:
+        while self._bytes > memory_budget.size(1 / 32, MEMORY_BYTES_MAX):
             self._bytes -= _ENTRY_BYTES + len(self._chunks.popitem(last=False)[1])
 
     def get(self, chunk_id: bytes, first: int, stop: int) -> bytes:

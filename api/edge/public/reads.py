@@ -24,6 +24,7 @@ from api.http.ranges import content_range, parse_range
 from api.origin.protocol import DOWNLOAD_S, TAGS
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import MIB
+from cluster.memory import memory_budget
 
 CACHED_BYTES_MAX = 64 * MIB
 """Memory for cached responses: about 15,000 of them (chosen)."""
@@ -57,7 +58,7 @@ class PublicReads:
     def __init__(self, forwarder: Forwarder, upstream: Upstream, cache: Cache) -> None:
         self._forwarder = forwarder
         self._cache = cache
-        self.cached = CachedResponses(CACHED_BYTES_MAX)
+        self.cached = CachedResponses(memory_budget.size(1 / 8, CACHED_BYTES_MAX, 4 * MIB))
         self.follower = Follower(upstream, self.cached)
         self.local = 0
 

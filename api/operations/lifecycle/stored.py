@@ -7,6 +7,7 @@ from api.operations.lifecycle.rules import Rules
 from api.operations.lifecycle.scan import Read
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.limits import MIB
+from cluster.memory import memory_budget
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.lifecycle import RULES_BYTES_MAX
 from metaraft.protocol.queries.lifecycle import GetLifecycle, LifecycleFound, LifecycleTotals, ListScans, ScansFound
@@ -46,7 +47,7 @@ class RulesCache:
         if lifecycle and lifecycle not in self._rules:
             found = await read(GetLifecycle(bucket))
             if (configuration := decode(found)) is not None:
-                if self._bytes > CACHE_BYTES_MAX:
+                if self._bytes > memory_budget.size(1 / 64, CACHE_BYTES_MAX, MIB):
                     self._rules, self._bytes = {}, 0
                 self._rules[found.bucket.lifecycle] = Rules(configuration, self.day_ms)
                 self._bytes += len(found.rules or b"")

@@ -1,4 +1,5 @@
-"""The API processes and stewards of all hosts, from the reports of the chunk daemons (`chunkd.pollers`). Pure."""
+"""The API processes and stewards of all hosts, from the reports of the chunk daemons (`chunkd.pollers`), and the
+memory of this host."""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -10,8 +11,14 @@ from api.operator.status.hosts import nodes_of_down_hosts
 from api.operator.status.report import Report, Survey, listed
 from chunkd.protocol.messages import PollerReport
 from cluster.config import Config
+from cluster.limits import MIB
+from cluster.memory import MemoryBudget, memory_budget, shortage
 
 _UP: Row[ServiceFacts] = ("trilith_service_up", "Whether it runs, on whichever host.", lambda one: one.state == "up")
+_MEMORY: tuple[Row[MemoryBudget], ...] = (
+    ("trilith_memory_limit_bytes", "The memory limit of this host's processes.", lambda one: one.limit),
+    ("trilith_memory_budget_bytes", "The part of the limit for buffers and caches.", lambda one: one.host_bytes),
+)
 
 
 def read(survey: Survey, report: Report) -> None:
@@ -30,6 +37,22 @@ def read(survey: Survey, report: Report) -> None:
         else:
             report.add("advice", text)
     report.measure([_UP], known, service="name", role="role")
+    _read_memory(survey, report)
+
+
+def _read_memory(survey: Survey, report: Report) -> None:
+    """Report the memory limit of this host, if it has one."""
+    if (limit := memory_budget.limit) is None:
+        return
+    if text := shortage(limit, memory_budget.roles):
+        report.add("advice", text)
+    transfer_bytes = memory_budget.transfer_memory_bytes_max(survey.config.limits)
+    report.add(
+        "fact",
+        f"this host's memory limit of {limit // MIB} MiB leaves {memory_budget.host_bytes // MIB} MiB for buffers and "
+        f"caches; {survey.facts.api.name} has {transfer_bytes // MIB} MiB for transfers",
+    )
+    report.measure(_MEMORY, [memory_budget])
 
 
 def services(config: Config, own_name: str, reports: Sequence[tuple[ChunkdFacts, PollerReport]]) -> list[ServiceFacts]:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from api.s3.minio import s2
 from cluster.errors import Refused
 from cluster.limits import KIB, MIB
+from cluster.memory import memory_budget
 
 ARCHIVE_BYTES_MAX = 128 * MIB
 """The size of an archive, both as it is sent and after decompression (chosen)."""
@@ -56,9 +57,10 @@ def decompressed(data: bytearray) -> Iterator[bytes]:
 
 def check_size(size: int) -> None:
     """Raises Refused (EntityTooLarge)."""
-    if size > ARCHIVE_BYTES_MAX:
-        message = f"An archive may have {ARCHIVE_BYTES_MAX} bytes, also after decompression; send several."
-        raise Refused("EntityTooLarge", message, limit={"archive_bytes_max": ARCHIVE_BYTES_MAX})
+    # Both forms of one archive must fit into the memory for archives, and into one caller's share of that memory.
+    if size > (most := memory_budget.size(1 / 9, ARCHIVE_BYTES_MAX, min(ARCHIVE_BYTES_MAX, 4 * MIB))):
+        message = f"An archive may have {most} bytes, also after decompression; send several."
+        raise Refused("EntityTooLarge", message, limit={"archive_bytes_max": most})
 
 
 def _gunzip(data: bytearray) -> Iterator[bytes]:

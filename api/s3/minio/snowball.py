@@ -16,6 +16,7 @@ import trio
 from api.access.authority import Authority
 from api.access.call import Call
 from api.access.principal import tag_facts
+from api.admission.documents import DocumentMemory
 from api.data.buffers import SMALL_BYTES
 from api.encryption.headers import parse_choice
 from api.http.conditions import NO_CONDITION
@@ -31,7 +32,7 @@ from api.s3.minio import archives
 from api.s3.minio.extension import admit_extension
 from api.s3.objects.put import ObjectHandlers, body_size, describe
 from api.s3.protocol.checksums import DEFAULT, expected_digests
-from api.s3.protocol.documents import DocumentMemory, receive
+from api.s3.protocol.documents import receive
 from api.s3.protocol.errors import logged_code
 from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.responses import empty_response

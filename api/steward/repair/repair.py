@@ -37,8 +37,9 @@ from api.workers.worker import note_progress
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import BATCH_BYTES_MAX, BATCH_CHUNKS_MAX
 from cluster.errors import Corrupt, TrilithError
-from cluster.limits import KIB, MIB, Timings
+from cluster.limits import CHUNK_BYTES, KIB, MIB, Timings
 from cluster.log import get_logger
+from cluster.memory import memory_budget
 from cluster.tasks import open_calls
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
@@ -263,7 +264,8 @@ class Repair:
         made: Made = {}
         if not tasks:
             return made
-        self._large_stripes.total_tokens = min(max(DECODED_MIN, len(disks) // 2), DECODED_MAX)
+        useful = min(max(DECODED_MIN, len(disks) // 2), DECODED_MAX)
+        self._large_stripes.total_tokens = memory_budget.count(3 * (CHUNK_BYTES + 2 * SMALL_STRIPE_BYTES), useful)
         self._small_stripes.total_tokens = 2 * self._large_stripes.total_tokens
         run = _Run(disks, await self._revision())
         async with open_calls() as nursery:

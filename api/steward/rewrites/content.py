@@ -130,7 +130,7 @@ class StoredContent:
         """See `Content`."""
         size = chunk.chunk_bytes
         async with self._writer.pending(scheme, bucket.space) as pending:
-            buffer = await self._buffers.acquire(pending.buffer_bytes)
+            buffer = await self._buffers.acquire_for_upload(pending.buffer_bytes(size))
             try:
                 await buffer.prepare()
                 async with self._open(bucket, _as_stored(chunk, source, size)) as pieces:

@@ -1,6 +1,7 @@
 """The buffer pool: bounded, served in order, no deadlock, every byte returned."""
 
 import os
+from contextlib import suppress
 
 import pytest
 import trio
@@ -8,6 +9,7 @@ import trio.testing
 
 from api.data.buffers import PIECE_BYTES, SMALL_BYTES, Buffer, BufferPool
 from cluster.errors import Refused, Unavailable
+from cluster.fairness import current_caller
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from tests.seeded import random_bytes
 
@@ -24,24 +26,46 @@ async def test_the_pool_never_lends_more_than_its_limit() -> None:
     assert pool.maybe_acquire_nowait(SMALL_BYTES) is not None
 
 
-async def test_small_buffers_leave_half_for_whole_chunks() -> None:
-    pool = BufferPool(LIMITS, wait_s=1)
-    small = []
-    while (buffer := pool.maybe_acquire_nowait(SMALL_BYTES)) is not None:
-        small.append(buffer)
-    assert len(small) * SMALL_BYTES == 2 * CHUNK_BYTES
-    assert pool.maybe_acquire_nowait(CHUNK_BYTES) is not None
-    assert pool.maybe_acquire_nowait(CHUNK_BYTES) is not None
+@pytest.mark.parametrize("mib", [24, 32, 256])
+async def test_downloads_leave_room_for_uploads_and_both_for_a_stripe(mib, autojump_clock):
+    pool = BufferPool(Limits(transfer_memory_bytes_max=mib * MIB), wait_s=1)
+    current_caller.set("one caller")
+    for size in (PIECE_BYTES, SMALL_BYTES):
+        while pool.maybe_acquire_nowait(size) is not None:
+            pass
+    await pool.acquire_for_upload(SMALL_BYTES)
+    with suppress(Unavailable):
+        while True:
+            await pool.acquire_for_upload(SMALL_BYTES)
+    await pool.acquire(2 * CHUNK_BYTES)
 
 
-async def test_pieces_take_at_most_a_quarter() -> None:
+async def test_a_task_waits_longer_while_its_queue_advances_but_not_without_end(autojump_clock):
+    pool, refused_at = BufferPool(LIMITS, wait_s=5), []
+
+    async def use():
+        try:
+            buffer = await pool.acquire(3 * CHUNK_BYTES)
+        except Unavailable:
+            refused_at.append(trio.current_time())
+        else:
+            await trio.sleep(3)
+            buffer.release()
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(16):
+            nursery.start_soon(use)
+    assert refused_at == [40, 40]
+
+
+async def test_memory_that_is_set_aside_is_not_mapped():
     pool = BufferPool(LIMITS, wait_s=1)
-    pieces = []
-    while (buffer := pool.maybe_acquire_nowait(PIECE_BYTES)) is not None:
-        pieces.append(buffer)
-    assert len(pieces) * PIECE_BYTES == CHUNK_BYTES
-    for size in (SMALL_BYTES, CHUNK_BYTES, CHUNK_BYTES):
-        assert pool.maybe_acquire_nowait(size) is not None
+    buffer = await pool.acquire(CHUNK_BYTES)
+    buffer.view[0] = 1
+    buffer.release()
+    async with pool.set_aside(64 * MIB):
+        assert (pool.lent_bytes, pool._spare_bytes()) == (16 * MIB, 0)
+    assert pool.lent_bytes == 0
 
 
 async def test_a_wait_for_memory_is_bounded(autojump_clock: trio.testing.MockClock) -> None:
@@ -161,7 +185,7 @@ async def test_memory_that_was_not_needed_between_two_trims_is_returned() -> Non
 
 async def test_spare_memory_of_another_size_makes_way() -> None:
     pool = BufferPool(LIMITS, wait_s=1)
-    for size, count in ((SMALL_BYTES, 64), (CHUNK_BYTES, 4), (PIECE_BYTES, 8)):
+    for size, count in ((SMALL_BYTES, 32), (CHUNK_BYTES, 4), (PIECE_BYTES, 4)):
         held = [await pool.acquire(size) for _ in range(count)]
         for buffer in held:
             buffer.view[0] = 1

@@ -6,9 +6,11 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from api.data.buffers import BufferPool
 from api.minio_admin import encryption
 from api.minio_admin.encryption import WAITING_MAX, Cipher, decrypt, encrypt
 from cluster.errors import Refused, Unavailable
+from cluster.limits import Limits
 
 SENT_BY_MC = bytes.fromhex(
     "68c2c501e79363d6d60b41dc74b3d8ed181650bb3465334a282b85ccf071426f00a5d8a978b46edb9bc155055452acda74b0d1c3528bccd4"
@@ -31,7 +33,7 @@ def test_a_body_that_ends_after_a_whole_piece_is_refused():
 
 
 async def test_one_derivation_runs_at_a_time_and_few_wait(monkeypatch):
-    cipher, running, release = Cipher(), threading.Lock(), threading.Event()
+    cipher, running, release = Cipher(BufferPool(Limits(), wait_s=5)), threading.Lock(), threading.Event()
 
     def derive(*_):
         assert running.acquire(blocking=False)

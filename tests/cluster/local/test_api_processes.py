@@ -4,14 +4,24 @@ from cluster import machine
 from cluster.identity import load_identity
 from cluster.limits import GIB
 from cluster.local import create
-from cluster.local.api_processes import default_apis, set_apis
+from cluster.local.api_processes import default_apis, fit_apis, note_automatic, set_apis
 
 
 def test_the_default_fits_the_memory_of_a_container(tmp_path, monkeypatch):
     (tmp_path / "memory.max").write_text(f"{3 * GIB}\n")
-    monkeypatch.setattr(machine, "_CGROUP", tmp_path)
+    monkeypatch.setattr(machine, "_groups", lambda _controller: [tmp_path])
     monkeypatch.setattr(machine, "cores", lambda: 32)
     assert default_apis() == 1
+
+
+def test_the_number_follows_the_machine_at_each_start_until_it_is_given(tmp_path, monkeypatch):
+    monkeypatch.setattr(create, "_prepare_all", lambda *_, **__: None)
+    monkeypatch.setattr(machine, "memory_bytes", lambda: 64 * GIB)
+    note_automatic(config := create.create(tmp_path, create.Shape()), 1)
+    for cores, given, expected in ((8, None, 4), (0.5, None, 1), (4, None, 2), (4, 2, 2), (8, None, 2)):
+        monkeypatch.setattr(machine, "cores", lambda cores=cores: cores)
+        config = fit_apis(config, given)
+        assert len(config.api) == expected
 
 
 def test_processes_are_added_with_keys_and_removed_from_the_end(tmp_path, monkeypatch):

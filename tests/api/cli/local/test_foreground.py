@@ -70,7 +70,7 @@ def test_a_new_cluster_has_api_processes_for_the_machine(
 ) -> None:
     if quota is not None:
         (tmp_path / "cpu.max").write_text(f"{quota}\n")
-    monkeypatch.setattr(machine, "_CGROUP", tmp_path)
+    monkeypatch.setattr(machine, "_groups", lambda _controller: [tmp_path])
     monkeypatch.setattr(machine, "memory_bytes", lambda: 256 * GIB)
     monkeypatch.setattr(os, "process_cpu_count", lambda: cores)
     assert options.shape_of({"members": "5", "port": 0, "listen": None}) == Shape(members=5, port=0, apis=apis)

@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager
 
 import trio
 
+from api.admission.documents import DocumentMemory
 from api.operations.objects import Objects
 from api.s3.minio import archives, forced_deletes, snowball
-from api.s3.protocol.documents import DocumentMemory
 from cluster.config import S3Config
 from tests.api.s3.local_dialect import md5
 from tests.api.s3.minio.packing import EXTRACT, packed

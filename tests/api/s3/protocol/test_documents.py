@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.s3.protocol.documents import DocumentMemory
+from api.admission.documents import DocumentMemory
 from cluster.errors import Unavailable
 from cluster.limits import MIB
 from tests.api.s3.local_dialect import md5

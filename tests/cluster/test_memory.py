@@ -1,0 +1,51 @@
+"""The processes of a host divide its memory limit."""
+
+from pathlib import Path
+
+import pytest
+
+from cluster import machine
+from cluster.limits import GIB, MIB, Limits
+from cluster.memory import ROLES_VARIABLE, MemoryBudget, needed_bytes, rest_bytes
+
+
+def roles(members=1, disks=1, apis=1):
+    return ["metaraft"] * members + ["chunkd"] * disks + ["api"] * apis + ["api.steward"]
+
+
+def budget_of(monkeypatch, role, limit, host):
+    monkeypatch.setattr(machine, "memory_limit", lambda: limit)
+    monkeypatch.setenv(ROLES_VARIABLE, " ".join(host))
+    (budget := MemoryBudget()).adopt(role)
+    return budget
+
+
+@pytest.mark.parametrize("host", [roles(), roles(3, 4), roles(1, 12, 8)])
+def test_the_parts_of_all_processes_fit_the_limit(monkeypatch, host):
+    limit = needed_bytes(host)
+    parts = [budget_of(monkeypatch, role, limit, host).own_bytes for role in host]
+    assert min(parts) > 0
+    assert rest_bytes(host) + sum(parts) < limit
+
+
+@pytest.mark.parametrize("limit", [None, 4 * GIB])
+def test_enough_memory_shrinks_nothing(monkeypatch, limit):
+    budget = budget_of(monkeypatch, "api", limit, roles())
+    assert budget.transfer_memory_bytes_max(Limits()) == budget.stalled_bytes_max(Limits()) == 256 * MIB
+    assert (budget.connections_max(Limits()), budget.socket_bytes(100)) == (4096, None)
+
+
+def test_a_setting_wins_also_if_it_is_the_full_size(monkeypatch):
+    budget = budget_of(monkeypatch, "api", 256 * MIB, roles())
+    assert budget.transfer_memory_bytes_max(Limits()) < 64 * MIB
+    assert budget.transfer_memory_bytes_max(Limits(transfer_memory_bytes_max=256 * MIB)) == 256 * MIB
+
+
+def test_the_manual_has_the_lowest_limits():
+    page = (Path(__file__).parents[2] / "docs/configuration.md").read_text()
+    for layout, host in {
+        "on one folder": roles(),
+        "on four drives": roles(3, 4),
+        "on one machine": roles(3, 3),
+    }.items():
+        assert f"{layout} | {needed_bytes(host) // MIB} MiB |" in page
