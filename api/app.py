@@ -297,7 +297,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events, parts.rates)
     )
     metrics = Metrics(config, name, status, siblings)
-    links = Links(config.s3.public_url, parts.process.ports, Regions(config.s3.region).of(None))
+    links = Links(config.s3.public_url, parts.process.ports, Regions(config.s3.region).of(None), config.cluster_id)
     blueprints = [
         edges_blueprint(meta, config, lambda: own_listener(config, name, parts.process.ports["object"]), status.read),
         access_blueprint(parts.access, meta, config.oidc),

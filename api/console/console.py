@@ -4,7 +4,8 @@
 allows it, and none is ever allowed, so other sites cannot use a session (cross-site request forgery). Another port of
 this host is another origin, but the same site: the cookie's SameSite is not enough.
 
-The console's own pages run only its own scripts, and its origin serves the content of users only inside a zip file.
+The console's own pages run only its own scripts, and its origin serves the content of users only inside a zip file
+or in the sandbox of `relay`.
 """
 
 from collections.abc import Iterable
@@ -19,6 +20,7 @@ from api.console.gate import Gate
 from api.console.issuers import IssuerSignIn
 from api.console.links import Links
 from api.console.passwords import PasswordSignIn
+from api.console.relay import RELAY_PATH, relay
 from api.console.sessions import Sessions
 from api.http.messages import Headers, Response
 from api.native.errors import error_response
@@ -46,6 +48,10 @@ def console_blueprint(
     @blueprint.post("/console/zip")
     async def download_zip() -> ResponseReturnValue:
         return to_quart(await gate.zip(request.message, await sessions.key(request.message)))
+
+    @blueprint.get(f"{RELAY_PATH}/<rest:_path>")
+    async def relayed(_path: str) -> ResponseReturnValue:
+        return to_quart(await relay(gate.s3_api, request.message))
 
     @blueprint.route("/console<rest:_path>", methods=ANY_METHOD)
     async def page(_path: str) -> ResponseReturnValue:
@@ -151,7 +157,7 @@ def _gate_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
 
     @blueprint.get("/endpoint")
     async def endpoint() -> ResponseReturnValue:
-        return {"url": links.origin(request.message), "region": links.region, "origins": links.origins(request.message)}
+        return links.describe(request.message)
 
     @blueprint.route("/<rest:_path>", methods=ANY_METHOD)
     async def unknown(_path: str) -> ResponseReturnValue:
@@ -182,8 +188,8 @@ def _protection(objects: str) -> Headers:
         "style-src 'self'",
         f"connect-src 'self' {objects}".rstrip(),
         f"img-src 'self' data: {objects}".rstrip(),
-        f"media-src {objects or "'none'"}",
-        f"frame-src {objects or "'none'"}",
+        f"media-src 'self' {objects}".rstrip(),
+        f"frame-src 'self' {objects}".rstrip(),
         "base-uri 'none'",
         "form-action 'self'",
         "frame-ancestors 'none'",

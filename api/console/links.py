@@ -1,4 +1,4 @@
-"""Links to objects. They lead to the object port, because content from users must not have the console's origin."""
+"""Links to objects. They lead to the object port if its address is known, and otherwise to the console's `relay`."""
 
 import re
 import time
@@ -11,6 +11,7 @@ import msgspec
 from api.client.endpoint import Access
 from api.client.names import Name
 from api.client.presigned import presigned_link
+from api.console.relay import RELAY_PATH, SIGNED_HOST
 from api.console.signing import SessionKey
 from api.http.messages import Request, Response
 from api.http.ports import PortName
@@ -26,7 +27,7 @@ _BODY_BYTES_MAX = 16 * KIB
 
 class LinkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The body of a request for a link. `save_as`: browsers store the object under this name instead of showing it.
-    `content_type` replaces that of the object. `origin` chooses one of `Links.origins`."""
+    `content_type` replaces that of the object. `origin` chooses one of `Links.origins`, or '' for the relay."""
 
     bucket: str
     key: str
@@ -42,12 +43,28 @@ class Links:
     """Creates links. `url` is the public URL, if there is one. `ports` has the numbers of this process's ports."""
 
     def __init__(
-        self, url: str, ports: Mapping[PortName, int], region: str, now: Callable[[], float] = time.time
+        self,
+        url: str,
+        ports: Mapping[PortName, int],
+        region: str,
+        cluster_id: str,
+        now: Callable[[], float] = time.time,
     ) -> None:
         self._url = url.rstrip("/")
         self._ports = ports
-        self.region = region
+        self._region = region
+        self._cluster_id = cluster_id
         self._now = now
+
+    def describe(self, request: Request) -> dict[str, object]:
+        """What the pages need to find the object port. Unless the URL `is_public`, it is a guess."""
+        return {
+            "url": self.origin(request),
+            "is_public": bool(self._url),
+            "origins": self.origins(request),
+            "region": self._region,
+            "cluster_id": self._cluster_id,
+        }
 
     def origin(self, request: Request) -> str:
         """The object port for clients and shared links; '' if it is not known."""
@@ -59,9 +76,11 @@ class Links:
         A browser that has come straight to the operator port already accepts this host and its certificate, but may not
         accept or reach the public URL.
         """
-        is_direct = request.headers.get("host", "").endswith(f":{self._ports['operator']}")
-        found = (self._on_same_host(request) if is_direct else "", self.origin(request))
+        found = (self._on_same_host(request) if self._is_direct(request) else "", self.origin(request))
         return [*dict.fromkeys(filter(None, found))]
+
+    def _is_direct(self, request: Request) -> bool:
+        return request.headers.get("host", "").endswith(f":{self._ports['operator']}")
 
     def _on_same_host(self, request: Request) -> str:
         """The object port at the console's host; '' if the request names no valid host."""
@@ -81,14 +100,19 @@ class Links:
             raise Refused("InvalidArgument", f"expires_s is {given.expires_s}; it must be 1 to {EXPIRES_S_MAX}")
         if given.content_type is not None and not _TYPE.fullmatch(given.content_type):
             raise Refused("InvalidArgument", f"content_type is {given.content_type[:80]!r}, which is no media type")
-        if given.origin not in (None, *self.origins(request)):
+        if given.origin not in (None, "", *self.origins(request)):
             raise Refused("InvalidArgument", "origin is no address of the object port; reload the page")
         more = {"X-Amz-Security-Token": key.token} if key.token else {}
         if given.save_as is not None:
             more["response-content-disposition"] = f"attachment; filename*=UTF-8''{quote(given.save_as, safe='')}"
         if given.content_type is not None:
             more["response-content-type"] = given.content_type
-        access = Access(given.origin or self.origin(request), key.access_key, key.secret_key)
+        origin, relayed = given.origin, f"http://{SIGNED_HOST}"
+        if origin is None and (self._url or self._is_direct(request)):
+            origin = self.origin(request)
+        if given.method != "GET":  # the relay only reads
+            origin = origin or self.origin(request)
+        access = Access(origin or relayed, key.access_key, key.secret_key)
         name = Name(given.bucket, given.key, given.version)
         url = presigned_link(access, given.method, name, given.expires_s, self._now(), more=more)
-        return json_response(200, {"url": url})
+        return json_response(200, {"url": url if origin else RELAY_PATH + url.removeprefix(relayed)})

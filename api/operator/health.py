@@ -156,6 +156,9 @@ def health_blueprint(health: Health, ids: Iterator[str], config: Config, process
     @blueprint.get(PORTS_PATH)
     async def ports() -> Response:
         document = msgspec.json.encode(PortsDocument(config.cluster_id, port, process.ports))
-        return Response(document, headers={"cache-control": "no-store"}, content_type="application/json")
+        headers = {"cache-control": "no-store"}
+        if request.args.get("cluster") == config.cluster_id:  # the console looks for the object port
+            headers["access-control-allow-origin"] = "*"
+        return Response(document, headers=headers, content_type="application/json")
 
     return blueprint

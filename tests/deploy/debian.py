@@ -11,14 +11,15 @@ import shutil
 import subprocess
 import sys
 import tomllib
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from tests.clients import environments
 
 ROOT = Path(__file__).parents[2]
 CACHE = environments.ROOT / "deploy"
-FIRST_NETWORK = os.open("/proc/self/ns/net", os.O_RDONLY)
+
+_FIRST_NETWORK = os.open("/proc/self/ns/net", os.O_RDONLY)
 
 _INSTALLED = "python3,python3-venv,ca-certificates,netbase"
 _AVAILABLE = "gcc libc6-dev libldap-dev libsasl2-dev curl systemd systemd-sysv dbus sudo libpython3.13-dev"
@@ -41,11 +42,11 @@ printf '[global]\\nno-index = true\\nfind-links = /mnt/wheels\\n' > tree/etc/pip
 def tree() -> Path:
     """The root of the tree. Nothing may change it: use a copy or an overlay."""
     folder = CACHE / f"debian-{digest(_INSTALLED, _AVAILABLE)}"
-    with locked("debian"):
+    with locked("debian"), online():
         if not (folder / "complete").exists():
             shutil.rmtree(folder, ignore_errors=True)
             folder.mkdir()
-            subprocess.run(online("unshare", "--mount", "sh", "-ec", _BOOTSTRAP), cwd=folder, check=True)
+            subprocess.run(["unshare", "--mount", "sh", "-ec", _BOOTSTRAP], cwd=folder, check=True)
             (folder / "complete").touch()
     return folder / "tree"
 
@@ -56,10 +57,10 @@ def sources(checkout: Path = ROOT) -> dict[str, Path]:
     extras = [one for name, listed in project["optional-dependencies"].items() if name != "dev" for one in listed]
     wanted, constraints = [*project["dependencies"], *extras, *_BUILD_TOOLS], checkout / "constraints.txt"
     stamp = CACHE / "wheels" / f".complete-{digest(*wanted, constraints.read_text())}"
-    with locked("wheels"):
+    with locked("wheels"), online():
         if not stamp.exists():
             pip = [sys.executable, "-m", "pip", "download", "--quiet", "--dest", stamp.parent]
-            subprocess.run(online(*pip, "--constraint", constraints, *wanted), check=True)
+            subprocess.run([*pip, "--constraint", constraints, *wanted], check=True)
             stamp.touch()
     return {"/mnt/debs": tree().with_name("debs"), "/mnt/wheels": stamp.parent}
 
@@ -78,6 +79,16 @@ def locked(name: str):
         yield
 
 
-def online(*command: str | Path) -> list[str | Path]:
-    """A command line that runs in the network where the tests began, also while they are in an engine's network."""
-    return ["nsenter", f"--net=/proc/{os.getpid()}/fd/{FIRST_NETWORK}", *command]
+@contextmanager
+def in_network(descriptor: int):
+    """This thread, and what it starts, uses a network namespace while the context is open."""
+    with Path("/proc/thread-self/ns/net").open() as before, ExitStack() as stack:
+        if not os.path.sameopenfile(descriptor, before.fileno()):
+            os.setns(descriptor)
+            stack.callback(os.setns, before)
+        yield
+
+
+def online():
+    """A context for downloads, which the network of an isolated engine does not allow."""
+    return in_network(_FIRST_NETWORK)

@@ -4,7 +4,6 @@ All runs of the tests build into one store of images below `.clients`, one at a 
 its own containers, volumes, mounts and network. So a test can publish a fixed port.
 """
 
-import os
 import subprocess
 from contextlib import contextmanager
 from pathlib import Path
@@ -25,12 +24,8 @@ def isolated(folder: Path):
     line = ["unshare", "--net", "--mount", "sh", "-ec", script]
     with subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdout.readline() == b"ready\n"
-        with Path(f"/proc/{holder.pid}/ns/net").open() as network:
-            os.setns(network)
-        try:
+        with Path(f"/proc/{holder.pid}/ns/net").open() as network, debian.in_network(network.fileno()):
             yield ["nsenter", f"--target={holder.pid}", "--mount", "--net", *_configured(folder, "/run/pod", _IMAGES)]
-        finally:
-            os.setns(debian.FIRST_NETWORK)
 
 
 def build(name: str, checkout: Path, options: list[str]) -> None:

@@ -5,7 +5,9 @@ import json
 import httpx2
 import pytest
 
-from tests.deploy.engine import Failed, s3_client
+from tests.clients.environments import FOLDER, environment
+from tests.deploy.debian import online
+from tests.deploy.engine import Failed, call, s3_client
 
 DATA = "stored in chunks\n" * 1000
 PUT, GET = ("trilith", "put", "-", "default/key"), ("trilith", "cat", "default/key")
@@ -53,6 +55,17 @@ def test_any_user_id_runs_with_nothing_writable_but_the_volume(engine, folder, t
         assert container.retry(*GET) == DATA
         container.retry("trilith", "status")
         assert container.stop() == 0
+
+
+def test_the_console_works_while_another_store_has_the_number_of_its_object_port(engine, image):
+    with online():
+        python = environment("console", FOLDER / "console" / "requirements.txt")
+    other = engine.start("--publish=127.0.0.1:9000:9000", image, "server", "/data")
+    own = engine.start("--publish=127.0.0.1:9001:9001", image, "server", "/data", "--console-address=:9001")
+    other.wait_healthy()
+    own.wait_healthy()
+    key = dict.fromkeys(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), "minioadmin")
+    call(python, FOLDER / "console" / "mapped_port.py", own.url(9001), environment=key)
 
 
 def test_the_health_check_fails_without_a_server(engine, image):

@@ -1,4 +1,4 @@
-"""The console's gate: the rights of the key, protection against other sites, and no content on its origin."""
+"""The console's gate: the rights of the key, protection against other sites, and no active content on its origin."""
 
 from urllib.parse import urlsplit
 
@@ -92,12 +92,12 @@ async def test_links_and_previews_use_the_configured_address() -> None:
     async with running_cluster(s3=S3Config(public_url="https://s3.example.com")) as cluster:
         browser = Browser(cluster, "x; script-src *")
         page = await browser.visit("GET", "/console/")
-        assert "frame-src https://s3.example.com;" in page.headers["content-security-policy"]
+        assert "frame-src 'self' https://s3.example.com;" in page.headers["content-security-policy"]
         await browser.sign_in()
         url = (await browser.call("POST", "/links", {"bucket": "default", "key": "a"})).json["url"]
         assert url.startswith("https://s3.example.com/default/a?X-Amz-Algorithm=")
         expected = {"url": "https://s3.example.com", "region": "us-east-1", "origins": ["https://s3.example.com"]}
-        assert (await browser.call("GET", "/endpoint")).json == expected
+        assert (await browser.call("GET", "/endpoint")).json.items() >= (expected | {"is_public": True}).items()
 
 
 async def test_a_browser_at_the_operator_port_may_fetch_objects_from_the_same_host() -> None:
@@ -111,10 +111,37 @@ async def test_a_browser_at_the_operator_port_may_fetch_objects_from_the_same_ho
         assert (await browser.call("POST", "/links", link | {"origin": "http://other.example"})).status == 400
 
 
+async def test_behind_a_proxy_the_console_relays_objects_in_a_sandbox() -> None:
+    async with running_cluster() as cluster:
+        browser, text, unknown = (
+            Browser(cluster, "console.example"),
+            "text/plain; charset=utf-8",
+            "application/octet-stream",
+        )
+        await browser.sign_in()
+
+        async def get(url: str, **headers: str):
+            return await cluster.call("GET", url, None, headers, key=None, app=cluster.apps.operator)
+
+        url = (await browser.call("POST", "/links", {"bucket": "default", "key": "a/../ü"})).json["url"]
+        active = ("text/html", "text/javascript", "text/css", "image/png,text/javascript")
+        for stored, served in (dict.fromkeys(active, unknown) | {"image/svg+xml": "image/svg+xml", text: text}).items():
+            path = "/rest/buckets/default/objects/a/../%C3%BC"
+            await browser.call("PUT", path, PAGE, content_type=stored, content_disposition="inline")
+            answer = await get(url)
+            assert (answer.body, answer.headers["content-type"]) == (PAGE, served)
+            assert answer.headers.get("content-disposition") == (None if stored == text else "attachment")
+            assert answer.headers["content-security-policy"].startswith("sandbox; default-src 'none';")
+            assert answer.headers["x-content-type-options"] == "nosniff"
+        assert (await get(url, range="bytes=1-6")).body == b"script"
+        for changed in (url.partition("?")[0], url.replace("%BC", "%B6")):
+            assert (await get(changed, cookie=browser.cookie)).status == 403
+
+
 async def test_a_wrong_host_does_not_change_the_content_security_policy() -> None:
     async with running_cluster() as cluster:
         page = await Browser(cluster, "x; script-src *").visit("GET", "/console/")
-        assert "frame-src 'none';" in page.headers["content-security-policy"]
+        assert "frame-src 'self';" in page.headers["content-security-policy"]
         assert "*" not in page.headers["content-security-policy"]
 
 

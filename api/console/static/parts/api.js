@@ -95,31 +95,40 @@ export function query(parameters) {
   return given.length ? `?${new URLSearchParams(given)}` : "";
 }
 
-// A link to an object that others can use.
-export async function link(bucket, key, more = {}) {
-  return (await call("POST", "/links", { bucket, key, ...more })).url;
+const REACH_MS = 5000;
+let reached; // the promise of `reachedOrigin`
+
+// Whether an address leads to this cluster's object port. Outside a container, another server may have the port's number.
+const isObjectPort = (origin, cluster) =>
+  fetch(`${origin}/.well-known/trilith/ports.json?cluster=${cluster}`, { signal: AbortSignal.timeout(REACH_MS) })
+    .then((response) => response.json())
+    .then((found) => found.cluster_id === cluster && found.serves === "object")
+    .catch(() => false);
+
+// The address at which this browser reaches the object port and accepts its certificate; '' if there is none.
+export function reachedOrigin({ origins, cluster_id: cluster }) {
+  reached ??= (async () => {
+    for (const origin of origins) if (await isObjectPort(origin, cluster)) return origin;
+    return "";
+  })();
+  return reached;
 }
 
-const REACH_MS = 5000;
-let reached; // the origin of the object port that has responded to this browser
+// Without an origin, the console relays the object.
+async function linkAt(origin, wanted) {
+  const { url } = await call("POST", "/links", { ...wanted, origin });
+  return origin ? url : location.origin + url;
+}
 
-const responds = (origin, waitMs) =>
-  fetch(`${origin}/minio/health/live`, { mode: "no-cors", cache: "no-store", signal: AbortSignal.timeout(waitMs) }).then(() => true, () => false);
+// A link to an object that others can use.
+export async function link(bucket, key, more) {
+  const endpoint = await call("GET", "/endpoint");
+  return linkAt(endpoint.is_public ? endpoint.url : await reachedOrigin(endpoint), { bucket, key, ...more });
+}
 
-// A link for this browser itself, at an address that it reaches and whose certificate it accepts.
+// A link for this browser itself.
 export async function ownLink(bucket, key, more) {
-  if (!reached) {
-    const { origins } = await call("GET", "/endpoint");
-    for (const origin of origins) {
-      // A page with HTTPS may not ask a port without it. The last address gets more time, since no other is left.
-      const isMixed = location.protocol === "https:" && origin.startsWith("http:");
-      if (!reached && (isMixed || await responds(origin, origin === origins.at(-1) ? 6 * REACH_MS : REACH_MS))) reached = origin;
-    }
-    if (!reached) {
-      throw new Failure(0, "NoObjectPort", `Objects come from ${origins.join(" or ")}, which this browser cannot use. Open it once to accept its certificate, if it has one. If the address is wrong, an administrator can set s3.public_url.`);
-    }
-  }
-  return link(bucket, key, { ...more, origin: reached });
+  return linkAt(await (reached ?? reachedOrigin(await call("GET", "/endpoint"))), { bucket, key, ...more });
 }
 
 export const CUSTOMER_KEY = "This object is encrypted with a client's own key, so only that client can read it.";

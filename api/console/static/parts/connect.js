@@ -1,7 +1,7 @@
 // The endpoint of the cluster, and how to point common clients at it.
 
 import { html, useState } from "../vendor/preact.js";
-import { call } from "./api.js";
+import { call, reachedOrigin } from "./api.js";
 import { Copied, CopyButton, Waiting, useLoaded } from "./fields.js";
 
 const CLIENTS = {
@@ -32,11 +32,13 @@ const isLocal = (url) => /^https?:\/\/(localhost|127\.[\d.]+|\[::1\])(:|$)/.test
 
 export function Connect() {
   const found = useLoaded((signal) => call("GET", "/endpoint", undefined, { signal }), []);
+  const isUnreachable = useLoaded(async () => found.data?.is_public === false && !await reachedOrigin(found.data), [found.data]).data;
   const [client, setClient] = useState("AWS CLI");
   return html`
     <${Waiting} loaded=${found}>${(endpoint) => html`
       <div class="connect">
         <${Copied} label="Endpoint" text=${endpoint.url} />
+        ${isUnreachable && html`<p class="soft">This browser does not reach the store at this address. Use the address at which your container or proxy publishes the object port. An administrator can store it as s3.public_url.</p>`}
         <div class="tabs" role="group" aria-label="Client">
           ${Object.keys(CLIENTS).map((name) => html`<button aria-pressed=${name === client ? "true" : "false"} onClick=${() => setClient(name)}>${name}</button>`)}
         </div>

@@ -1,4 +1,4 @@
-// Previews of images, text, video and sound. They come from the object port; text is shown in a frame without rights.
+// Previews of images, text, video and sound. Text is shown in a frame without rights.
 
 import { html, useState } from "../../vendor/preact.js";
 import { ownLink } from "../../parts/api.js";
@@ -43,7 +43,6 @@ export function Preview({ bucket, entry }) {
   const broken = () => setBroken(true);
   if (tooLong) return html`<p class="preview none">Text of more than ${size(TEXT_BYTES_MAX)} has no preview.</p>`;
   if (!shown) return null;
-  if (made.error?.code === "NoObjectPort") return html`<p class="preview none">${made.error.message}</p>`;
   if (isBroken || made.error) return html`<p class="preview none">There is no preview of this file.</p>`;
   if (!made.data) return html`<div class="preview ${kind}" aria-busy="true" />`;
   const name = entry.key.split("/").pop();
