@@ -35,6 +35,9 @@ RUN ln -s /opt/trilith/bin/trilith /usr/bin/minio \
  && ln -sf /opt/trilith/bin/mc /usr/bin/mc \
  && ln -sf bash /usr/bin/sh
 COPY --from=libraries /opt/trilith /opt/trilith
+# A new volume gets the mode of this folder, so that any user id can write to it.
+RUN install --directory --mode 777 /data
+VOLUME /data
 ENV PATH=/opt/trilith/bin:$PATH
 EXPOSE 9000 9001
 STOPSIGNAL SIGTERM
@@ -42,18 +45,14 @@ ENTRYPOINT ["trilith"]
 
 # With `--target minio`: runs as root, as MinIO's image does, so that it can write to each volume of an existing service.
 FROM system AS minio
-# A new volume gets the mode of this folder, so that any user id can write to it.
-RUN install --directory --mode 777 /data
-VOLUME /data
 CMD ["server"]
 COPY --from=build /installed /
 
 FROM system
-RUN useradd --uid 1000 --home-dir /data trilith && install --directory --mode 777 --owner 1000 --group 1000 /data
+RUN useradd --uid 1000 --home-dir /data trilith
 ENV TRILITH_DIR=/data
 USER 1000
-VOLUME /data
 HEALTHCHECK --start-period=2m CMD ["curl", "--fail", "--silent", "--show-error", "--noproxy", "*", "--max-time", "5", \
   "http://127.0.0.1:9000/minio/health/cluster/read"]
-CMD ["up", "--listen", "0.0.0.0", "--insecure-listen"]
+CMD ["up", "--listen", "::", "--insecure-listen"]
 COPY --from=build /installed /
