@@ -319,7 +319,7 @@ def lock_file(path: Path) -> int:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_BINARY, 0o600)
         try:
             msvcrt.locking(fd, msvcrt.LK_NBLCK, 1)
-        except PermissionError:
+        except OSError:
             os.close(fd)
             raise BlockingIOError(errno.EAGAIN, "another process has locked it", str(path)) from None
         return fd

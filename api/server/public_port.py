@@ -41,6 +41,8 @@ async def open_public_port(
             "`trilith up` with that port on loopback"
         )
         await trio.sleep_forever()
+    if config.s3.like_minio and host == "0.0.0.0":  # noqa: S104 - `trilith server` keeps IPv6 when it gets a certificate
+        host = "::"
     folder, logged = config.path(config.identity.tls), ""
     local.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # or else the two sockets exclude each other
     state = workers.add(f"{name}_{_WORKER}")  # so that the status shows a failure

@@ -4,6 +4,7 @@ import errno
 import json
 import os
 import socket
+import ssl
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -14,6 +15,8 @@ import pytest
 from api.client.endpoint import Access
 from cluster.linux import fail_calls
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
+from cluster.local.public import AUTHORITY
+from cluster.ports import parse_listen
 from cluster.work_folder import live_folder
 from tests.polling import block_until
 from tests.probe.conftest import Http
@@ -43,7 +46,7 @@ pathlib.Path.read_text = read_text
 
 @contextmanager
 def server(folders, **options):
-    """The URL of a server on all addresses, which `trilith down` ends."""
+    """The URLs of a server on all addresses, which `trilith down` ends."""
     line = [*TRILITH, "server", *folders, "--address", ":0", "--console-address", ":0"]
     root = {"MINIO_ROOT_USER": "shop", "MINIO_ROOT_PASSWORD": "long-secret"}
     with subprocess.Popen(line, env=os.environ | root, **options) as process:
@@ -66,7 +69,7 @@ def test_a_server_needs_nothing_newer_than_linux_3_10(folder, tmp_path, monkeypa
     (tmp_path / "sitecustomize.py").write_text(OLD_SYSTEM)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     old = {"preexec_fn": partial(fail_calls, AFTER_3_10, getattr(errno, error))}
-    tries = subprocess.run([sys.executable, "-c", "import os; os.getrandom(1)"], check=False, **old)
+    tries = subprocess.run([sys.executable, "-c", "import os; os.pidfd_open(1)"], check=False, **old)
     assert tries.returncode, "the filter is not in force"
     folders = [folder / str(number) for number in range(drives)]
     bodies = {f"/box/{size}": random_bytes(size) for size in (100, 50_000, 9_000_000)}
@@ -99,3 +102,10 @@ def test_a_bare_port_includes_ipv6_and_clients_of_ipv4_keep_their_address(folder
         assert six.s3("PUT", "/box?policy=", json.dumps({"Statement": [allowed]}).encode()).status == 204
         assert [http("GET", "/box", key=False).status for http in (four, six)] == [200, 403]
         assert client(urls.operator.replace("127.0.0.1", "[::1]"))("GET", "/status").status == 200
+        subprocess.run([*TRILITH, "certificate", "renew", "s3.example.com", "--dir", folder], check=True)
+    trusting = ssl.create_default_context(cafile=folder / "tls" / AUTHORITY)
+    with server([folder]) as urls:
+        assert client(urls.object).s3("HEAD", "/box").status == 200
+        for host in ("::1", "127.0.0.2"):
+            connect = partial(socket.create_connection, (host, parse_listen(urls.object)[1]))
+            trusting.wrap_socket(block_until(connect, retried=(OSError,)), server_hostname="s3.example.com").close()
