@@ -17,6 +17,7 @@ from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, Stewar
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
 from cluster.local.endpoints import is_copy
+from cluster.names import addresses_of
 from cluster.ports import host_of, is_taken, with_host
 
 _ANYWHERE = "localhost"
@@ -141,13 +142,7 @@ def is_this_host(name: str) -> bool:
 
     False if the name cannot be resolved.
     """
-    if is_named(name):
-        return True
-    try:
-        found = socket.getaddrinfo(name, 0, type=socket.SOCK_DGRAM)
-    except (OSError, UnicodeError):
-        return False
-    return any(_is_own(family, place[0]) for family, _, _, _, place in found)
+    return is_named(name) or any(map(_is_own, addresses_of(name)))
 
 
 def is_named(name: str) -> bool:
@@ -159,17 +154,17 @@ def is_named(name: str) -> bool:
     )
 
 
-def _is_own(family: socket.AddressFamily, host: str | int) -> bool:
+def _is_own(host: str) -> bool:
     """Whether this host has an address. If so, the kernel chooses that same address as the source of packets to it.
 
     Binding the address would prove nothing, because some hosts can bind addresses that they do not have
     (net.ipv4.ip_nonlocal_bind).
     """
-    address = ipaddress.ip_address(str(host).partition("%")[0])
+    address = ipaddress.ip_address(host.partition("%")[0])
     if address.is_unspecified or address.is_loopback:
         return True
     try:
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM) as probe:
             probe.connect((host, 9))  # sends nothing
             return bool(probe.getsockname()[0] == host)
     except OSError:

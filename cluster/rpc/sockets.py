@@ -9,6 +9,7 @@ address. Loopback addresses have none, so a cluster on one machine that is creat
 """
 
 import errno
+import ipaddress
 import os
 import socket
 import stat
@@ -24,6 +25,7 @@ from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
 from cluster.identity import NodeIdentity, peer_name
 from cluster.limits import UNIX_PATH_BYTES_MAX
+from cluster.names import addresses_of, is_slow
 from cluster.ports import host_of
 from cluster.rpc.streams import Connection, TlsConnection, take_over
 
@@ -56,10 +58,20 @@ async def dial(address: Address, peer: str, me: NodeIdentity) -> Connection:
     if context is None:
         raise Refused("TlsRequired", f"{address} is not dialled without TLS: node {me.name} has no certificate")
     try:
-        connection = take_over(await trio.open_tcp_stream(address.host, address.port), context, peer)
+        connection = take_over(await trio.open_tcp_stream(await _looked_up(address.host), address.port), context, peer)
     except OSError as error:
         raise Unavailable("NotConnected", f"no connection to {peer} at {address}: {error}") from error
     return await _authenticated(connection, peer)
+
+
+async def _looked_up(host: str) -> str:
+    """The address of a host. A name with several addresses stays a name, so that trio tries them all, unless a second
+    lookup would be slow. Raises OSError."""
+    with suppress(ValueError):
+        return str(ipaddress.ip_address(host))
+    if not (found := await trio.to_thread.run_sync(addresses_of, host, abandon_on_cancel=True)):
+        raise OSError("the name does not resolve")
+    return found[0] if len(found) == 1 or is_slow(host) else host
 
 
 async def _dial_unix(address: UnixAddress) -> Connection:
