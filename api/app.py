@@ -74,6 +74,7 @@ from api.operator.openapi import openapi_blueprint
 from api.operator.process import Process
 from api.operator.quotas import quotas_blueprint
 from api.operator.status.handler import Status, status_blueprint
+from api.operator.status.host_checks import SurveyedHost
 from api.operator.targets import notifications_blueprint, targets_blueprint
 from api.operator.trace import trace_blueprint
 from api.operator.users import users_blueprint
@@ -99,7 +100,6 @@ from api.server.request_limit import RequestLimit
 from api.server.request_log import request_ids
 from cluster.config import Config
 from cluster.identity import Credentials, NodeIdentity
-from cluster.local.endpoints import STARTING_FILE
 from cluster.sealing import Sealer
 from cluster.tracing.spans import open_exporter
 from metaraft.direct.reader import DirectReader
@@ -263,7 +263,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     )
     data.nodes.workers.limited = places.rates.reached
     port = new_port(edge_gate.handle, router.error, admit=edge_gate.admit, polled=POLLED, places=places)
-    checks = Health(data.nodes, process, Replicated(config.copies), config.path(config.run) / STARTING_FILE)
+    checks = Health(config, data.nodes, process, SurveyedHost(config, status))
     health = partial(health_blueprint, checks, ids, config, process)
     return ObjectApp(
         **vars(data),

@@ -3,6 +3,7 @@
 import math
 import os
 import socket
+import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -21,7 +22,7 @@ from api.host_sync.sharing import RENEWAL_CHECK_S, renew_certificate
 from api.host_sync.turns import STEADY_S, wait_for_turn
 from api.server.certificates import Certificate
 from api.server.lifetime import await_signal, begin_shutdown
-from api.server.public_port import has_closed_port, open_public_port
+from api.server.public_port import closed_port, open_public_port
 from api.server.server import serve
 from api.server.sockets import BatchListener, Listener, TlsListener, address_of, bind
 from api.trace.recorder import Recorder
@@ -96,7 +97,7 @@ async def run_api(
     """Serve on both ports until `stopping` or new settings, then complete open requests."""
     apps = compose(config, node.name, me, credentials, cluster_key)
     code, workers = RoleExit.DONE, apps.nodes.workers
-    workers.phase = "starting"
+    workers.phase, workers.started_s = "starting", time.time()
     graceful_s = _GRACEFUL_SHARE * config.timings.shutdown_s
     tls = Certificate(node.tls_cert, node.tls_key).context if node.tls_cert else None
 
@@ -154,7 +155,7 @@ async def _note_healthy(apps: Apps) -> None:
     workers = apps.nodes.workers
     while workers.phase == "starting":
         await trio.sleep(STEADY_S)
-        if not has_closed_port(workers):
+        if not closed_port(workers):
             workers.phase = "serving"
 
 

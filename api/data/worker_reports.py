@@ -39,6 +39,7 @@ class ClusterWorkers:
     restarts_stalled: bool = False
     removed_disks: dict[str, str] = field(default_factory=dict)  # by chunk daemon, a steward of its host
     lost: LostObjects | None = None  # as `steward` has found
+    started_s: dict[str, float] = field(default_factory=dict)  # each on the clock of its process
 
 
 async def read_workers(nodes: Nodes) -> ClusterWorkers:
@@ -67,7 +68,8 @@ async def read_workers(nodes: Nodes) -> ClusterWorkers:
     removed = {disk: name for name, one in found.items() for disk in one.removed_disks}
     garbage = found[steward].garbage if epoch else None
     lost = found[steward].lost if epoch else None
-    return ClusterWorkers(by_process, steward if epoch else None, garbage, limited, phases, stalled, removed, lost=lost)
+    holder, started_s = steward if epoch else None, {name: one.started_s for name, one in found.items()}
+    return ClusterWorkers(by_process, holder, garbage, limited, phases, stalled, removed, lost, started_s)
 
 
 async def publish_workers(nodes: Nodes) -> None:

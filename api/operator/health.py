@@ -6,9 +6,12 @@
 | `cluster` | there is a quorum of members, and by their last status enough disks can take a write |
 | `ready` | the same, and this process has reached the cluster since its start |
 | `cluster/read` | this process reaches a quorum of members and a disk, so it can serve reads and deletes |
+| `cluster?maintenance=true` | this host may stop (`api.operator.status.stopping`); otherwise 412 |
+| `cluster/read?caught-up=true` | as `cluster/read`, but the host that has started last must have caught up |
 
-A check that fails gets 503, with the reason in a header. Checks are neither counted as requests nor subject to the
-limit on requests in progress, so a busy process still passes them.
+All but `live` and `maintenance` also need the port for other machines to be open, if the cluster has one. A check that
+fails gets 503, with the reason in a header. Checks are neither counted as requests nor subject to the limit on requests
+in progress, so a busy process still passes them.
 
 The certificate of the cluster's authority for clients (`cluster.local.public`) and the numbers of the ports
 (`api.http.ports`) are served in the same way.
@@ -18,7 +21,7 @@ import os
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 import trio
@@ -34,12 +37,13 @@ from api.native.errors import error_response
 from api.operator.process import Process
 from api.server.exchanges import Exchange, asgi_send
 from api.server.port import ObjectPort
+from api.server.public_port import closed_port
 from api.server.request_log import RequestLog
 from cluster.config import Config
 from cluster.errors import TrilithError
-from cluster.local.endpoints import FAILED_FILE
+from cluster.local.endpoints import FAILED_FILE, STARTING_FILE
 from cluster.local.public import AUTHORITY, AUTHORITY_PATH, has_authority
-from metaraft.protocol.model import Scheme, SpaceInfo
+from metaraft.protocol.model import Replicated, SpaceInfo
 
 CACHE_S = 1.0
 """How long the result of a metadata query is reused. Anybody may send checks, so they must not cost a query each."""
@@ -49,6 +53,9 @@ PROBE_S = 3.0
 CHECKS = (b"/minio/health/live", b"/minio/health/ready", b"/minio/health/cluster", b"/minio/health/cluster/read")
 PATHS = (*CHECKS, AUTHORITY_PATH.encode(), PORTS_PATH.encode())
 _METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
+
+_NEEDED = "this host is needed; see `trilith host list`"
+"""The true reason may name a bucket, which a request without a key must not learn."""
 
 
 class PortApp(QuartTrio):
@@ -82,15 +89,24 @@ class PortApp(QuartTrio):
             await self.asgi_app(scope, trio.sleep_forever, send)
 
 
-class Health:
-    """Decides the health checks. All fail until the file `starting` is gone."""
+class HostChecks(Protocol):
+    """The checks that need a survey of all hosts (`api.operator.status.host_checks`)."""
 
-    def __init__(self, nodes: Nodes, process: Process, scheme: Scheme, starting: Path) -> None:
-        self._starting: Path | None = starting
-        self._failed = starting.with_name(FAILED_FILE)
+    async def may_stop(self) -> bool: ...
+
+    async def catching_up(self) -> str | None: ...
+
+
+class Health:
+    """Decides the health checks. All fail until `STARTING_FILE` is gone."""
+
+    def __init__(self, config: Config, nodes: Nodes, process: Process, host: HostChecks) -> None:
+        self._starting: Path | None = config.path(config.run) / STARTING_FILE
+        self._failed = config.path(config.run) / FAILED_FILE
+        self.host = host
         self._nodes = nodes
         self._process = process
-        self._scheme = scheme
+        self._scheme = Replicated(config.copies)
         self._lock = trio.Lock()
         self._read_at = float("-inf")
         self._found: SpaceInfo | str = "not known yet"
@@ -104,6 +120,8 @@ class Health:
             return "the metadata or all disks have failed; see `trilith status`"
         if check == "live":
             return None
+        if reason := closed_port(self._nodes.workers, "object"):
+            return f"the port for other machines is closed ({reason.partition(':')[0]})"
         if check == "ready" and not self._process.bucket_made.is_set():
             return "this process has not reached a quorum since its start"
         found = await self._space()
@@ -137,8 +155,14 @@ def health_blueprint(health: Health, ids: Iterator[str], config: Config, process
         request_id, began, found = next(ids), trio.current_time(), messages.Response(200)
         try:
             messages.parse_headers(request.scope["headers"])  # refuses ambiguous headers, as all other routes do
-            if reason := await health.failure(check):
-                found = messages.Response(503, (("x-unhealthy", reason), ("retry-after", "1")))
+            if check in ("cluster", "read") and request.args.get("maintenance") == "true":
+                code, reason = 412, None if await health.host.may_stop() else _NEEDED
+            else:
+                code, reason = 503, await health.failure(check)
+                if reason is None and check == "read" and request.args.get("caught-up") == "true":
+                    reason = await health.host.catching_up()
+            if reason:
+                found = messages.Response(code, (("x-unhealthy", reason), ("retry-after", "1")))
         except TrilithError as error:
             found = error_response(error, request_id)
         if found.status != 200:  # monitors poll constantly, so successes are not logged

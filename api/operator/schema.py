@@ -202,7 +202,8 @@ class HostFacts(msgspec.Struct):
 
     `state` is `up`, `degraded` if a part of it does not work, or `down` if nothing of it responds. `remedy` is the
     command that replaces a host that is down, or that shows the cause on a degraded one. The bytes are
-    those of the disks that respond. `folder` is the cluster's folder on the host, if it is known.
+    those of the disks that respond. `folder` is the cluster's folder on the host, if it is known. `needed` says why the
+    host may not stop at present, and is empty if it may.
     """
 
     name: str
@@ -214,6 +215,7 @@ class HostFacts(msgspec.Struct):
     free_bytes: int
     remedy: str
     folder: str = ""
+    needed: str | None = None
 
 
 class ProtectionFacts(msgspec.Struct):
@@ -501,6 +503,11 @@ class StatusFacts(msgspec.Struct):
     paused: bool | None = None
     backlogs: list[BacklogFacts] = []
     lost_objects: LostObjectsFacts | None = None
+
+    @property
+    def own_host(self) -> HostFacts | None:
+        """The host of the API process that has responded; None until a disk of that host has responded."""
+        return next((host for host in self.hosts if self.api.name in host.services), None)
 
 
 class HostList(msgspec.Struct):

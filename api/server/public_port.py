@@ -62,6 +62,8 @@ async def open_public_port(
             return TlsListener(BatchListener(bound), context)
 
 
-def has_closed_port(workers: WorkerStates) -> bool:
-    """Whether `open_public_port` fails in this process."""
-    return any(one.failures for one in workers.states if one.name.endswith(_WORKER))
+def closed_port(workers: WorkerStates, name: PortName | None = None) -> str:
+    """Why `open_public_port` fails in this process, for one port or for any; empty if it does not."""
+    return next(
+        (one.error for one in workers.states if one.failures and one.name.endswith(f"{name or ''}_{_WORKER}")), ""
+    )

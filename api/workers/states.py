@@ -84,6 +84,8 @@ class WorkerStates(msgspec.Struct, array_like=True):
     removed_disks: list[str] = []
     """The chunk daemons that a steward's host keeps although their disks were removed."""
     lost: LostObjects | None = None
+    started_s: float = 0.0
+    """When an API process has started, as Unix time on its own clock."""
 
     def add(self, name: str) -> WorkerState:
         self.states.append(WorkerState(name))

@@ -2,6 +2,7 @@
 
 import click
 
+from api.cli.local.status import needed_hosts
 from api.cli.options import operator_client, reaches_operator
 from api.cli.output import print_json, table
 from api.client.http import decode
@@ -27,6 +28,8 @@ def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
     click.echo(table(rows))
     for line in (describe_down(host) for host in facts.hosts if host.state == "down"):
         click.echo(shown(line))
+    for line in needed_hosts(facts):
+        click.echo(line)
 
 
 def _cells(host: HostFacts) -> tuple[str, ...]:

@@ -60,6 +60,7 @@ def missing(facts: Facts, own: Collection[str], failed: Mapping[str, str]) -> Mi
     for member in facts["members"]:
         if member["name"] in own and member["name"] != facts["leader"] and member.get("refusal") in _UNWRITABLE:
             nodes[member["name"]] = f"{member['name']}: {member['shortage']}"
+    nodes |= _closed_ports(facts, own)
     if foreign := [member["host"] for member in facts["members"] if member.get("is_foreign")]:
         return Missing(facts["leader"] is not None, nodes, other_cluster(foreign[0]), False)
     if facts["leader"] is None:
@@ -90,6 +91,14 @@ def describe(found: Missing) -> str:
     """A heading, and a line for each missing thing. Scripts look for the word "ready", so the heading avoids it."""
     heading = "Trilith serves, but something is missing:" if found.serves else "Trilith runs, but does not serve yet:"
     return "\n  ".join(filter(None, (heading, *dict.fromkeys(found.nodes.values()), found.cluster)))
+
+
+def _closed_ports(facts: Facts, own: Collection[str]) -> dict[str, str]:
+    return {
+        one["process"]: f"{one['process']} does not listen for other machines: {one['error']}"
+        for one in facts.get("workers", ())
+        if one["process"] in own and one["name"].endswith("_public_port") and one["state"] in ("retrying", "failing")
+    }
 
 
 def _is_read(disk: Facts) -> bool:

@@ -129,7 +129,7 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: b
     for title, lines in sections.items():
         if lines:
             click.echo("\n  ".join((title, *map(shown, lines))))
-    for line in (*_nodes(facts, stopped, in_full=in_full), *_backups(facts), *_layout(facts)):
+    for line in (*_nodes(facts, stopped, in_full=in_full), *_backups(facts), *_layout(facts), *needed_hosts(facts)):
         click.echo(line)
     if local := [process for process in local if in_full or process["state"] != "running"]:
         click.echo("processes of this host:")
@@ -218,6 +218,12 @@ def _layout(facts: StatusFacts) -> Iterator[str]:
         holds = facts.state == "ok" or (is_whole and not facts.crowded)
         yield "layout:" if holds else "layout, once all nodes are up and all chunks have their replicas:"
         yield from (f"  {line}" for line in facts.protection.summary)
+
+
+def needed_hosts(facts: StatusFacts) -> Iterator[str]:
+    """Lines about the hosts that may not stop, in a cluster of several hosts."""
+    for reason in dict.fromkeys(host.needed for host in facts.hosts if host.needed and len(facts.hosts) > 1):
+        yield shown(f"do not stop {', '.join(host.name for host in facts.hosts if host.needed == reason)}: {reason}")
 
 
 def _worker(worker: WorkerFacts) -> str:

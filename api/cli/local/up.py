@@ -31,10 +31,11 @@ from api.cli.local.first_start import (
 )
 from api.cli.local.folders.folder_set import HANG_S, FolderSet
 from api.cli.local.named_paths import start_as_owner
-from api.cli.options import copies_option, directory_argument, shape_of, shape_options
-from api.cli.output import say
+from api.cli.options import copies_option, directory_argument, shape_of, shape_options, yes_option
+from api.cli.output import confirm, say
 from api.client import known_clusters
-from api.client.endpoint import directory_of
+from api.client.endpoint import directory_of, local
+from api.client.http import Client, decode
 from cluster.config import FILE_NAME, Config, load, role_of
 from cluster.disk import free_bytes
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
@@ -59,7 +60,7 @@ from cluster.local.hosts import (
 )
 from cluster.local.owner import act_as_owner, refuse_files_of_root
 from cluster.local.public import advice_for, has_authority
-from cluster.local.restored import refuse_unfinished_recovery
+from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery
 from cluster.local.shown_log import DETACHED_VARIABLE, unblock_stderr
 from cluster.local.supervisor import PID_FILE, RUN_NAME, Supervisor, already_running, locked
 from cluster.local.systemd import unit
@@ -68,6 +69,9 @@ from cluster.memory import STARTED_SHARE, rest_bytes, shortage
 from cluster.ports import is_loopback, join_listen, parse_listen, require_reachable_name, reserved_ports
 from cluster.process import find_process, leaves, read_pid
 from cluster.work_folder import is_supervised, is_work_folder, live_folder
+
+_STATUS_S = 10.0  # how long `down` waits for the status (chosen)
+_NOT_KNOWN = "it is not known whether the cluster can spare this host"
 
 address_option = click.option("--address", help="Where other hosts reach this one, if they are to join.")
 
@@ -89,19 +93,20 @@ def init(directory: str | None, **shape: Any) -> None:
     you give --public-url.
     """
     folder = directory_of(directory)
-    create_cluster(folder, start_as_owner(folder, shape))
+    made = create_cluster(folder, start_as_owner(folder, shape))
+    if own_host(made):
+        where = shlex.quote(str(folder))
+        say(f"start it: {program()} up {where} --detach\nthen let others join: {program()} host add --dir {where}")
 
 
-def create_cluster(folder: Path, shape: dict[str, Any]) -> None:
+def create_cluster(folder: Path, shape: dict[str, Any]) -> Config:
     """Create a cluster. `shape` has the given options of `trilith init`."""
     refuse_minio_data([folder, *shape.get("disks", ())])
     with locked(folder / RUN_NAME):
         refuse_unfinished_recovery(folder)
         made = _create(folder, shape)
     click.echo(f"made cluster {made.cluster_id} in {made.base}")
-    if own_host(made):
-        where = shlex.quote(str(folder))
-        say(f"start it: {program()} up {where} --detach\nthen let others join: {program()} host add --dir {where}")
+    return made
 
 
 def _create(folder: Path, shape: dict[str, Any], *, forks: bool = False) -> Config:
@@ -255,7 +260,7 @@ def _run_host(folders: FolderSet, shape: dict[str, Any], steps: Sequence[foregro
     foreground.check_startable(whole, config)
     _check_memory(config)
     known_clusters.remember(folders.home, [one.path for one in folders.folders])
-    if not config.member and not config.chunkd and not advice:
+    if not config.member and not config.chunkd and not advice and not (folder / JOINING_FILE).exists():
         say("no member and no chunk daemon has an address of this host; if one was just added, start this again")
     _say_advice(whole)
     if not whole.steward:
@@ -525,17 +530,39 @@ def _options(shape: dict[str, Any]) -> list[str]:
 
 @click.command()
 @directory_argument()
-def down(directory: str | None) -> None:
+@yes_option
+def down(directory: str | None, yes: bool) -> None:
     """Stop the cluster in DIRECTORY (default ./data).
 
-    If the cluster has several hosts, this stops only this one.
+    If the cluster has several hosts, this stops only this one. If the others need this host, it warns, and on a
+    terminal it asks first.
     """
     folder = directory_of(directory)
     act_as_owner(folder)
+    if _is_for_hosts(folder) and (warning := _warning_before_stop(folder)):
+        say(f"warning: {warning}")
+        if not yes and os.isatty(0) and os.isatty(2):
+            confirm("nothing was stopped")
     stop_cluster(folder)
     if directory is None and not (folder / FILE_NAME).exists():  # stopping is too drastic for a guess
         for other in known_clusters.with_services():
             say(f"`{program()} down {shlex.quote(str(other))}` stops the one that you have started there")
+
+
+def _warning_before_stop(folder: Path) -> str:
+    """What speaks against a stop of this host. A cluster without a leader has nothing left to lose."""
+    from api.operator.schema import StatusFacts  # the supervisor would keep the module
+
+    try:
+        with Client(local(load(folder / FILE_NAME), read_endpoints(folder).operator), timeout_s=_STATUS_S) as client:
+            facts = decode(client.call("GET", "/status", repeatable=False), StatusFacts)
+    except (TrilithError, OSError):
+        return _NOT_KNOWN if is_supervised(live_folder(folder)) else ""
+    if len(facts.hosts) == 1 or facts.leader is None:
+        return ""
+    if (host := facts.own_host) is None or host.needed is None:
+        return _NOT_KNOWN
+    return host.needed and f"the cluster needs this host: {host.needed}"
 
 
 def stop_cluster(folder: Path) -> None:

@@ -5,7 +5,7 @@ Then all subjects are read concurrently. The worst finding decides the state.
 """
 
 from collections import Counter
-from collections.abc import Container, Hashable, Iterator, Mapping
+from collections.abc import Collection, Container, Hashable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import get_args
@@ -55,6 +55,7 @@ from api.operator.status import (
     rewrites,
     services,
     slices,
+    stopping,
     workers,
 )
 from api.operator.status.report import Memory, Report, Survey, Table
@@ -165,6 +166,8 @@ class Status:
         causes = await _read_subjects(survey, reports)
         facts, whole = survey.facts, reports["status"]
         facts.unknown = [name for name in SUBJECTS if name in causes]
+        for host in facts.hosts:
+            host.needed = "" if host.state == "down" else stopping.why_needed(survey, host)
         for cause, names in grouped(facts.unknown, causes.__getitem__).items():
             whole.add("unknown", f"not known: {', '.join(names)} ({cause})")
         known = {name: report for name, report in reports.items() if name not in causes}
@@ -175,6 +178,13 @@ class Status:
         whole.measure(_BACKLOGS, facts.backlogs, work="work")
         whole.measure_states("trilith_cluster_state", "As in `trilith status`.", ("state",), _STATES, [(facts.state,)])
         return facts, [*_counts(findings, known), *(table for report in known.values() for table in report.tables)]
+
+    async def survey_for_stop(self) -> Survey:
+        """A reading with only the subjects that `api.operator.status.stopping` needs."""
+        survey = await self._survey()
+        reports = {name: Report(name, survey, None) for name in SUBJECTS}
+        survey.facts.unknown = [*await _read_subjects(survey, reports, stopping.SUBJECTS)]
+        return survey
 
     async def _survey(self) -> Survey:
         config, meta, nodes, memory = self._config, self._meta, self._nodes, self._memory
@@ -218,6 +228,7 @@ class Status:
             capacity=capacity_of(nodes),
             copies=config.copies,
         )
+        services.locate_own(facts, {node.name for node in nodes.up() if node.on_this_host})
         facts.hosts = hosts.host_facts(facts, config.home, partial(capacity_of, nodes))
         for host in facts.hosts:
             host.folder = config.home if len(facts.hosts) == 1 else memory.folders.get((host.name, ""), "")
@@ -240,13 +251,15 @@ class Status:
         )
 
 
-async def _read_subjects(survey: Survey, reports: Mapping[str, Report]) -> dict[str, str]:
+async def _read_subjects(
+    survey: Survey, reports: Mapping[str, Report], of_metadata: Collection[str] = OF_METADATA
+) -> dict[str, str]:
     """Fill the reports. Returns the subjects that could not be read, each with the cause."""
     for name, read_nodes in OF_NODES.items():
         read_nodes(survey, reports[name])
     if (space := survey.space) is None:
-        return dict.fromkeys(OF_METADATA, "the metadata has no quorum")
-    causes = dict.fromkeys(OF_METADATA, "the metadata did not respond in time")
+        return dict.fromkeys(of_metadata, "the metadata has no quorum")
+    causes = dict.fromkeys(of_metadata, "the metadata did not respond in time")
 
     async def read(name: str) -> None:
         try:
@@ -257,7 +270,7 @@ async def _read_subjects(survey: Survey, reports: Mapping[str, Report]) -> dict[
 
     with trio.move_on_after(survey.config.timings.metadata_deadline_s + survey.meta.patience_s):
         async with trio.open_nursery() as nursery:
-            for name in OF_METADATA:
+            for name in of_metadata:
                 nursery.start_soon(read, name)
     for name in pause.SILENCED if space.paused else ():
         reports[name].findings.clear()

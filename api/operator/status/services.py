@@ -2,11 +2,11 @@
 memory of this host."""
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 
 from api.data.layout import name_order
 from api.http.counters import Row
-from api.operator.schema import ChunkdFacts, ServiceFacts
+from api.operator.schema import ChunkdFacts, ServiceFacts, StatusFacts
 from api.operator.status.hosts import nodes_of_down_hosts
 from api.operator.status.report import Report, Survey, listed
 from chunkd.protocol.messages import PollerReport
@@ -53,6 +53,14 @@ def _read_memory(survey: Survey, report: Report) -> None:
         f"caches; {survey.facts.api.name} has {transfer_bytes // MIB} MiB for transfers",
     )
     report.measure(_MEMORY, [memory_budget])
+
+
+def locate_own(facts: StatusFacts, local_disks: Container[str]) -> None:
+    """If the reports do not reveal the host of this process, take it from the disks behind Unix sockets."""
+    hosts = {one.host for one in facts.chunkds if one.name in local_disks}
+    for one in facts.services:
+        if one.name == facts.api.name and not one.host and len(hosts) == 1:
+            [one.host] = hosts
 
 
 def services(config: Config, own_name: str, reports: Sequence[tuple[ChunkdFacts, PollerReport]]) -> list[ServiceFacts]:

@@ -18,6 +18,9 @@ _OF_DRIVES = ("NoSpace", "DriveReadOnly", "DriveHangs")
 _OF_PLAIN_PORTS = ("object_https", "operator_https")
 """They attempt nothing (`api.server.public_port`). Their error is the whole finding, with its remedy."""
 
+_OF_PUBLIC_PORTS = ("object_public_port", "operator_public_port")
+"""Their first error already keeps clients out."""
+
 _WORKERS: tuple[Row[WorkerFacts], ...] = (
     ("trilith_worker_failing", "Whether it keeps failing or hangs.", lambda one: one.state in ("failing", "stuck")),
     ("trilith_worker_success_timestamp_seconds", "Its last success, Unix time.", lambda one: one.succeeded_s),
@@ -58,4 +61,8 @@ def _report_worker(state: WorkerState, service: ServiceFacts, quorum_since_s: fl
         text = f"the worker {state.name} of {service.name} {fault}"
         if state.name in _OF_PLAIN_PORTS:
             text, words = f"{service.name}: {state.error}", ()
+        elif state.name in _OF_PUBLIC_PORTS:
+            port = state.name.partition("_")[0]
+            severity, words = "degraded", ()
+            text = f"the {port} port of {service.name} is closed to other machines: {state.error}"
         report.add(severity, text, *words, host=service.host, since_ms=int(1000 * since_s))

@@ -23,11 +23,12 @@ export const freeOf = (disk) => disk.bytes_total > 0 && `${size(disk.bytes_free)
 
 export const placeOf = ({ folder, drive }) => [folder, drive].filter(Boolean).join(" on ");
 
-function Host({ host, disks }) {
+function Host({ host, disks, isAlone }) {
   const [kind, state] = HOST_STATES[host.state] ?? HOST_STATES.degraded;
   return html`
     <section class="card host" aria-label=${nameOf(host)}>
       <h3><${Icon} name="host" /><span>${nameOf(host)}</span><${Badge} kind=${kind}>${state}<//></h3>
+      ${!isAlone && host.needed && html`<p class="soft">Do not stop it: ${host.needed}.</p>`}
       ${disks.length === 0 && html`<p class="soft">It has no disks.</p>`}
       <ul class="plain">${disks.map((disk) => html`
         <li key=${disk.name}>
@@ -44,6 +45,6 @@ function Host({ host, disks }) {
 export const Hosts = ({ status: { hosts = [], chunkds } }) => hosts.length > 0 && html`
   <h2 class="heading">${hosts.length === 1 ? "Host" : `${hosts.length} hosts`}</h2>
   <div class="hosts">
-    ${hosts.map((host) => html`<${Host} key=${host.name} host=${host} disks=${chunkds.filter(({ name }) => host.disks.includes(name))} />`)}
+    ${hosts.map((host) => html`<${Host} key=${host.name} host=${host} isAlone=${hosts.length === 1} disks=${chunkds.filter(({ name }) => host.disks.includes(name))} />`)}
   </div>
 `;

@@ -1,0 +1,108 @@
+"""Decides whether a host may stop, for the status, the health checks and `trilith down`.
+
+A host may stop if all of these hold:
+
+* The current members of the other hosts are a majority.
+* Another host serves clients.
+* The working disks of the other hosts can acknowledge a write of each scheme.
+* Each chunk stays readable. That follows from the schemes once all chunks have their replicas in different zones. So
+  no host with a working disk may stop before the repair has ended.
+
+What is not known counts against a stop.
+"""
+
+from collections.abc import Iterator
+
+from api.data.write_targets import too_few
+from api.operator.schema import HostFacts
+from api.operator.status.report import Survey, listed
+from metaraft.protocol.model import Coded, Replicated, SpaceInfo, scheme_for
+
+SUBJECTS = ("replicas", "protection")
+"""The subjects of the status that must have been read. They also read the schemes of the buckets."""
+
+
+def why_needed(survey: Survey, host: HostFacts) -> str:
+    """Why the host may not stop; empty if it may."""
+    facts = survey.facts
+    if len(facts.hosts) == 1:
+        return "it is the only host"
+    if survey.space is None:
+        return "the metadata has no quorum"
+    voters, behind = {one.name for one in facts.members if not one.joining}, _members_behind(survey)
+    if 2 * len(voters.difference(behind, host.members)) <= len(voters):
+        return "the metadata would lose its quorum" + (f" (down or catching up: {listed(behind)})" if behind else "")
+    if not _serving_apis(survey).difference(host.services):
+        return "no other host serves clients"
+    if any(name in facts.unknown for name in SUBJECTS):
+        return "the state of the replicas is not known"
+    return next(_needs_of_disks(survey, survey.space, host), "")
+
+
+def why_catching_up(survey: Survey, host: HostFacts) -> str:
+    """What the cluster still lacks after the start of this host; empty if nothing."""
+    idle = [one.name for one in survey.facts.chunkds if one.name in host.disks and one.state in ("down", "starting")]
+    if behind := [*_members_behind(survey), *idle]:
+        return f"down or catching up: {listed(behind)}"
+    return _unfinished_repair(survey)
+
+
+def has_started_last(survey: Survey, host: HostFacts) -> bool:
+    """Whether other hosts serve clients, and all of them have started before this host. Each process reports its own
+    time of start, so all hosts find the same order."""
+    started, serving = survey.workers.started_s, _serving_apis(survey)
+    up = {one.host for nodes in (survey.facts.members, survey.facts.chunkds) for one in nodes if one.up}
+    own = min(started.get(name, 0.0) for name in {survey.facts.api.name, *serving.intersection(host.services)})
+    others = [
+        min(started.get(name, 0.0) for name in apis)
+        for one in survey.facts.hosts
+        if one is not host and one.name in up and (apis := serving.intersection(one.services))
+    ]
+    return bool(others) and max(others) < own
+
+
+def _serving_apis(survey: Survey) -> set[str]:
+    running = (one.name for one in survey.facts.services if one.role == "api" and one.state == "up")
+    return {name for name in running if survey.workers.phases.get(name) not in ("starting", "leaving")}
+
+
+def _members_behind(survey: Survey) -> list[str]:
+    """The counted members that could not help with a commit."""
+    leader = next((one.slot for one in survey.members if one.name == survey.facts.leader), None)
+    return [
+        one.name
+        for one, own in zip(survey.facts.members, survey.members, strict=True)
+        if not one.joining
+        and (not one.up or one.error or one.refusal or one.catch_up or own.is_learner or own.leader != leader)
+    ]
+
+
+def _unfinished_repair(survey: Survey) -> str:
+    short = survey.facts.under_replicated
+    if short is not None and (short.at_least or short.chunks != short.lost):  # no repair brings a lost chunk back
+        return "chunks lack replicas until all disks are back and the repair has ended"
+    return ""
+
+
+def _needs_of_disks(survey: Survey, space: SpaceInfo, host: HostFacts) -> Iterator[str]:
+    up = {bytes.fromhex(one.disk_id): one for one in survey.facts.chunkds if one.up}
+    if not (own := {disk_id for disk_id, one in up.items() if one.name in host.disks}):
+        return
+    targets, (_, buckets) = survey.nodes.targets(space), survey.memory.schemes
+    users = {one.storage_class.scheme: f"the class {name}" for name, one in space.classes.items()}
+    users |= {scheme: f"the bucket {names[0]}" if names else "a former coding" for scheme, names in buckets.items()}
+    for scheme, user in (users or {Replicated(survey.config.copies): "new buckets"}).items():
+        left = {one: up[one].state for one in targets.spread(scheme.pool) if one in up and one not in own}
+        if any(too_few(targets.zones, one, left) for one in (scheme, scheme_for(scheme, 0))):
+            yield f"too few disks would be left for writes to {user}"
+        here = own & targets.zones.pool(scheme.pool)
+        if here and scheme.disks == 1:
+            yield f"{user} keeps only one copy of each object"
+        if isinstance(scheme, Coded) and targets.zones.fragments_max(scheme, here) > scheme.m:
+            yield f"objects of {user} may have too many fragments on this host"
+    if survey.facts.crowded:
+        yield "chunks have several replicas on one host until the steward has spread them"
+    short = survey.facts.under_replicated
+    # A host whose disks have all failed may stop, unless they still serve chunks that can be read nowhere else.
+    if own & survey.serving.keys() or (short is not None and short.unreachable):
+        yield _unfinished_repair(survey)
