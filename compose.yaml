@@ -1,7 +1,7 @@
 # A cluster of three containers: openssl rand -hex 32 > secret && docker compose up
 x-host: &host
   image: trilith
-  build: {context: ., dockerfile: Containerfile}
+  build: .
   command: [autojoin, --s3-listen, 0.0.0.0, --insecure-listen]
   environment:
     TRILITH_HOSTS: trilith-1,trilith-2,trilith-3
@@ -9,6 +9,11 @@ x-host: &host
     TRILITH_ROOT_ACCESS_KEY: ${TRILITH_ROOT_ACCESS_KEY:-}
     TRILITH_ROOT_SECRET_KEY: ${TRILITH_ROOT_SECRET_KEY:-}
   secrets: [trilith]
+  healthcheck:
+    test: [CMD, curl, --fail, --silent, --noproxy, "*", "http://127.0.0.1:9000/minio/health/cluster/read?caught-up=true"]
+    interval: 5s
+    timeout: 10s
+    start_period: 5m
   restart: unless-stopped
   stop_grace_period: 1m
 

@@ -159,17 +159,20 @@ def already_running(folder: Path) -> Refused:
 
 @contextlib.contextmanager
 def announced(run: Path) -> Iterator[None]:
-    """Have the supervisor's pid file in a folder that this process has locked. For the main thread."""
+    """Have the supervisor's pid file in a folder that this process has locked. For the main thread, unless the process
+    ignores SIGUSR1."""
     # A killed supervisor may have left this file. A client that sees the new pid file must not see old endpoints.
     (run.parent / ENDPOINTS_FILE).unlink(missing_ok=True)
-    before = signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # a request may arrive before the handler is installed
+    if (before := signal.getsignal(signal.SIGUSR1)) is not signal.SIG_IGN:
+        signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # a request may arrive before the handler is installed
     try:
         write_pid(run / PID_FILE, os.getpid())
         yield
     finally:
         with contextlib.suppress(OSError):  # the drive has failed
             remove_pid(run / PID_FILE)
-        signal.signal(signal.SIGUSR1, before)
+        if before is not signal.SIG_IGN:
+            signal.signal(signal.SIGUSR1, before)
 
 
 def wait_until_stored(folder: Path) -> None:

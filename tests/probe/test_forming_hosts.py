@@ -3,6 +3,7 @@
 import json
 import signal
 import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -26,8 +27,9 @@ class Host:
         names = ",".join(address_of(each) for each in HOSTS)
         options = ("--hosts", names, "--secret-file", str(folder / "secret"), "--apply", str(folder / "site.toml"))
         line = command_line(host, "host", str(folder / f"host-{host}"), *options)
-        self.process = subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-        self.output: list[str] = []
+        self.process = subprocess.Popen(
+            line, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, start_new_session=True
+        )
         self.ready = threading.Event()
         self._reader = threading.Thread(target=self._read)
         self._reader.start()
@@ -35,7 +37,7 @@ class Host:
     def _read(self) -> None:
         assert self.process.stdout is not None
         for line in self.process.stdout:
-            self.output.append(line)
+            sys.stderr.write(f"{self.process.pid}: {line}")
             if line == "Trilith is ready.\n":
                 self.ready.set()
         self.process.stdout.close()
@@ -56,7 +58,9 @@ def running(folder: Path, *hosts: int) -> Iterator[None]:
     started = [Host(folder, host) for host in hosts]
     try:
         for host in started:
-            assert host.ready.wait(FORMED_S), host.output
+            block_until(lambda host=host: host.ready.is_set() or host.process.poll() is not None, timeout_s=FORMED_S)
+            assert host.ready.is_set()
+        block_until(lambda: not any(folder.glob("*/joining.json")), timeout_s=FORMED_S)
         yield
     finally:
         codes = [host.end() for host in started]

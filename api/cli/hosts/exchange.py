@@ -32,6 +32,7 @@ from api.cli.hosts.protocol import (
     seal,
 )
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, from_wire
+from cluster.ports import listen_address
 
 REQUEST_S = 10.0
 """How long the invitation waits for a host's request (chosen)."""
@@ -83,6 +84,14 @@ class InvitationServer:
         self._connections = 0
         self._wrong = 0
         self._attacked = trio.Event()
+
+    async def listen(self, complete: trio.Event) -> None:
+        """As `run`, at the address in the token. Also raises OSError."""
+        host, port = self._token.host, self._token.port
+        *_, place = await trio.to_thread.run_sync(listen_address, host, port, abandon_on_cancel=True)
+        [listener] = await trio.open_tcp_listeners(port, host=place[0])
+        async with listener:
+            await self.run(listener, complete)
 
     async def run(self, listener: trio.SocketListener, complete: trio.Event) -> None:
         """Serve until the invitation is `complete`, and the last responses are sent. Raises Refused

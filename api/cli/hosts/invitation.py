@@ -23,6 +23,7 @@ from api.cli.hosts.protocol import (
     PORTS,
     ROLES,
     ClusterOrigin,
+    GetNewcomer,
     GetOrigin,
     Grant,
     Join,
@@ -54,8 +55,8 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import SpaceInfo
 
-_REACH_S = 5.0
-"""Timeout of a connection to a joining host (chosen)."""
+_REACH_S = 10.0
+"""Timeout of a connection to a joining host (chosen: twice the timeout of a name server)."""
 
 _CONNECTIONS_PER_API = 8
 """Connections that an API process may usually have to one chunk daemon: one for calls, some for transfers (chosen)."""
@@ -104,7 +105,7 @@ class Invitation:
         self._meta = meta
         self._nodes = nodes
         self._hosts = hosts
-        self._lost = lost
+        self.lost = lost
         self._force = force
         self._members = members
         self._report = report
@@ -121,6 +122,8 @@ class Invitation:
 
     async def respond(self, request: Request) -> Response:
         """Raises Refused and Unavailable."""
+        if isinstance(request, GetNewcomer):
+            return Noted()
         if isinstance(request, GetOrigin):
             return ClusterOrigin(self._config.cluster_id, find_restored(Path(self._config.base)))
         async with self._lock:
@@ -154,9 +157,7 @@ class Invitation:
         members = await read_members(self._meta, self._config)
         info = await self._nodes.space.read(since=trio.current_time())
         disks = hosts_of_disks(info)
-        known = {*disks.values(), *(member.host for member in members)} - (
-            self._lost.addresses if self._lost else set()
-        )
+        known = {*disks.values(), *(member.host for member in members)} - (self.lost.addresses if self.lost else set())
         if join.address in known:
             raise Refused(
                 "HostKnown",
@@ -165,7 +166,7 @@ class Invitation:
             )
         if place is None:
             returning = self._returning(join, info)
-            if (lost := self._lost) is not None:  # before the new host is registered, which may have the same address
+            if (lost := self.lost) is not None:  # before the new host is registered, which may have the same address
                 await self._require_disks(lost, join, info)
                 await withdraw_host(self._config, self._meta, {*lost.addresses, *lost.members}, lost.chunkds)
             place = self._choose(join, members, [disk.node for disk in info.disks], returning)
@@ -191,7 +192,7 @@ class Invitation:
         """The names of the registered disks that the host brings, by their position. Raises Refused (DiskInUse)."""
         names = {disk.disk_id.hex(): disk.node for disk in disks_in_use(info)}
         found = {position: names[one] for position, one in enumerate(join.disk_ids) if one in names}
-        free = {*(disk.node for disk in awaited_disks(info, self._config)), *(self._lost.chunkds if self._lost else ())}
+        free = {*(disk.node for disk in awaited_disks(info, self._config)), *(self.lost.chunkds if self.lost else ())}
         for name in found.values():
             if name not in free or any(name in place.returning for place in self._places.values()):
                 advice = "if that host is lost, invite this one by `trilith host replace`"
@@ -206,13 +207,13 @@ class Invitation:
         taken |= {entry.key.name for entry in own_gate(self._config).current().entries}
         number = next(number for number in count(1) if taken.isdisjoint(names_of(number)))
         free = (name for later in count(number) if (name := names_of(later)[0]) not in taken)
-        kept = {} if self._lost else returning  # the names of a lost host are locked out
+        kept = {} if self.lost else returning  # the names of a lost host are locked out
         names = tuple(kept.get(position) or next(free) for position in range(join.disks))
         place = partial(
             Place, join.keys, number, names, self._further_apis(join, number), frozenset(returning.values())
         )
-        if self._lost is not None:
-            return place(self._lost.members)
+        if self.lost is not None and self.lost.members:
+            return place(self.lost.members)
         reserved = {name: host for host, place in self._places.items() for name in place.members}
         if found := member_to_move(members, reserved, f"meta-{number}"):
             return place((found,))
@@ -253,9 +254,7 @@ class Invitation:
             cluster_key=read_cluster_keys(config.path(config.identity.cluster_key)).encode().decode(),
             chunkd=place.chunkds[0],
             members=place.members,
-            removed=()
-            if self._lost is None
-            else tuple(one for one in self._lost.chunkds if one not in place.returning),
+            removed=() if self.lost is None else tuple(one for one in self.lost.chunkds if one not in place.returning),
             further_chunkds=place.chunkds[1:],
             new_member=place.new_member,
             restored=find_restored(Path(config.base)),

@@ -50,7 +50,7 @@ from cluster.local.hosts import own_host
 from cluster.local.sections import move_member, write_members
 from cluster.local.sudo import readable
 from cluster.local.supervisor import RUN_NAME
-from cluster.ports import host_ports, listen_address
+from cluster.ports import host_ports
 from cluster.text import human_seconds
 from metaraft.protocol.addresses import remembered, with_members
 from metaraft.protocol.client import MetaClient
@@ -143,15 +143,15 @@ def prepared_invitation(
         raise one_machine()
     secret = None if secret_file is None else read_secret(secret_file)
     require_authority(config)
-    with _only_one(Path(config.base, RUN_NAME)):
+    with only_invitation(config):
         make = partial(_make_token, config, host, hosts, expires) if secret is None else partial(_share, secret, host)
         yield partial(_invite, config, make, hosts=hosts, expires=expires, replace=replace, wanted=members, force=force)
 
 
 @contextmanager
-def _only_one(run: Path) -> Iterator[None]:
+def only_invitation(config: Config) -> Iterator[None]:
     """Lock out other invitations, because two invitations could choose the same member to move."""
-    run.mkdir(mode=0o700, exist_ok=True)
+    (run := Path(config.base, RUN_NAME)).mkdir(mode=0o700, exist_ok=True)
     try:
         held = lock_file(run / _LOCK_FILE)
     except BlockingIOError:
@@ -197,7 +197,32 @@ async def _invite(
 ) -> str:
     """Serve the invitation. Returns a text that says whether the cluster survives the loss of a host. Raises
     Unavailable (InvitationExpired), Refused."""
-    members = await _follow(meta, config)
+    invitation = await new_invitation(config, meta, nodes, hosts=hosts, replace=replace, wanted=wanted, force=force)
+    with trio.move_on_after(expires) as waiting:
+        await InvitationServer(*make(), invitation.respond).listen(invitation.complete)
+    members = await follow(meta, config)
+    if waiting.cancelled_caught:
+        raise Unavailable("InvitationExpired", f"the invitation has expired; {invitation.describe()}")
+    if (lost := invitation.lost) is not None:
+        present = hosts_of_disks(await nodes.space.read(since=trio.current_time())).values()
+        if advice := stale_url_advice(config, lost.addresses.difference(present), own_host(config)):
+            say(advice)
+        say(rotation_advice())
+    return f"{describe_survival(members)}\n{status(config.base)} says when any one host may be lost"
+
+
+async def new_invitation(
+    config: Config,
+    meta: MetaClient,
+    nodes: Nodes,
+    *,
+    replace: str | None,
+    hosts: int = 1,
+    wanted: int = 0,
+    force: bool = False,
+) -> Invitation:
+    """An invitation for the cluster as it is at present. Raises Refused, Unavailable."""
+    members = await follow(meta, config)
     wanted = await _wanted_members(meta, wanted, len(members))
     info = await nodes.space.read(since=trio.current_time())
     await publish_addresses(meta, config, info)
@@ -205,22 +230,7 @@ async def _invite(
     lost = None if replace is None else find_lost(replace, members, info, nodes.status())
     if lost is not None:
         require_own_keys(await read_registry(config, meta), members, lost.addresses)
-    invitation = Invitation(config, meta, nodes, hosts=hosts, lost=lost, report=say, members=wanted, force=force)
-    token, context = make()
-    _, _, _, place = listen_address(token.host, token.port)
-    [listener] = await trio.open_tcp_listeners(token.port, host=place[0])
-    async with listener:
-        with trio.move_on_after(expires) as waiting:
-            await InvitationServer(token, context, invitation.respond).run(listener, invitation.complete)
-    members = await _follow(meta, config)
-    if waiting.cancelled_caught:
-        raise Unavailable("InvitationExpired", f"the invitation has expired; {invitation.describe()}")
-    if lost is not None:
-        present = hosts_of_disks(await nodes.space.read(since=trio.current_time())).values()
-        if advice := stale_url_advice(config, lost.addresses.difference(present), own_host(config)):
-            say(advice)
-        say(rotation_advice())
-    return f"{describe_survival(members)}\n{status(config.base)} says when any one host may be lost"
+    return Invitation(config, meta, nodes, hosts=hosts, lost=lost, report=say, members=wanted, force=force)
 
 
 def follow_members(config: Config, members: Collection[MemberPlace]) -> list[MemberConfig]:
@@ -235,7 +245,7 @@ def follow_members(config: Config, members: Collection[MemberPlace]) -> list[Mem
     return moved
 
 
-async def _follow(meta: MetaClient, config: Config) -> list[MemberPlace]:
+async def follow(meta: MetaClient, config: Config) -> list[MemberPlace]:
     """Read the members, and bring this host's files in line with them."""
     members = await read_members(meta, config)
     follow_members(config, members)

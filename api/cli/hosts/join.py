@@ -126,12 +126,15 @@ def join(
     """
     require_linux()
     known = decode_token(sys.stdin.readline().strip() if token == _STDIN else token)
-    start_as_owner(folder := directory_of(directory), {"disks": disks})
-    if not join_cluster(known, folder, address, zone, disks, apis=apis, discard_newer=discard_newer):
+    start_as_owner(folder := directory_of(directory).resolve(), {"disks": disks})
+    write_host(known, folder, address, zone, disks, apis=apis, discard_newer=discard_newer)
+    say("starting the processes of this host")
+    _retried(partial(_start_supervisor, folder))
+    if not complete_join(known, folder):
         sys.exit(CommandExit.INCOMPLETE)
 
 
-def join_cluster(
+def write_host(
     token: Token,
     folder: Path,
     listen: str | None,
@@ -140,9 +143,8 @@ def join_cluster(
     *,
     apis: int | None = None,
     discard_newer: bool = False,
-) -> bool:
-    """Join the cluster as `trilith join` does, or resume an interrupted join. Returns whether all processes run."""
-    folder = folder.resolve()
+) -> None:
+    """Get a grant unless an interrupted join has one, and write the files of this host. `folder` has no links."""
     require_utf8_path(folder)
     refuse_unfinished_recovery(folder)
     state = _read_state(folder)
@@ -153,7 +155,14 @@ def join_cluster(
         raise Refused("ShapeFixed", "this host began to join with other disks; leave out --disk to continue with those")
     assert state.grant is not None
     _write_files(folder, state, state.grant)
-    _start(folder, state, state.grant)
+
+
+def complete_join(token: Token, folder: Path) -> bool:
+    """Add the disks and members of this host, whose supervisor runs. Returns whether all processes run."""
+    state = _read_state(folder)
+    assert state is not None
+    assert state.grant is not None
+    _add_disks(folder, state, state.grant)
     for port, member in zip(state.ports[1:PORTS], state.grant.members, strict=False):
         say(f"moving the metadata member {member} to this host")
         _retried(partial(_move_member, folder, member, TcpAddress(state.address, port)))
@@ -298,10 +307,7 @@ def _write_files(folder: Path, state: State, grant: Grant) -> None:
             write_file(file, content.encode(), mode)
 
 
-def _start(folder: Path, state: State, grant: Grant) -> None:
-    """Start the processes of this host, and add its disks."""
-    say("starting the processes of this host")
-    _retried(partial(_start_supervisor, folder))
+def _add_disks(folder: Path, state: State, grant: Grant) -> None:
     cluster_id = load(folder / FILE_NAME).cluster_id
     names, ports = (grant.chunkd, *grant.further_chunkds), (state.ports[0], *state.ports[PORTS:])
     for name, port, disk in zip(names, ports, state.disks or [None], strict=True):

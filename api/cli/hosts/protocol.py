@@ -78,7 +78,20 @@ class GetOrigin(msgspec.Struct, frozen=True, tag="get_origin"):
     """Precedes `Join` if the host has disks or files of a cluster."""
 
 
-type Request = Join | Joined | GetOrigin
+class GetNewcomer(msgspec.Struct, frozen=True, tag="get_newcomer"):
+    """A host that is not part of a cluster responds with `Newcomer`, and an invitation with `Noted`."""
+
+
+type Request = Join | Joined | GetOrigin | GetNewcomer
+
+
+class Newcomer(msgspec.Struct, frozen=True, tag="newcomer"):
+    """A host of `trilith autojoin` that is not part of a cluster yet, with its list of `hosts`."""
+
+    name: str
+    hosts: tuple[str, ...]
+    is_empty: bool
+    is_joining: bool
 
 
 class ClusterOrigin(msgspec.Struct, frozen=True, tag="origin"):
@@ -114,7 +127,7 @@ class Grant(msgspec.Struct, frozen=True, tag="grant"):
 
 
 class Noted(msgspec.Struct, frozen=True, tag="noted"):
-    """The response to `Joined`."""
+    """A response without content."""
 
 
 class Failure(msgspec.Struct, frozen=True, tag="failure"):
@@ -123,7 +136,7 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
     error: WireError
 
 
-type Response = Grant | ClusterOrigin | Noted | Failure
+type Response = Grant | ClusterOrigin | Newcomer | Noted | Failure
 
 
 def encode_token(token: Token) -> str:

@@ -8,6 +8,7 @@ the secret must be long, and each guess takes a tenth of a second.
 import hashlib
 import hmac
 from datetime import UTC, datetime
+from functools import lru_cache
 from pathlib import Path
 
 from cryptography import x509
@@ -44,6 +45,12 @@ def read_secret(file: Path) -> bytes:
 
 def shared_token(secret: bytes, host: str) -> tuple[Token, bytes, bytes]:
     """The token for an invitation at a host, and its certificate and key (PEM)."""
+    proof, certificate, key = _derive(secret)
+    return Token(host, INVITATION_PORT, fingerprint(certificate), proof, int(_END.timestamp())), certificate, key
+
+
+@lru_cache(maxsize=1)
+def _derive(secret: bytes) -> tuple[bytes, bytes, bytes]:
     root = hashlib.scrypt(secret, salt=b"trilith invitation", n=2**14, r=8, p=2, dklen=32)
     key = Ed25519PrivateKey.from_private_bytes(hmac.digest(root, b"key", "sha256"))
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "invitation")])
@@ -52,5 +59,4 @@ def shared_token(secret: bytes, host: str) -> tuple[Token, bytes, bytes]:
     private = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    proof = hmac.digest(root, b"secret", "sha256")[:SECRET_BYTES]
-    return Token(host, INVITATION_PORT, fingerprint(certificate), proof, int(_END.timestamp())), certificate, private
+    return hmac.digest(root, b"secret", "sha256")[:SECRET_BYTES], certificate, private

@@ -2,25 +2,20 @@
 
 import ssl
 from pathlib import Path
-from types import SimpleNamespace
 
 import msgspec
 import pytest
 import trio
 from click.testing import CliRunner
 
-from api.cli.hosts import host as autojoin
 from api.cli.hosts.exchange import InvitationServer, connected, make_context
-from api.cli.hosts.host import read_hosts, refuse_second_cluster
+from api.cli.hosts.peers import read_hosts
 from api.cli.hosts.protocol import Joined, Noted, Request, Response, Token
 from api.cli.hosts.shared_secret import read_secret, shared_token
 from api.cli.main import main
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
-from cluster.node_keys.registry import KeyEntry, NodeKey, Registry
-from cluster.ports import HOST_PORT, INVITATION_PORT, require_reachable_name
-from metaraft.protocol.model import Disk, SpaceInfo
-from tests.ports import own_address
+from cluster.ports import INVITATION_PORT, require_reachable_name
 
 SECRET = b"0123456789abcdef0123456789abcdef"
 
@@ -77,36 +72,6 @@ async def test_a_host_with_the_secret_is_served() -> None:
 
 def _at(token: Token, port: int) -> Token:
     return msgspec.structs.replace(token, port=port)
-
-
-async def test_a_first_host_without_its_folder_makes_no_second_cluster(tmp_path: Path) -> None:
-    await refuse_second_cluster(tmp_path, [own_address(9)])
-    [listener] = await trio.open_tcp_listeners(HOST_PORT, host=own_address(9))
-    async with listener:
-        with pytest.raises(Refused) as refused:
-            await refuse_second_cluster(tmp_path, [own_address(8), own_address(9)])
-    assert refused.value.code == "ClusterExists"
-
-
-def test_no_invitation_opens_for_a_host_that_was_locked_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def entry(name: str, *, withdrawn: bool) -> KeyEntry:
-        return KeyEntry(NodeKey("api", "api", name.encode()), name, 1, b"", b"", withdrawn)
-
-    def returns(value: object):
-        async def call(*_: object, **__: object) -> object:
-            return value
-
-        return call
-
-    register = Registry(entries=(entry("removed", withdrawn=True), entry("joining", withdrawn=False)))
-    space = SpaceInfo(1, 1, 0, (Disk(b"1" * 16, "chunk-1", "first", 100, address="tcp:first:9010"),))
-    nodes = SimpleNamespace(space=SimpleNamespace(read=returns(space)))
-    monkeypatch.setattr(autojoin, "load", lambda _: None)
-    monkeypatch.setattr(autojoin, "read_members", returns([]))
-    monkeypatch.setattr(autojoin, "read_registry", returns(register))
-    monkeypatch.setattr(autojoin.session, "operate", lambda _, act: trio.run(act, None, nodes))
-    assert autojoin._missing(tmp_path, ["first", "removed"]) == 0
-    assert autojoin._missing(tmp_path, ["first", "removed", "joining", "new"]) == 2
 
 
 def test_a_name_that_means_loopback_is_refused() -> None:
