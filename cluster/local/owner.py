@@ -15,7 +15,7 @@ from cluster.local.accounts import chown_hint, name_of
 from cluster.work_folder import COPY_FILE, LOCK_FILE, OWN_FILES, RUN_NAME, home_of, is_supervised, live_folder
 
 _CLUSTER_MARK = f"{RUN_NAME}/{LOCK_FILE}"
-_WRITTEN = ("tls", RUN_NAME, "*.lock", "*.new", "tls/*.lock", f"{RUN_NAME}/*.lock")
+_WRITTEN = ("tls", RUN_NAME, "*.lock", "*.new", "tls/*.lock", f"{RUN_NAME}/*.lock", f"{RUN_NAME}/*.changed")
 _READ = (*(name for name in OWN_FILES if name != "metrics.token"), COPY_FILE, "tls/*")  # a scraper may own the token
 
 
@@ -30,8 +30,9 @@ def act_as_owner(folder: Path, *, starts: bool = False, mark: str = _CLUSTER_MAR
     if os.geteuid() == 0:
         from cluster.local.sudo import become  # a supervisor would keep it in memory
 
-        become(owner, folder)
-    elif os.path.exists(private := folder / os.path.dirname(mark)) or not os.access(folder, os.X_OK):
+        if become(owner, folder):
+            return
+    if os.path.exists(private := folder / os.path.dirname(mark)) or not os.access(folder, os.X_OK):
         if not starts or is_supervised(folder) or not os.access(private, os.R_OK | os.X_OK):
             raise wrong_user(folder)
     elif not starts and os.path.exists(folder / FILE_NAME):

@@ -31,8 +31,9 @@ _PR_SET_DUMPABLE, _PR_SET_KEEPCAPS, _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 4, 
 _CAPABILITY_VERSION_3, _CAP_NET_BIND_SERVICE = 0x20080522, 10  # linux/capability.h
 
 
-def become(owner: os.stat_result, folder: Path) -> None:
-    """Change from root to the owner of the cluster in a folder. Raises Refused (WrongOwner)."""
+def become(owner: os.stat_result, folder: Path) -> bool:
+    """Change from root to the owner of the cluster in a folder. Returns False if root lacks that right, as in a
+    container without capabilities. Raises Refused (WrongOwner)."""
     uid, account = owner.st_uid, account_of(owner.st_uid)
     gid = account.pw_gid if account else owner.st_gid
     groups = os.getgrouplist(account.pw_name, gid) if account else [gid]
@@ -45,13 +46,14 @@ def become(owner: os.stat_result, folder: Path) -> None:
         os.setgroups(groups)
         os.setresgid(gid, gid, 0)
         os.setresuid(uid, uid, 0)
-    except OSError as error:  # a container without capabilities
-        raise Refused("WrongOwner", f"{subject}; run this command as that user (`--user {uid}`)") from error
+    except OSError:
+        return False
     for path, advice in needed.items():
         if not os.access(path, os.R_OK):
             os.setresuid(0, 0, 0)  # printing the error may need an import
             raise Refused("WrongOwner", f"{subject}, who cannot read {path}; {advice}")
     _allow_low_ports()
+    return True
 
 
 def give_up_root() -> None:
@@ -147,7 +149,7 @@ def require_access(folder: Path, bits: int = os.R_OK) -> None:
     if bits == os.W_OK and is_read_only(found):
         return  # no owner would help, and the command reports the cause
     if os.path.exists(folder):
-        advice = f"if it is only for Trilith, run {chown_hint(folder)}"
+        advice = f"if its drive is mounted and it is only for Trilith, run {chown_hint(folder)}"
     elif os.access(found, os.X_OK):
         advice = "mount its drive, or create it for that user"
     else:

@@ -57,6 +57,17 @@ def test_any_user_id_runs_with_nothing_writable_but_the_volume(engine, folder, t
         assert container.stop() == 0
 
 
+@pytest.mark.parametrize(("folders", "first"), [("/data", "/data"), ("/data/{1...2}", "/data/1")])
+def test_a_command_of_root_acts_as_the_user_of_the_server(engine, image, folders, first):
+    container = engine.start("--user=12345:12345", f"--env=TRILITH_DIR={first}", image, "server", folders)
+    container.wait_healthy()
+    container.retry("trilith", "status")
+    script = "trilith backup add /root/saved; trilith settings set s3.region=eu-west-1"
+    engine("exec", "--user=0", container.name, "sh", "-ec", script)
+    assert "eu-west-1" in container.run("cat", f"{first}/cluster.toml")
+    assert container.run("find", "/data", "-mindepth", "1", "-user", "root") == ""
+
+
 def test_the_console_works_while_another_store_has_the_number_of_its_object_port(engine, image):
     with online():
         python = environment("console", FOLDER / "console" / "requirements.txt")

@@ -2,6 +2,7 @@
 
 import os
 import re
+import socket
 from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any
@@ -139,7 +140,7 @@ def advice_for_clients(config: Config, host: str) -> str:
     """Where clients connect, and how they get the cluster's authority. Empty if other machines are not served. `host`
     is this host's address, if it has one."""
     url, folder = config.s3.public_url, config.path(config.identity.tls)
-    if not (direct := public_endpoint(config, host or urlsplit(url).hostname or "")):
+    if not (direct := public_endpoint(config, host or urlsplit(url).hostname or socket.gethostname())):
         return ""
     lines = [f"Clients connect to {url}{f', or to {direct}' if url != direct else ''}" if url else f"Clients: {direct}"]
     if has_authority(folder):

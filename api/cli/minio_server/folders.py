@@ -69,7 +69,8 @@ def serve_as_owner(folders: Sequence[Path]) -> None:
     owners: dict[Path, int] = {}
 
     def look(folder: Path) -> None:
-        if (owner := other_owner(folder)) and not owner.st_mode & stat.S_IWOTH:  # a new volume is for any user
+        owner = other_owner(folder)
+        if owner and not (owner.st_mode & stat.S_IWOTH and not any(folder.glob("[!.]*"))):  # a new volume, for anybody
             owners[folder] = owner.st_uid
 
     for access in [Access().start(partial(look, one)) for one in folders if os.geteuid() == 0]:
