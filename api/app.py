@@ -100,6 +100,7 @@ from api.server.request_limit import RequestLimit
 from api.server.request_log import request_ids
 from cluster.config import Config
 from cluster.identity import Credentials, NodeIdentity
+from cluster.memory import memory_budget
 from cluster.sealing import Sealer
 from cluster.tracing.spans import open_exporter
 from metaraft.direct.reader import DirectReader
@@ -177,7 +178,7 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
     meta = MetaClient(config, me, direct=DirectReader(config, me))
     nodes = Nodes.of(config, me, meta)
     nodes.polls.is_sparing = True
-    buffers = BufferPool(limits, wait_s=config.timings.memory_wait_s)
+    buffers = BufferPool(limits, wait_s=memory_budget.memory_wait_s(config.timings))
     writer = Writer(nodes, meta, buffers, config)
     reader = Reader(nodes, meta, buffers, config)
     sealer, key_uses = Sealer(cluster_key), KeyUses(meta, commit_s)
@@ -258,7 +259,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
         limits,
         lambda: limit.requests_max,
         lambda: len(connections.stalls) + operations.feeds.waiting + edges.waiting,
-        wait_s=WAIT_S,
+        wait_s=memory_budget.wait_s(WAIT_S),
         connections=connections.open,
     )
     data.nodes.workers.limited = places.rates.reached

@@ -25,6 +25,7 @@ from chunkd.threads import Threads
 from cluster.config import Config
 from cluster.errors import Unavailable
 from cluster.log import get_logger
+from cluster.memory import memory_budget
 
 REST_AFTER_READ = 9.0
 """The rest after a turn for replicas that were read, in multiples of its duration (chosen). The budget does not see
@@ -50,7 +51,7 @@ class Verifier:
         self._store = store
         self._directory = directory
         self._scrub_s = config.timings.chunk_scrub_s
-        self._after_read_max = config.limits.verified_after_read_max
+        self._after_read_max = memory_budget.verified_after_read_max(config.limits)
         self._threads = threads
         self._counts = VerifierStatus()
         self._queue: deque[Name] = deque()

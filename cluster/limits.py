@@ -72,8 +72,8 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     # Per API process, not counting stalled clients; further requests get 503 SlowDown.
     requests_in_flight_max: int = 512
     watchers_max: int = 1024  # per API process: requests that wait for changes in a feed; they are not counted above
-    zips_max: int = 8  # zip files that the console of one API process checks or sends at a time
-    zip_entries_max: int = 50_000  # files and folders in one of them; each takes about 1 KiB until its end
+    zips_max: int | None = None  # zip files that the console of one API process checks or sends at a time
+    zip_entries_max: int | None = None  # files and folders in one of them; each takes about 1 KiB until its end
     body_idle_s: float = 30.0  # a request ends when its body makes no progress for this long
     body_rate_bytes_per_s_min: int = KIB  # measured over 60 s
     keep_alive_s: float = 75.0  # idle connections are closed then; common proxies and client pools close after 60 s
@@ -121,7 +121,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     repair_host_bytes_per_s: int = 0  # of repair to and from a host; 0: two thirds of its fastest network card
     transfers_max: int = 64  # chunk bodies in flight per daemon
     disk_reserve_bytes: int = 256 * MIB  # puts are refused below this
-    verified_after_read_max: int = 100_000  # replicas a day; a daemon remembers each in about 200 bytes
+    verified_after_read_max: int | None = None  # replicas a day; a daemon remembers each in about 200 bytes
     repair_bytes_per_s: int | None = None  # ceiling for the repair of the whole cluster, and also for rewrites
 
     # uploads
@@ -179,7 +179,7 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     shutdown_s: float = 10.0  # a role that has not exited by then is killed
     restart_backoff_min_s: float = 0.2
     restart_backoff_max_s: float = 10.0
-    memory_wait_s: float = 5.0  # for transfer memory; then 503 SlowDown
+    memory_wait_s: float | None = None  # for transfer memory; then 503 SlowDown. None: see `cluster.memory`
     scrub_interval_s: float = 21600.0  # interval in which a member verifies all its rows, in the background: 6 hours
     absent_after_s: float = 900.0  # replicas of a chunk daemon that is down this long are made elsewhere: 15 minutes
     chunk_scrub_s: float = 1209600.0  # interval in which a chunk daemon verifies all its replicas: 14 days

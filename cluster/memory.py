@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from cluster import machine
-from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
+from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits, Timings
 
 ROLES_VARIABLE = "TRILITH_HOST_ROLES"
 """Environment variable in which the supervisor lists the roles of all its processes."""
@@ -105,6 +105,10 @@ class MemoryBudget:
         size = self.size(1 / (16 * number), MIB, least)
         return size if size < MIB else None
 
+    def wait_s(self, usual_s: float) -> float:
+        """How long a request waits for a buffer or a place. Few buffers make an ordinary burst a long queue."""
+        return usual_s if self.own_bytes >= 512 * MIB else 4 * usual_s
+
     # The limits that follow the memory, unless the configuration sets them.
 
     def transfer_memory_bytes_max(self, limits: Limits) -> int:
@@ -116,11 +120,23 @@ class MemoryBudget:
     def connections_max(self, limits: Limits) -> int:
         return _set_or(limits.connections_max, self.count(256 * KIB, 4096, 640))
 
+    def zips_max(self, limits: Limits) -> int:
+        return _set_or(limits.zips_max, self.count(128 * MIB, 8, 2))
+
+    def zip_entries_max(self, limits: Limits) -> int:
+        return _set_or(limits.zip_entries_max, self.count(8 * KIB, 50_000, 5000))
+
+    def verified_after_read_max(self, limits: Limits) -> int:
+        return _set_or(limits.verified_after_read_max, self.count(2 * KIB, 100_000, 5000))
+
     def journal_cache_bytes(self, limits: Limits) -> int:
         return _set_or(limits.journal_cache_bytes, self.size(1 / 2, 16 * MIB, MIB))
 
+    def memory_wait_s(self, timings: Timings) -> float:
+        return _set_or(timings.memory_wait_s, self.wait_s(5.0))
 
-def _set_or(configured: int | None, automatic: int) -> int:
+
+def _set_or[T](configured: T | None, automatic: T) -> T:
     return automatic if configured is None else configured
 
 

@@ -43,8 +43,8 @@ A byte costs a quarter of what it does in a small buffer (measured).
 HELD_S = 2.0
 """For how long a client may keep one buffer in use while others wait for one (chosen, not measured)."""
 
-WAITS_MAX = 8
-"""A wait in a queue that advances lasts at most so many times `wait_s`: 40 s, where clients give up after 60 s."""
+ADVANCING_S = 40.0
+"""How long a task waits in a queue that advances. Clients give up after 60 s."""
 
 TRIM_S = 10.0
 """Interval of `BufferPool.trim` (chosen)."""
@@ -266,7 +266,7 @@ class BufferPool:
         kind.waiting.add(caller, loan)
         try:
             while loan.buffer is None:
-                until = min(max(began, kind.waiting.served_at) + self._wait_s, began + WAITS_MAX * self._wait_s)
+                until = min(max(began, kind.waiting.served_at) + self._wait_s, began + max(ADVANCING_S, self._wait_s))
                 if trio.current_time() >= until:
                     raise self._slow_down(until - began)
                 with trio.move_on_at(until):

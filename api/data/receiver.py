@@ -244,15 +244,13 @@ class BodyReceiver:
     async def _grow(self, small: Buffer) -> Buffer:
         """Move the chunk's bytes from the small buffer to a whole-chunk buffer."""
         assert not self._submitted, "a small buffer is not digested before it is cut"
-        buffers = self._shared.buffers
         if trio.current_time() > self._held_since + HELD_S / 2:
             self._paced_bytes = MIB
         self._held_since = inf  # the small buffer must not be cut during the wait
-        is_short = buffers.all_waiting or buffers.lent_bytes > buffers.bytes_max // 2
-        length = self._cut_at = self._paced_bytes if is_short and self._may_shorten() else CHUNK_BYTES
+        length = self._cut_at = self._chunk_length()
         if self._announced is not None:
             length = min(length, self._announced - self._digest_until)
-        large = await buffers.acquire_for_upload(self._pending.buffer_bytes(length))
+        large = await self._shared.buffers.acquire_for_upload(self._pending.buffer_bytes(length))
         try:
             await large.prepare()
         except BaseException:
@@ -265,6 +263,17 @@ class BodyReceiver:
         finally:
             small.release()
         return large
+
+    def _chunk_length(self) -> int:
+        """Where the present chunk ends. While memory is short, the client must fill the chunk in time, and the pool
+        must have room for three such chunks with their parity."""
+        buffers = self._shared.buffers
+        if not ((buffers.all_waiting or buffers.lent_bytes > buffers.bytes_max // 2) and self._may_shorten()):
+            return CHUNK_BYTES
+        length = self._paced_bytes
+        while length > MIB and self._pending.buffer_bytes(length) > max(CHUNK_BYTES, buffers.bytes_max // 3):
+            length -= MIB
+        return length
 
     # ---- in background tasks
 

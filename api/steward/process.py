@@ -51,6 +51,7 @@ from cluster.identity import NodeIdentity
 from cluster.idle import DOZE_S, allow_idling, is_idle
 from cluster.limits import Timings
 from cluster.log import get_logger
+from cluster.memory import memory_budget
 from cluster.process import notify_ready
 from cluster.rpc.catch_up import catch_up
 from metaraft.direct.reader import DirectReader
@@ -106,7 +107,8 @@ async def run_steward(
     nodes = Nodes.of(config, me, meta)
     nodes.freeing.members = meta.status
     keys = KeyService(meta, FileSealer(config.path(config.identity.cluster_key)))
-    buffers, object_keys = BufferPool(config.limits, wait_s=config.timings.memory_wait_s), ObjectKeys(meta, keys)
+    buffers = BufferPool(config.limits, wait_s=memory_budget.memory_wait_s(config.timings))
+    object_keys = ObjectKeys(meta, keys)
     reader, writer = Reader(nodes, meta, buffers, config), Writer(nodes, meta, buffers, config)
     replication = partial(replication_worker, config, meta, Reads(meta, reader, object_keys), keys.sealer)
     content = StoredContent(reader, writer, buffers, object_keys, config.timings)

@@ -39,6 +39,7 @@ from chaos.sim.rewrites.workload import Workload
 from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_lifecycle import Play, begin_fault, run_clients, simulate_with
 from cluster.limits import MIB
+from cluster.memory import memory_budget
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.slices import Share
 
@@ -111,7 +112,7 @@ class _Cluster:
         world, config = self._world, self._world.config
         meta = ReplayingClient(world, process, self.state)
         nodes = SimulatedClient.to_all(world, process, self.daemons, meta)
-        buffers = BufferPool(config.limits, wait_s=TIMINGS.memory_wait_s)
+        buffers = BufferPool(config.limits, wait_s=memory_budget.memory_wait_s(TIMINGS))
         writer = Writer(nodes, meta, buffers, config)
         async with trio.open_nursery() as nursery:
             await nursery.start(nodes.run)

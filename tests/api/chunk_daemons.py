@@ -22,6 +22,7 @@ from chunkd.store.layout import prepare
 from cluster.config import Config
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
+from cluster.memory import memory_budget
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Command, Done, Query
 from metaraft.protocol.commands.chunks import AddHolders
@@ -154,7 +155,7 @@ class ChunkDaemons:
         self.clients = [ChunkClient(node, config, me) for node in config.chunkd]
         known = msgspec.structs.replace(config, chunkd=config.chunkd[:configured])
         self.nodes = Nodes(self.clients[:configured], metadata, known, me)
-        self.budget = BufferPool(config.limits, wait_s=config.timings.memory_wait_s)
+        self.budget = BufferPool(config.limits, wait_s=memory_budget.memory_wait_s(config.timings))
         self.writer = Writer(self.nodes, metadata, self.budget, config)
         self.reader = Reader(self.nodes, metadata, self.budget, config)
         self._daemons: dict[int, tuple[trio.CancelScope, trio.Event]] = {}

@@ -101,7 +101,7 @@ def test_a_server_takes_bursts_while_commands_run_in_its_container(engine, image
         load.s3.put_bucket_encryption(Bucket="burst", ServerSideEncryptionConfiguration={"Rules": [rule]})
     with unharmed(container), ThreadPoolExecutor(1) as thread:
         running = thread.submit(load.run, "burst")
-        while not wait([running], timeout=5).done:
+        while not wait([running], timeout=10).done:
             with suppress(Failed):  # an overloaded server may count as degraded
                 container.run("trilith", "status")
         running.result()

@@ -31,6 +31,7 @@ from cluster.errors import Refused
 from cluster.identity import Credentials, read_credentials
 from cluster.limits import MIB
 from cluster.linux import require_linux
+from cluster.local.api_processes import note_automatic
 from cluster.local.create import DRAFT_NAME, create
 from cluster.local.endpoints import Endpoints
 from cluster.local.hosts import is_open_to_hosts
@@ -155,7 +156,8 @@ def _create(found: FolderSet, given: dict[str, Any]) -> None:
         return
     disks = tuple(str(folder / f"chunk-{number}") for number, folder in enumerate(folders, 1))
     spread = given | {"disks": disks, "member_dir": tuple(map(str, folders))}
-    create(folders[0], shape_of(spread, members=3 if len(folders) >= 3 else 1, chunkds=len(disks)), forks=True)
+    shape = shape_of(spread, members=3 if len(folders) >= 3 else 1, chunkds=len(disks))
+    note_automatic(create(folders[0], shape, forks=True), None if given.get("apis") else shape.apis)
 
 
 def _separate_members(config: Config, folders: Sequence[Path]) -> Config:

@@ -80,7 +80,7 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, directory: str
         if not is_pair:
             raise click.UsageError(f"{assignment!r} is not KEY=VALUE, such as s3.region=eu-west-1")
         key = _known(config, key.strip())
-        values[key] = parse_value(text, 0 if key.startswith("limits.") else setting_value(config, key))
+        values[key] = parse_value(text, 0 if key.startswith(("limits.", "timings.")) else setting_value(config, key))
     _change(config, values)
 
 

@@ -31,6 +31,7 @@ from api.native.schema import ErrorBody, ObjectEntry, ObjectPage
 from api.operations.object_reads import opened
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import MIB, Limits
+from cluster.memory import memory_budget
 
 SELECTION_BYTES_MAX = 4 * MIB
 NAMES_BYTES_MAX = 16 * MIB
@@ -82,8 +83,8 @@ class Zips:
     """Plans and sends zip files. Requests must have the `authorization` of their session."""
 
     def __init__(self, rest_api: Handler, limits: Limits, deadline_s: float) -> None:
-        self._reader = partial(_Reader, rest_api, limits.zip_entries_max, deadline_s)
-        self._most = limits.zips_max
+        self._reader = partial(_Reader, rest_api, memory_budget.zip_entries_max(limits), deadline_s)
+        self._most = memory_budget.zips_max(limits)
         self._running = 0
 
     async def plan(self, request: Request) -> Response:

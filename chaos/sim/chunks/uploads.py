@@ -22,6 +22,7 @@ from api.operations.commits import Commits
 from chaos.sim.chunks.contents import CHUNK_BYTES
 from chaos.sim.chunks.damage import Damage
 from chaos.sim.chunks.world import World
+from cluster.memory import memory_budget
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.model import ChunkRef, Scheme
@@ -40,7 +41,7 @@ class Uploader:
         self._damage = damage
         self._short = ShortReports(nodes, world.config)
         self._late_acks = LateAcks(meta, world.config, self._short.add)
-        self._buffers = BufferPool(world.config.limits, wait_s=world.config.timings.memory_wait_s)
+        self._buffers = BufferPool(world.config.limits, wait_s=memory_budget.memory_wait_s(world.config.timings))
         self._stragglers: dict[ChunkUpload, None] = {}
         self._commits = Commits(meta, trio.current_time, world.config.timings.metadata_deadline_s)
         self._shared: Resources | None = None

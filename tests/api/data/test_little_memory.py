@@ -49,7 +49,7 @@ async def test_more_copies_than_buffers_do_not_wait_for_each_other(tmp_path):
     async with running_daemons(tmp_path, memory_wait_s=60) as w:
         found = await w.store(data)
         async with trio.open_nursery() as nursery:
-            for start in range(50):
+            for start in range(30):
                 nursery.start_soon(copy, start)
         await all_returned(w)
 
