@@ -37,9 +37,19 @@ def memory_limit() -> int | None:
     for group in _groups("memory"):
         found += _words(group, "memory.max") + _words(group, "memory.high")
         if own := _words(group, "memory.limit_in_bytes"):  # version 1 also shows the limit of invisible ancestors
-            facts = _words(group, "memory.stat")
-            found += [*own, dict(zip(facts[::2], facts[1::2], strict=False)).get("hierarchical_memory_limit", "")]
+            found += [*own, _statistics(group).get("hierarchical_memory_limit", "")]
     return min((int(word) for word in found if word.isdecimal() and int(word) < _installed_bytes()), default=None)
+
+
+def held_bytes() -> int:
+    """The memory of this process's cgroup that the kernel cannot reclaim without swap."""
+    facts = next(filter(None, map(_statistics, _groups("memory"))), {})
+    return sum(int(facts.get(name, 0)) for name in ("rss", "anon", "shmem", "sock"))
+
+
+def _statistics(group: Path) -> dict[str, str]:
+    words = _words(group, "memory.stat")
+    return dict(zip(words[::2], words[1::2], strict=False))
 
 
 def _installed_bytes() -> int:

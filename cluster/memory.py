@@ -25,6 +25,9 @@ _SHARED_BYTES = 48 * MIB
 _COMMAND_BYTES = 40 * MIB
 """For a command, a health check or a child of a role, and for the cached code of the programs (measured)."""
 
+_KERNEL_BYTES = 12 * MIB
+"""For page tables, and for the code that is running (chosen)."""
+
 
 class _Role(NamedTuple):
     rest_bytes: int  # after some use (measured)
@@ -104,6 +107,10 @@ class MemoryBudget:
         least = self.size(1 / (4 * number), 128 * KIB, 64 * KIB)
         size = self.size(1 / (16 * number), MIB, least)
         return size if size < MIB else None
+
+    def has_room(self, size: int) -> bool:
+        """Whether the limit allows `size` more bytes at this moment. For rare work that the budget does not cover."""
+        return self.limit is None or machine.held_bytes() + size + _KERNEL_BYTES <= self.limit
 
     def wait_s(self, usual_s: float) -> float:
         """How long a request waits for a buffer or a place. Few buffers make an ordinary burst a long queue."""

@@ -26,7 +26,7 @@ from api.backup.locks import Lock
 from api.backup.opening import TARGET, canonical, is_remote, open_destination, root_folder
 from api.backup.remove import Removal, remove_runs, surplus
 from api.backup.saved import loss_of, open_rows, referenced, rows_of
-from api.backup.streams import SortedRecords, in_threads
+from api.backup.streams import SortedRecords, in_threads, packs_at_once
 from api.client.progress import Meter
 from api.events.registry import read_targets
 from api.steward.repair.decoding import read_stripe
@@ -36,7 +36,7 @@ from chunkd.protocol.chunk_format import name_chunk
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.local.sudo import provide_folder, require_access
-from cluster.process import release_memory
+from cluster.process import release_memory, use_one_heap
 from cluster.sealing import key_id
 from metaraft.backup.runs import RecordedRun, record_run
 from metaraft.backup.save import Watcher, save
@@ -74,6 +74,8 @@ def add_run(
     With `read`, the chunks that the destination has are verified, and damaged ones are sent again. Raises as
     `record_run`, `open_destination`, `Lock`, `save` and `Destination`.
     """
+    if packs_at_once() == 1:
+        use_one_heap()
     opened = partial(open_destination, text, Path(config.home), config, key_file, progress)
     with connect(config) as cluster:
         if not scheduled:  # a typing error is no failed backup

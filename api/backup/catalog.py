@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from api.backup import blobs
 from api.backup.destination import Destination
-from api.backup.streams import Lookup, SortedRecords, in_threads, split
+from api.backup.streams import Lookup, SortedRecords, in_threads, packs_at_once, split
 from chunkd.protocol.chunk_format import ID_BYTES, name_chunk
 from cluster.errors import Corrupt, Refused
 from cluster.limits import MIB
@@ -80,11 +80,11 @@ def pack_name(pack_id: bytes) -> str:
 
 
 def in_packs[T](chunks: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
-    """Group chunks so that each group fills a pack."""
+    """Group chunks so that each group fills a pack. Little memory makes the packs smaller."""
     group: list[T] = []
-    size = 0
+    size, most = 0, PACK_BYTES if packs_at_once() > 1 else PACK_BYTES // 2
     for chunk in chunks:
-        if group and (size + size_of(chunk) > PACK_BYTES or len(group) == PACK_CHUNKS_MAX):
+        if group and (size + size_of(chunk) > most or len(group) == PACK_CHUNKS_MAX):
             yield group
             group, size = [], 0
         group.append(chunk)

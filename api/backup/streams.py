@@ -10,6 +10,9 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from itertools import groupby, pairwise
 from pathlib import Path
 
+from cluster.limits import MIB
+from cluster.machine import memory_bytes
+
 RECORDS_IN_MEMORY = 16_384
 """Records that are sorted at once (chosen: under 2 MB)."""
 
@@ -87,8 +90,14 @@ def split(data: bytes, size: int) -> Iterator[bytes]:
     return (data[start : start + size] for start in range(0, len(data) - size + 1, size))
 
 
-def in_threads[T, R](function: Callable[[T], R], items: Iterable[T], threads: int = 4) -> Iterator[R]:
+def packs_at_once() -> int:
+    """How many packs a backup works on. Each takes about 50 MiB, and a server may share the memory limit."""
+    return max(1, min(4, memory_bytes() // (384 * MIB)))
+
+
+def in_threads[T, R](function: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
     """As `map`, with several calls at once. When it raises, no call is running."""
+    threads = packs_at_once()
     running: deque[Future[R]] = deque()
     with ThreadPoolExecutor(threads) as pool:
         for item in items:

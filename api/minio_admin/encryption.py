@@ -14,11 +14,13 @@ import trio
 from api.data.buffers import BufferPool
 from cluster.errors import Refused, Unavailable
 from cluster.limits import KIB, MIB
+from cluster.memory import memory_budget
 from cluster.process import release_memory
 
 WAITING_MAX = 32
 """Requests that wait for a key derivation (chosen). One runs at a time, because it takes 64 MiB."""
 
+_ROOM_WAIT_S = 20.0
 _ARGON2_BYTES = 64 * MIB
 _ARGON2_AES, _ARGON2_CHACHA, _PBKDF2_AES = range(3)
 _SALT_BYTES, _NONCE_BYTES, _TAG_BYTES = 32, 8, 16
@@ -27,7 +29,7 @@ _PIECE_BYTES = 16 * KIB
 
 
 class Cipher:
-    """Encrypts and decrypts in a thread. Its methods raise Unavailable (SlowDown) if too many requests wait."""
+    """Encrypts and decrypts in a thread. Raises Unavailable (SlowDown) if many requests wait or memory is short."""
 
     def __init__(self, buffers: BufferPool) -> None:
         self._buffers = buffers
@@ -47,8 +49,15 @@ class Cipher:
             raise Unavailable("SlowDown", f"{WAITING_MAX} encrypted admin calls are waiting; try again")
         self._requests += 1
         try:
-            async with self._limiter, self._buffers.set_aside(_ARGON2_BYTES):
-                return await trio.to_thread.run_sync(function, secret, data)
+            until = trio.current_time() + _ROOM_WAIT_S
+            while True:
+                async with self._limiter, self._buffers.set_aside(_ARGON2_BYTES):
+                    release_memory()
+                    if memory_budget.has_room(_ARGON2_BYTES):
+                        return await trio.to_thread.run_sync(function, secret, data)
+                if trio.current_time() >= until:
+                    raise Unavailable("SlowDown", "the memory limit leaves no 64 MiB for this call's key; try again")
+                await trio.sleep(1)
         finally:
             self._requests -= 1
 
@@ -80,7 +89,6 @@ def _pieces(secret: str, head: bytes, data: bytes, *, seals: bool) -> bytes:
     if algorithms == _PBKDF2_AES:
         key = hashlib.pbkdf2_hmac("sha256", secret.encode(), salt, 8192)
     else:
-        release_memory()
         argon2 = Argon2id(salt=salt, length=32, iterations=1, lanes=4, memory_cost=_ARGON2_BYTES // KIB)
         key = argon2.derive(secret.encode())
     aead = ChaCha20Poly1305(key) if algorithms == _ARGON2_CHACHA else AESGCM(key)

@@ -105,6 +105,7 @@ def test_a_server_takes_bursts_while_commands_run_in_its_container(engine, image
             with suppress(Failed):  # an overloaded server may count as degraded
                 container.run("trilith", "status")
         running.result()
+        container.run("trilith", "backup", "add", "/tmp/backup", "--full")
     assert "is too low" not in container.logs()
 
 

@@ -10,7 +10,8 @@ from api.data.buffers import BufferPool
 from api.minio_admin import encryption
 from api.minio_admin.encryption import WAITING_MAX, Cipher, decrypt, encrypt
 from cluster.errors import Refused, Unavailable
-from cluster.limits import Limits
+from cluster.limits import MIB, Limits
+from cluster.memory import memory_budget
 
 SENT_BY_MC = bytes.fromhex(
     "68c2c501e79363d6d60b41dc74b3d8ed181650bb3465334a282b85ccf071426f00a5d8a978b46edb9bc155055452acda74b0d1c3528bccd4"
@@ -23,6 +24,13 @@ def test_a_body_of_mc_opens_only_with_its_secret():
     for body in (SENT_BY_MC, b"", b"\xff" * 100):
         with pytest.raises(Refused):
             decrypt("another", body)
+
+
+async def test_no_key_is_derived_while_the_memory_limit_has_no_room(monkeypatch, autojump_clock):
+    monkeypatch.setattr(memory_budget, "limit", 256 * MIB)
+    monkeypatch.setattr("cluster.machine.held_bytes", lambda: 200 * MIB)
+    with pytest.raises(Unavailable, match="memory limit"):
+        await Cipher(BufferPool(Limits(), wait_s=5)).decrypt("rootsecret", SENT_BY_MC)
 
 
 def test_a_body_that_ends_after_a_whole_piece_is_refused():
