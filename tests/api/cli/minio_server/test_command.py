@@ -94,10 +94,10 @@ def test_a_drive_of_minio_is_left_untouched(line):
 @pytest.mark.parametrize(
     ("words", "variables", "wanted"),
     [
-        ("", {}, ("0.0.0.0", 9000, "127.0.0.1", 0)),
-        ("--address [::1]:81 --console-address :82", {"ADDRESS": ":1"}, ("::1", 81, "0.0.0.0", 82)),
-        ("", {"API_PORT_NUMBER": "81", "CONSOLE_ADDRESS": "localhost:82"}, ("0.0.0.0", 81, "localhost", 82)),
-        ("--console-address :82", {"BROWSER": "off"}, ("0.0.0.0", 9000, "127.0.0.1", 0)),
+        ("", {}, ("::", 9000, "127.0.0.1", 0)),
+        ("--address [::1]:81 --console-address :82", {"ADDRESS": ":1"}, ("::1", 81, "::", 82)),
+        ("", {"API_PORT_NUMBER": "81", "CONSOLE_ADDRESS": "localhost:82"}, ("::", 81, "localhost", 82)),
+        ("--console-address :82", {"BROWSER": "off"}, ("::", 9000, "127.0.0.1", 0)),
     ],
 )
 def test_the_addresses_count_for_one_start(started, words, variables, wanted):
@@ -174,7 +174,7 @@ def test_the_certificate_of_the_cluster_ends_plain_http_at_the_next_start(starte
     run()
     assert "plain HTTP until you restart" in run("certificate renew s3.example.com --dir d")
     run("server d --console-address :82")
-    assert (started["listen"], started["admin_listen"]) == ("127.0.0.1", "0.0.0.0")
+    assert (started["listen"], started["admin_listen"]) == ("127.0.0.1", "::")
     change_settings(config(), {"s3.public_operator": True}, write=True)
     run("server d --console-address :82")
     assert (started["admin_listen"], started["admin_port"]) == ("127.0.0.1", 82)
