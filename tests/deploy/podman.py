@@ -32,10 +32,12 @@ def build(name: str, checkout: Path, options: list[str]) -> None:
     """Build an image on the Debian tree, unless the store has an image of this name."""
     base = f"localhost/{debian.tree().parent.name}"
     mounts = [f"--volume={folder}:{inside}:ro" for inside, folder in debian.sources(checkout).items()]
+    if (stamp := _IMAGES / f"built-{debian.digest(base, name)}").exists():  # no wait for the build of another run
+        return
     with debian.locked("images"):
-        podman = _builder()
-        if subprocess.call([*podman, "image", "exists", name]) == 0:
+        if stamp.exists():
             return
+        podman = _builder()
         if subprocess.call([*podman, "image", "exists", base]):
             with subprocess.Popen(["tar", "-cC", debian.tree(), "."], stdout=subprocess.PIPE) as tar:
                 path = "--change=ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
@@ -43,6 +45,7 @@ def build(name: str, checkout: Path, options: list[str]) -> None:
         offline = ["--pull-never", "--network=host", f"--build-arg=BASE={base}", *mounts]
         limits = [f"--ulimit={limit}" for limit in _LIMITS]
         subprocess.run([*podman, "build", "--format=docker", *offline, *limits, *options, checkout], check=True)
+        stamp.touch()
 
 
 def _builder() -> list[str]:
