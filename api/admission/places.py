@@ -148,6 +148,9 @@ class Ticket(msgspec.Struct):
         if proven is not None and proven.rates is not None:
             self.limit(("user", user), proven.rates)
 
+    def needs_large_place(self) -> bool:
+        return self.large_caller is None and not self.responds
+
     def leave_large_place(self) -> None:
         """Undo `take_large_place`, because the response begins and its client may be slow."""
         self.responds = True
@@ -207,13 +210,13 @@ async def take_large_place() -> float:
     Returns the seconds waited, which must not count against the deadline. Raises Unavailable (SlowDown).
     """
     ticket = current_ticket.get()
-    if ticket is None or (slots := ticket.places.large) is None or ticket.large_caller is not None or ticket.responds:
+    if ticket is None or (slots := ticket.places.large) is None or not ticket.needs_large_place():
         return 0.0
     caller, began = ticket.caller or network_of(ticket.client), trio.current_time()
     if not slots.take_nowait(caller) and not await slots.take(caller, began + LARGE_WAIT_S):
         message = f"the memory limit allows {slots.most()} listings or large documents at a time; try again"
         raise Unavailable("SlowDown", message, retry_after_s=1)
-    if ticket.responds or ticket.large_caller is not None:  # by another task of the request
+    if not ticket.needs_large_place():  # a request may have several tasks
         slots.release(caller)
     else:
         ticket.large_caller = caller
