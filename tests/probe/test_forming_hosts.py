@@ -1,12 +1,13 @@
 """Three hosts that run the same command, in any order, become a cluster, and go on after a restart."""
 
 import json
+import os
 import signal
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -21,10 +22,11 @@ FORMED_S = 300
 
 
 class Host:
-    """`trilith autojoin` on one host."""
+    """`trilith autojoin` on one host. It is killed when it prints a line that begins with `killed_at`."""
 
-    def __init__(self, folder: Path, host: int) -> None:
-        names = ",".join(address_of(each) for each in HOSTS)
+    def __init__(self, folder: Path, host: int, listed=HOSTS, killed_at: str = "") -> None:
+        self._killed_at = killed_at
+        names = ",".join(map(address_of, listed))
         options = ("--hosts", names, "--secret-file", str(folder / "secret"), "--apply", str(folder / "site.toml"))
         line = command_line(host, "host", str(folder / f"host-{host}"), *options)
         self.process = subprocess.Popen(
@@ -38,6 +40,8 @@ class Host:
         assert self.process.stdout is not None
         for line in self.process.stdout:
             sys.stderr.write(f"{self.process.pid}: {line}")
+            if self._killed_at and line.startswith(self._killed_at):
+                os.killpg(self.process.pid, signal.SIGKILL)
             if line == "Trilith is ready.\n":
                 self.ready.set()
         self.process.stdout.close()
@@ -82,3 +86,28 @@ def test_three_hosts_with_a_secret_form_a_cluster(short_folder: Path, tmp_path: 
             trilith(3, "get", "default/kept", str(tmp_path / "read"), "--dir", str(short_folder / "host-3"))
     assert sorted(member["address"].split(":")[1] for member in members) == [address_of(host) for host in HOSTS]
     assert (tmp_path / "read").read_bytes() == data.read_bytes()
+
+
+@pytest.mark.long
+def test_four_hosts_with_lists_in_different_orders_form_one_cluster_although_each_is_killed(short_folder):
+    short_folder.mkdir()
+    (short_folder / "secret").write_text("0123456789abcdef" * 2)
+    (short_folder / "site.toml").write_text("")
+    kills = {1: "made cluster", 2: "adding its disk", 3: "joining the cluster", 4: "adding its disk"}
+    with connected_hosts(len(kills)), ExitStack() as stack:
+
+        def start(host, killed_at=""):
+            started = Host(short_folder, host, [host, *kills.keys() - {host}], killed_at)
+            stack.callback(started.end)
+            return started
+
+        def has_formed():
+            for host, one in hosts.items():
+                if one.process.poll() is not None:
+                    hosts[host] = start(host)
+            return all(one.ready.is_set() for one in hosts.values()) and not any(short_folder.glob("*/joining.json"))
+
+        hosts = {host: start(host, line) for host, line in kills.items()}
+        block_until(has_formed, timeout_s=2 * FORMED_S)
+        listed = json.loads(trilith(4, "host", "list", "--json", "--dir", str(short_folder / "host-4")).stdout)
+    assert sorted((len(one["members"]), len(one["disks"])) for one in listed) == [(0, 1), (1, 1), (1, 1), (1, 1)]

@@ -65,6 +65,7 @@ from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import host_ports, listen_address, require_reachable_name
 from cluster.process import read_pid
 from cluster.twin_files import has_format
+from metaraft.members.folders import incarnation_of
 
 RETRIED_S = 600.0
 """How long a step is retried. Another host may join at the same time, and members move one by one."""
@@ -350,7 +351,8 @@ def _move_member(folder: Path, name: str, place: TcpAddress) -> None:
     assert isinstance(node, MemberConfig)
     if not config.path(f"{node.directory}.replacing").exists():
         member = next(member for member in _read_members(config) if member.name == name)
-        if member.address == place:
+        # A host that has lost its folder returns at the address that its member had.
+        if member.address == place and incarnation_of(config.path(node.directory)):
             return
         if str(member.address) != node.listen:
             say(f"{name} has moved to {member.address} meanwhile, and stays there")
