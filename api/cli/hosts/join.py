@@ -131,7 +131,7 @@ def join(
     write_host(known, folder, address, zone, disks, apis=apis, discard_newer=discard_newer)
     say("starting the processes of this host")
     _retried(partial(_start_supervisor, folder))
-    if not complete_join(known, folder):
+    if not complete_join(known, folder, apis):
         sys.exit(CommandExit.INCOMPLETE)
 
 
@@ -158,7 +158,7 @@ def write_host(
     _write_files(folder, state, state.grant)
 
 
-def complete_join(token: Token, folder: Path) -> bool:
+def complete_join(token: Token, folder: Path, apis: int | None = None) -> bool:
     """Add the disks and members of this host, whose supervisor runs. Returns whether all processes run."""
     state = _read_state(folder)
     assert state is not None
@@ -221,7 +221,9 @@ def _prepare(token: Token, folder: Path, state: State | None, disks: tuple[str, 
     old = check_returning(token, folder, used, discard_newer=discard_newer)
     if old is None and (found := [name for name in _WRITTEN if (folder / name).exists()]):
         raise Refused("FolderNotEmpty", f"{folder} has {', '.join(found)} of something else; name another folder")
-    ensure_private_folder(folder)
+    is_volume = folder.exists() and folder.stat().st_uid == 0 != os.getuid()
+    if not is_volume:  # the volume of a container belongs to root, so only the files in it can be private
+        ensure_private_folder(folder)
     pairs = {role: make_key() for role in ROLES}
     keys = (
         state.keys
