@@ -5,7 +5,6 @@ meanwhile, the process restarts in place of that import, and so runs one version
 the time of a package's `__init__.py`. Only an import looks at that file, so this costs nothing at rest.
 """
 
-import atexit
 import os
 import sys
 import time
@@ -55,18 +54,21 @@ def guard_imports(restart: Callable[[], NoReturn] | None) -> None:
 
 @contextmanager
 def restarting_if_replaced() -> Iterator[None]:
-    """For a process with children. Such an import raises ProgramReplaced, which ends the process in order. The process
-    then calls `execute_again`."""
+    """For a process with children. Such an import raises ProgramReplaced, so that the children end in order. Then
+    `execute_again` follows. The pid file stays valid, so `trilith down` finds the process throughout."""
 
     def refuse() -> NoReturn:
         raise ProgramReplaced(REPLACED)
 
+    variables = {**os.environ}
     guard_imports(refuse)
     try:
         yield
     except* ProgramReplaced:
-        atexit.register(execute_again)
-        sys.exit(REPLACED)
+        with suppress(OSError):
+            print(REPLACED, file=sys.stderr, flush=True)  # noqa: T201 - the log has ended
+        os.environ.update(variables)
+        execute_again()
     finally:
         guard_imports(None)
 

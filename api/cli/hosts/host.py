@@ -35,6 +35,7 @@ from api.client.endpoint import directory_of
 from cluster import log
 from cluster.config import FILE_NAME, load
 from cluster.errors import TrilithError, suppress_refused
+from cluster.installed import restarting_if_replaced
 from cluster.linux import require_linux
 from cluster.local.create import Shape, refuse_minio_data
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
@@ -85,6 +86,7 @@ _POLL_S = 0.1
 )
 @click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1).")
 @click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback.")
+@restarting_if_replaced()
 def host(
     directory: str | None,
     hosts: str,
@@ -111,7 +113,7 @@ def host(
         read_declaration(apply_file)
     os.environ.pop(VARIABLE, None)  # the supervisor would apply the file before the other hosts have joined
     take_public_access(dict(first_start))
-    folder = directory_of(directory).resolve()
+    folder = directory_of(directory)
     first_start = start_as_owner(folder, first_start | {"secret": secret_file, "settings": settings}, serves=True)
     secret_file, settings = first_start.pop("secret"), first_start.pop("settings")
     shape: dict[str, Any] = {
@@ -126,7 +128,7 @@ def host(
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _interrupt)
     with suppress(KeyboardInterrupt), unwrap_interrupt():  # a signal is the normal way to end this command
-        sys.exit(trio.run(_run_host, folder, hosts, secret_file, first_start, shape, settings, apply_file))
+        sys.exit(trio.run(_run_host, folder.resolve(), hosts, secret_file, first_start, shape, settings, apply_file))
 
 
 def _interrupt(*_: object) -> None:

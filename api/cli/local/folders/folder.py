@@ -23,6 +23,7 @@ from cluster.config import FILE_NAME, Config
 from cluster.disk import is_named
 from cluster.errors import Refused
 from cluster.identity import Credentials
+from cluster.installed import ProgramReplaced
 from cluster.limits import UNIX_PATH_BYTES_MAX
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, write_endpoints
 from cluster.local.supervisor import PID_FILE, take_lock
@@ -101,6 +102,8 @@ class Access:
         """Wait until the access has ended, or has taken that long."""
         if self.hangs:
             self._thread.join(max(0.0, self._began + seconds - time.monotonic()))
+        if isinstance(self.error, ProgramReplaced):  # no fault of the drive
+            raise self.error
 
 
 class Folder:
