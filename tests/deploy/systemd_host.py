@@ -1,0 +1,108 @@
+"""A Debian host that systemd boots in systemd-nspawn, with its own network, on an overlay above the cached tree."""
+
+import shlex
+import subprocess
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.deploy import debian
+from tests.deploy.engine import WAIT_S, Failed, call
+from tests.folders import DISK, short_folder
+from tests.polling import block_until
+
+_ENVIRONMENT = ("env", "-i", "PATH=/usr/sbin:/usr/bin", "HOME=/root", "LANG=C.UTF-8", "DEBIAN_FRONTEND=noninteractive")
+_INSTALL = "apt-get update; apt-get install --yes --no-install-recommends"
+_BOOT = f"{_INSTALL} systemd systemd-sysv dbus sudo"
+_BUILD = f"{_INSTALL} gcc libc6-dev libldap-dev libsasl2-dev; python3 -m venv /opt/build"
+
+
+@dataclass
+class Host:
+    """A booted host. Its first process has this pid."""
+
+    pid: int
+
+    def __call__(self, script: str, user: str = "root") -> str:
+        """Run a shell script in the user's home folder, and return all its output. Raises Failed."""
+        shell = ["runuser", "-u", user, "--", "bash", "-ec", f"cd; {script}"]
+        return call("nsenter", f"--target={self.pid}", "--all", *_ENVIRONMENT, *shell, merged=True)
+
+    def retry(self, script: str) -> str:
+        return block_until(lambda: [self(script)], retried=(Failed,))[0]
+
+    def refusal(self, script: str, user: str = "root") -> str:
+        with pytest.raises(Failed) as failed:
+            self(script, user)
+        assert "Traceback" not in str(failed.value)
+        return str(failed.value).partition("\nexit code ")[2]
+
+
+def build_packages(checkouts: Mapping[str, Path], output: Path) -> None:
+    """Build the package of each checkout into `output/NAME`, and the wheel of the last one into `output`. The hosts do
+    not get the tools that this needs."""
+    binds = [f"--bind={output}:/mnt/dist", *(f"--bind-ro={one}:/mnt/{name}" for name, one in checkouts.items())]
+    builds = [f"bash /mnt/{name}/.ci/deb/build /opt/build/bin/python /mnt/dist/{name}" for name in checkouts]
+    builds.append(f"/opt/build/bin/pip wheel --no-deps --wheel-dir /mnt/dist /mnt/{[*checkouts][-1]}")
+    for checkout in checkouts.values():
+        debian.sources(checkout)
+    with _container(*binds, "--setenv=DPKG_DEB_COMPRESSOR_TYPE=none") as nspawn:
+        subprocess.run([*nspawn, "sh", "-ec", "; ".join((_BUILD, *builds))], stdin=subprocess.DEVNULL, check=True)
+
+
+@contextmanager
+def booted(packages: Path) -> Iterator[Host]:
+    """A new host that has the folder `packages` at /mnt/dist."""
+    with _container(f"--bind-ro={packages}:/mnt/dist") as nspawn:
+        call(*nspawn, "sh", "-ec", _BOOT)
+        with subprocess.Popen([*nspawn, "--boot"], stdin=subprocess.DEVNULL) as process:
+            try:
+                host = Host(block_until(lambda: _systemd_below(process.pid), retried=(OSError,)))
+                host.retry("systemctl is-active multi-user.target")
+                yield host
+            finally:
+                process.terminate()
+                process.wait(WAIT_S)
+
+
+def _systemd_below(pid: int) -> int | None:
+    children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+    return next((int(one) for one in children if Path(f"/proc/{one}/comm").read_text() == "systemd\n"), None)
+
+
+@contextmanager
+def _container(*options: str) -> Iterator[list[str]]:
+    """The command line of systemd-nspawn for a new root. It needs no systemd on this machine."""
+    with short_folder(DISK) as folder, ExitStack() as stack:
+        groups = [stack.enter_context(_new_cgroup(one / folder.name)) for one in _own_cgroups()]
+        script = f"""
+            cd {folder}; mkdir -p root upper work; mount -t tmpfs tmpfs /run
+            mount -t overlay -o lowerdir={shlex.quote(str(debian.tree()))},upperdir=upper,workdir=work overlay root
+            for one in {shlex.join(map(str, groups))}; do mkdir "$one/$$"; echo $$ > "$one/$$/cgroup.procs"; done
+            SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 exec systemd-nspawn --quiet --directory=root --machine=localhost \\
+              --register=no --keep-unit --console=pipe --link-journal=no --timezone=off --resolv-conf=off \\
+              --private-network "$@"
+        """
+        sources = [f"--bind-ro={source}:{point}" for point, source in debian.sources().items()]
+        yield ["unshare", "--mount", "sh", "-ec", script, "sh", *sources, *options]
+
+
+def _own_cgroups() -> Iterator[Path]:
+    """This process's groups in the hierarchies that systemd uses."""
+    own = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
+    for _, point, kind, flags, *_ in map(str.split, Path("/proc/mounts").read_text().splitlines()):
+        if kind == "cgroup2" or "name=systemd" in flags:
+            yield Path(point + own["" if kind == "cgroup2" else "name=systemd"])
+
+
+@contextmanager
+def _new_cgroup(made: Path) -> Iterator[Path]:
+    made.mkdir()
+    try:
+        yield made
+    finally:
+        for group, _, _ in made.walk(top_down=False):
+            group.rmdir()
