@@ -45,7 +45,7 @@ def services() -> Iterator[Service]:
             if "\nDescription=Trilith object store " in (text := file.read_text()):
                 drop_ins = (one.read_text() for one in _files(f"{name}.d/*.conf").values())
                 settings = _parse("\n".join((text, *drop_ins)))
-                _program, verb, folder, *_ = settings.get("ExecStart", ())
+                _program, verb, folder, *_ = settings.get("ExecStart", [])
                 if verb == "up":
                     yield Service(name, Path(folder.replace("$$", "$")), settings)
 

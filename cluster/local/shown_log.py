@@ -28,6 +28,7 @@ TEXT_LINES_MAX = 100
 _LEVEL = re.compile(rb'"level": ?"(warning|error|critical)"')  # inside a value, the quotes would be escaped
 _EVENT = re.compile(rb'"event": ?"(\w*)')
 _TEXT = re.compile(rb"\n[^{\n]")
+_REFUSALS = (b"refused", b"refused_to_start")  # the supervisor reports these itself, or mends their cause
 _PRIORITIES = {b"warning": "<4>", b"error": "<3>", b"critical": "<2>"}  # sd-daemon(3)
 _PENDING_BYTES_MAX = 256 * KIB
 _WRITE_S = 0.1  # a slower write continues in the background
@@ -61,6 +62,8 @@ class Warnings:
                 level, kind, most, prefix = found[1], b"".join(_EVENT.findall(line)), REPEATS_MAX, ""
             else:
                 continue
+            if kind in _REFUSALS:
+                continue
             self._counts[kind] += 1
             if self._counts[kind] <= most:
                 yield level, prefix + line.decode(errors="replace")
@@ -77,9 +80,9 @@ def _is_journal() -> bool:
 
 def unblock_stderr() -> None:
     """From here on, no write to `sys.stderr` waits for a reader that has stopped, or for a drive that hangs."""
-    if sys.stderr is not None and sys.stderr is sys.__stderr__:
-        writer = BackgroundWriter(sys.stderr.fileno())
-        sys.stderr = io.TextIOWrapper(writer, sys.stderr.encoding, "backslashreplace", write_through=True)
+    if (first := sys.__stderr__) is sys.stderr and first is not None:
+        writer = BackgroundWriter(first.fileno())
+        sys.stderr = io.TextIOWrapper(writer, first.encoding, "backslashreplace", write_through=True)
         atexit.register(writer.wait, 20 * _WRITE_S)
 
 
