@@ -11,6 +11,7 @@ from api.access.sessions import Session, seal_session
 from api.console.signing import SessionKey
 from api.s3.auth.payload import HEADER
 from api.s3.auth.signer import sign_headers
+from api.server.connection_limits import ClientGone
 from tests.api.operator.administrators import BUILT_IN, Person, policy, root_of, statement
 from tests.api.users import ANN_SECRET, add_ann_and_bob
 from tests.api.whole_cluster import ACCESS, SECRET, refused, running_cluster
@@ -57,7 +58,11 @@ async def test_each_route_needs_the_action_that_its_document_names() -> None:
                     is_allowed = f"`{action}`" in operation["description"]
                     if is_allowed and action in READING:
                         assert method in ("get", "head") or path.startswith("/access/"), path
-                    answer = await user.operate(method.upper(), path.replace("{", "").replace("}", ""))
+                    try:
+                        answer = await user.operate(method.upper(), path.replace("{", "").replace("}", ""))
+                    except ClientGone:  # a slow check has sent its status, and then fails in this cluster
+                        assert is_allowed, (action, method, path)
+                        continue
                     assert (answer.status != 403) == is_allowed, (action, method, path, answer.body)
             refused(await user.operate("GET", "/nowhere"), 403, "AccessDenied")
 
