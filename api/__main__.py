@@ -9,12 +9,13 @@ import sys
 import msgspec
 import trio
 
-from cluster import import_lazily, import_with
+from cluster import UnusedModule, import_lazily, import_with
 from cluster.memory import memory_budget
 
-# Quart imports a debugger for its tests, and Hypercorn imports HTTP/2, which is turned off. They take 2 MiB.
-_UNUSED = ("pdb", "priority", "h2", "h2.connection", "h2.events", "h2.exceptions")
-import_with({name: import_lazily(name) for name in _UNUSED}, "quart_trio")
+# Quart and Hypercorn import 5 MiB for HTTP/2, templates, test clients and their own commands. None of these is used.
+_LAZY = ("pdb", "priority", "h2", "h2.connection", "h2.events", "h2.exceptions")
+_UNUSED = ("jinja2", "http.cookiejar", "click.testing", "importlib.metadata", "logging.config")
+import_with({one: import_lazily(one) for one in _LAZY} | {one: UnusedModule(one) for one in _UNUSED}, "quart_trio")
 
 # ruff: noqa: E402 - these imports need Quart
 from api.process import open_ports, run_role

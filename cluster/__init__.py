@@ -21,6 +21,16 @@ class _Later(ModuleType):
         return value
 
 
+class UnusedModule(ModuleType):
+    """Stands in for a module from which a library imports names for features that this program never uses. Each name is
+    an empty class, so a use fails with TypeError or AttributeError."""
+
+    def __getattr__(self, name: str) -> type:
+        if name.startswith("__"):
+            raise AttributeError(name)
+        return type(name, (), {"__module__": self.__name__})
+
+
 def import_lazily(name: str) -> ModuleType:
     """A module that is imported when it is first used."""
     return _Later(name)

@@ -123,6 +123,7 @@ def test_a_process_without_standard_error_runs_without_a_log() -> None:
     [
         ("api.process", {"rich", "pysyncobj"}),
         ("api.steward.process", {"rich", "asyncio", "cryptography.x509", "pysyncobj", "api.client"}),
+        ("api.__main__", {"rich", "h2", "jinja2", "http.cookiejar", "cryptography.exceptions"}),
         ("chunkd.__main__", {"rich", "asyncio", "cryptography.x509"}),
         ("metaraft.__main__", {"rich", "asyncio", "cryptography.x509", "cryptography.fernet", "email"}),
         ("api.cli.local.up", {"rich", "asyncio", "cryptography.x509", "metaraft"}),
