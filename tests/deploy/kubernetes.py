@@ -10,6 +10,7 @@ import shutil
 import ssl
 import subprocess
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
@@ -150,24 +151,23 @@ class Kubelet:
         names = [f"--network={self._network}", f"--hostname={name}", f"--network-alias={name}.{spec['subdomain']}"]
         published = [f"--publish=127.0.0.1::{port}" for port in ports.values()]
         container = self.containers[name] = self._start(name, spec, *names, *published)
-        urls, started, failures = {port: container.url(number) for port, number in ports.items()}, False, {}
+        urls, started, valid_until = {port: container.url(number) for port, number in ports.items()}, False, {}
 
         def passes(kind: str) -> bool:
-            """Whether a probe has passed, and has not failed too often since."""
+            """Whether a probe has passed within as many periods as it may fail."""
             probe = wanted[f"{kind}Probe"]
-            failures[kind] = failures.get(kind, probe["failureThreshold"]) + 1
             with suppress(httpx2.TransportError):
                 url = urls[probe["httpGet"]["port"]] + probe["httpGet"]["path"]
                 if httpx2.get(url, timeout=probe["timeoutSeconds"], trust_env=False, verify=False).is_success:
-                    failures[kind] = 0
-            return failures[kind] < probe["failureThreshold"]
+                    valid_until[kind] = time.monotonic() + probe["failureThreshold"] * probe["periodSeconds"]
+            return time.monotonic() < valid_until.get(kind, 0)
 
         while "deletionTimestamp" not in self._namespace.get(f"pods/{name}")["metadata"]:
             if self._ended.wait(wanted["readinessProbe"]["periodSeconds"]):
                 return
             if not started:
                 assert container.inspect()["State"]["Running"], container.logs()
-                started, failures["liveness"] = passes("startup"), 0
+                started = passes("startup") and passes("liveness")
             else:
                 assert passes("liveness"), container.logs()
             if (is_ready := started and passes("readiness")) != (name in self.ready):

@@ -36,7 +36,7 @@ services:
     command: server /drive{1...4}
     environment: {MINIO_ROOT_USER: shop, MINIO_ROOT_PASSWORD_FILE: password}
     secrets: [password]
-    volumes: [a:/drive1, b:/drive2, c:/drive3, d:/drive4]
+    volumes: [drive1:/drive1, drive2:/drive2, drive3:/drive3, drive4:/drive4]
     healthcheck: {test: [CMD, curl, -f, "http://localhost:9000/minio/health/cluster"]}
     labels: {key: shop from-a-secret, init: mc mb -p store/files && mc version enable store/files}
   only-secrets:
@@ -53,4 +53,4 @@ secrets:
   access_key: {file: ./user}
   secret_key: {file: ./password}
 
-volumes: {store: {}, a: {}, b: {}, c: {}, d: {}}
+volumes: {store: {}, drive1: {}, drive2: {}, drive3: {}, drive4: {}}

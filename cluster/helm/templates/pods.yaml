@@ -59,7 +59,7 @@ spec:
           livenessProbe:
             httpGet: {path: /minio/health/live, port: objects}
             timeoutSeconds: 10
-            failureThreshold: 6
+            failureThreshold: 30  # a pod that waits for the others passes startupProbe, and is silent while it joins
           readinessProbe:
             httpGet: {path: "/minio/health/cluster/read?caught-up=true", port: objects}
             periodSeconds: 5
