@@ -18,6 +18,7 @@ from api.operator.metrics.token import PREFIX, derived_tokens
 from cluster.config import MetricsConfig
 from cluster.errors import Unavailable
 from cluster.identity import NodeIdentity, make_ca, make_token, write_cluster_keys
+from cluster.memory import memory_budget
 from cluster.sealing import ClusterKeys
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.backups import (
@@ -114,6 +115,8 @@ async def test_the_cluster_its_objects_and_this_host_are_described() -> None:
 
 
 async def test_the_reference_has_every_metric_and_no_other(monkeypatch) -> None:
+    monkeypatch.setattr(memory_budget, "limit", 1 << 30)
+    monkeypatch.setattr(memory_budget, "host_bytes", 1 << 29)
     monkeypatch.setattr(
         memory_member,
         "MemberStatus",
