@@ -90,24 +90,24 @@ def test_three_hosts_with_a_secret_form_a_cluster(short_folder: Path, tmp_path: 
 
 @pytest.mark.long
 def test_four_hosts_with_lists_in_different_orders_form_one_cluster_although_each_is_killed(short_folder):
-    short_folder.mkdir()
-    (short_folder / "secret").write_text("0123456789abcdef" * 2)
-    (short_folder / "site.toml").write_text("")
+    (folder := short_folder.with_name("four")).mkdir()
+    (folder / "secret").write_text("0123456789abcdef" * 2)
+    (folder / "site.toml").write_text("[bucket.photos]\n")
     kills = {1: "made cluster", 2: "adding its disk", 3: "joining the cluster", 4: "adding its disk"}
     with connected_hosts(len(kills)), ExitStack() as stack:
 
         def start(host, killed_at=""):
-            started = Host(short_folder, host, [host, *kills.keys() - {host}], killed_at)
+            started = Host(folder, host, [host, *kills.keys() - {host}], killed_at)
             stack.callback(started.end)
             return started
 
         def has_formed():
             for host, one in hosts.items():
-                if one.process.poll() is not None:
+                if one.process.poll() == -signal.SIGKILL:
                     hosts[host] = start(host)
-            return all(one.ready.is_set() for one in hosts.values()) and not any(short_folder.glob("*/joining.json"))
+            return all(one.ready.is_set() for one in hosts.values()) and not any(folder.glob("*/joining.json"))
 
         hosts = {host: start(host, line) for host, line in kills.items()}
         block_until(has_formed, timeout_s=2 * FORMED_S)
-        listed = json.loads(trilith(4, "host", "list", "--json", "--dir", str(short_folder / "host-4")).stdout)
+        listed = json.loads(trilith(4, "host", "list", "--json", "--dir", str(folder / "host-4")).stdout)
     assert sorted((len(one["members"]), len(one["disks"])) for one in listed) == [(0, 1), (1, 1), (1, 1), (1, 1)]

@@ -93,7 +93,8 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
         layout = "layout, once all nodes are up and all chunks have their replicas:\n"
         shown = await w.shows("degraded", 8, *texts, "2 chunks have too few replicas", layout)
         assert not re.search("does not respond|chunk-3 is down|process restart", shown)
-        _, *rows, remedy = (await w.run("host", "list"))[1].splitlines()
+        _, *rows, remedy, needed = (await w.run("host", "list"))[1].splitlines()
+        assert needed.startswith("do not stop 10.0.0.1, 10.0.0.2: ")
         assert [row.split()[:2] for row in rows] == [["10.0.0.1", "up"], ["10.0.0.2", "up"], ["10.0.0.3", "down"]]
         assert (rows[2].split()[2:], f"  {remedy}\n" in shown) == (["-", "-", "chunk-3", "meta-3"], True)
         await w.cluster.start("meta-3")
