@@ -1,4 +1,4 @@
-"""`trilith chart-job`: the work of the Helm chart that depends on what Kubernetes has already.
+"""The job of the Helm chart: the work that depends on what Kubernetes has already.
 
 A template cannot do this work, because Argo CD and `helm template` render without access to Kubernetes. Each step can
 be repeated.
