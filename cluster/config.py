@@ -34,6 +34,9 @@ CODING = re.compile(r"auto|([0-9]{1,2})\+([0-9]{1,2})")
 
 FILE_NAME = "cluster.toml"
 
+PLAN_SUFFIX = ".replacing"
+"""A file with this suffix lies beside the folder of a member that is being replaced or added."""
+
 MISSING = "missing"
 """`trilith server` sets the folder of a node to `missing/NAME` while no given folder that responds has the node."""
 

@@ -17,12 +17,11 @@ from pathlib import Path
 
 import msgspec
 
-from cluster.config import Config, MemberConfig
+from cluster.config import PLAN_SUFFIX, Config, MemberConfig
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.linux import fcntl
 
-PLAN_SUFFIX = ".replacing"
 LOCK_SUFFIX = ".replacing.lock"
 MADE_SUFFIX = ".made"
 

@@ -9,7 +9,7 @@ from api.cli.options import config_of, dir_option, yes_option
 from api.cli.output import confirm, say
 from api.cli.session import operate_members
 from api.cli.sharing import certify_node
-from cluster.config import MEMBER, Config, MemberConfig
+from cluster.config import MEMBER, PLAN_SUFFIX, Config, MemberConfig
 from cluster.errors import Refused
 from cluster.identity import speaks_tcp
 from cluster.local.hosts import is_this_host
@@ -19,7 +19,7 @@ from cluster.ports import host_of
 from metaraft.members.folders import incarnation_of
 from metaraft.members.operator import Operator, member_of
 from metaraft.members.replace import Replacement
-from metaraft.members.replacement_state import PLAN_SUFFIX, make_note, noted, sole_command
+from metaraft.members.replacement_state import make_note, noted, sole_command
 from metaraft.members.resize import next_name, promote_joining, remove_slot
 from metaraft.protocol.addresses import added_member, added_slot, new_address, with_members
 from metaraft.raft.membership import RESIZE_LEVEL, SLOTS_MAX, Membership, RemoveSlot

@@ -19,7 +19,7 @@ from pathlib import Path
 from api.cli.local.folders.own_files import Copy, Files, config_in, put_file, read_copy, read_files, write_copy
 from api.cli.local.folders.places import Contents, Mount
 from chunkd.store.layout import FolderFormat, read_format
-from cluster.config import FILE_NAME, Config
+from cluster.config import FILE_NAME, PLAN_SUFFIX, Config
 from cluster.disk import is_named
 from cluster.errors import Refused
 from cluster.identity import Credentials
@@ -31,7 +31,6 @@ from cluster.process import remove_pid, use_one_heap, write_pid
 from cluster.text import prepare_types
 from cluster.volumes import depth_of, is_mount_point
 from cluster.work_folder import COPY_FILE, LOCK_FILE, RUN_NAME, identity_of, is_private
-from metaraft.members.replacement_state import PLAN_SUFFIX
 
 _NODE = re.compile(r"(meta|chunk)-[0-9]+")
 _SECRET = re.compile(r".*\.(key|secret|copy|accepted)|credentials\.json")
