@@ -68,6 +68,7 @@ FOUNDING_LEVEL = 4
 
 DRAFT_NAME = f".{FILE_NAME}.draft"
 _COPIES = 3
+_DISK_FOLDERS = ("space-*/??", "space-*", "temp", "quarantine", "trash")  # of `chunkd.store.layout.prepare`
 _SOCKET_NAME_BYTES = 32  # for the longest node name and the suffix
 
 
@@ -196,13 +197,18 @@ def _refuse_remains(directory: Path, shape: Shape, origin: Origin | None) -> Non
     command = recover(str(directory), used, shape.member_dir)
     members = (member_folder(shape.member_dir, f"meta-{n + 1}", n) for n in range(shape.members))
     others = [*disks_below(directory), *directory.glob(f"{ASIDE}-*")] if not origin else []
-    for name in (*_node_folders(shape, origin), *members, *map(str, others)):
+    inner = (name for name in _node_folders(shape, origin) if not _is_empty_disk(directory / name, shape))
+    for name in (*inner, *members, *map(str, others)):
         if (directory / name).exists() and not (shape.member_dir and os.path.ismount(directory / name)):
             advice = f"restore that file, or move the folder away. If the file is lost, run {command}"
             raise Refused("FolderNotEmpty", f"{directory / name} exists but {FILE_NAME} does not; {advice}")
     if used:
         found = f"{used[0]} is a disk of a cluster, and {directory} has no {FILE_NAME}"
         raise Refused("PrepareFailed", f"{found}. Nothing was created. If that cluster's folder is lost, run {command}")
+
+
+def _is_empty_disk(folder: Path, shape: Shape) -> bool:
+    return str(folder) in shape.disks and not any(folder.glob("*"))
 
 
 def member_folder(member_dir: tuple[str, ...], name: str, position: int) -> str:
@@ -224,12 +230,26 @@ def _clear_interrupted(draft: Path) -> None:
             # A drive with the member of another cluster may have been mounted since.
             if all(config.cluster_id.encode() in file.read_bytes() for file in Path(folder).glob("journal/*.segment")):
                 shutil.rmtree(folder, ignore_errors=True)
+                with suppress(OSError):
+                    sync_directory(Path(folder).parent)
             continue
-        with suppress(OSError):  # the operator's folder may have anything; without this file it can be prepared again
-            if config.cluster_id.encode() in Path(folder, "format").read_bytes():
-                for file in reversed(twins(Path(folder, FORMAT_NAME))):
-                    file.unlink(missing_ok=True)
+        with suppress(OSError):
+            _clear_disk(Path(folder), config.cluster_id)
+    sync_directory(draft.parent)  # a folder that outlasted the draft would count as data
     draft.unlink()
+
+
+def _clear_disk(folder: Path, cluster_id: str) -> None:
+    """Undo the preparation of a disk, durably. The operator's folder may have anything, so no other file is removed."""
+    formats = [*reversed(twins(folder / FORMAT_NAME))]
+    if any(file.exists() and cluster_id.encode() not in file.read_bytes() for file in formats):
+        return
+    for file in (*formats, *twins(folder / "temp" / FORMAT_NAME)):
+        file.unlink(missing_ok=True)
+    for inner in (one for pattern in _DISK_FOLDERS for one in [*folder.glob(pattern)]):
+        with suppress(OSError):  # it is not empty
+            inner.rmdir()
+    sync_directory(folder)
 
 
 def _node_folders(shape: Shape, origin: Origin | None) -> Iterator[str]:

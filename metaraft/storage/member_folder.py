@@ -4,6 +4,7 @@ import contextlib
 from pathlib import Path
 
 from cluster.config import Config, MemberConfig
+from cluster.disk import sync_directory
 from cluster.errors import Refused
 from metaraft.journal.journal import Journal
 from metaraft.protocol.addresses import write_listen
@@ -55,6 +56,7 @@ def prepare(
         slot=node.slot,
         incarnation=incarnation or node.incarnation,
     )
+    sync_directory(directory.parent)
 
 
 def initial_membership(config: Config) -> Membership:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from chunkd.store import layout
 from cluster.config import FILE_NAME, TcpAddress, address, load
 from cluster.errors import Refused
 from cluster.identity import load_identity, read_cluster_key, read_credentials
@@ -67,6 +68,24 @@ def test_failed_init_leaves_nothing_that_stops_the_next(tmp_path: Path, monkeypa
             create(tmp_path, SMALL)
         assert raised.value.code == "PrepareFailed"
         assert sorted(path.name for path in tmp_path.iterdir()) == ["cluster.key", "credentials.json"]
+
+
+def test_interrupted_start_on_several_drives_leaves_only_the_files_of_others(tmp_path, monkeypatch) -> None:
+    disks = [tmp_path / drive / f"chunk-{number}" for number, drive in enumerate("abc", 1)]
+    shape = Shape(members=1, disks=tuple(map(str, disks)))
+
+    def interrupted(_draft, config, *_, **__):
+        for disk, node in zip(disks, config.chunkd, strict=True):
+            layout.prepare(disk, config.cluster_id, node.disk_id)
+        (disks[1] / "format").rename(disks[1] / "temp" / "format")
+        (disks[2] / "trash" / "foreign").touch()
+        raise SystemExit
+
+    monkeypatch.setattr("cluster.local.create._prepare_all", interrupted)
+    for _ in range(2):
+        with pytest.raises(SystemExit):
+            create(tmp_path / "a", shape)
+        assert [file.name for disk in disks for file in disk.rglob("*")] == ["trash", "foreign"]
 
 
 def test_data_without_a_configuration_is_not_overwritten(tmp_path: Path) -> None:
