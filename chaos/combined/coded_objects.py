@@ -10,7 +10,7 @@ import trio
 from api.client.names import Name
 from api.client.paths import object_path
 from chaos.combined.checks import RECOVERED_S_MAX
-from chaos.combined.site import Site
+from chaos.combined.site import ClientSite
 from chaos.harness.http_client import Connection, ConnectionFailed
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import CODED_BYTES_MIN, Coded
@@ -30,10 +30,10 @@ class CodedObjects:
 
     bucket = "coded"
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: ClientSite) -> None:
         self._site = site
-        self._connection = Connection(site.roles.access())
-        self._random = Random(f"{site.context.run.seed} {self.bucket}")
+        self._connection = Connection(site.access())
+        self._random = Random(f"{site.seed} {self.bucket}")
         self._bodies: dict[str, bytes] = {}  # by the target, oldest first
 
     async def store(self) -> None:
@@ -67,7 +67,7 @@ class CodedObjects:
                 while await self._read(target) != body:  # noqa: ASYNC110 - the cluster may still be recovering
                     await trio.sleep(_PAUSE_S)
             failure = "trilith check --read did not end"
-            code, output = await self._site.run_command("check", str(self._site.roles.folder), "--read", self.bucket)
+            code, output = await self._site.run_command("check", str(self._site.directory), "--read", self.bucket)
             failure = f"trilith check --read: {output.decode()}" if code else ""
         self._connection.close_nowait()
         if failure:
@@ -81,7 +81,7 @@ class CodedObjects:
         body = self._content(self._random.randrange(CODED_BYTES_MIN, 2 * CODED_BYTES_MIN))
         if (await self._connection.request("PUT", target, body=body)).status < 300:
             self._bodies[target] = body
-            self._site.context.run.count(f"{self.bucket} writes")
+            self._site.count(f"{self.bucket} writes")
 
     async def _read_range(self) -> None:
         target, body = self._random.choice([*self._bodies.items()])

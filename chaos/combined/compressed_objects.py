@@ -33,7 +33,7 @@ class CompressedObjects(CodedObjects):
             for command in itertools.cycle(changes):
                 with suppress(TrilithError):
                     await self._site.meta.commit(command, deadline=trio.current_time() + CHANGE_S)
-                    self._site.context.run.count("changes of a compressing bucket")
+                    self._site.count("changes of a compressing bucket")
                 await trio.sleep(CHANGE_S)
 
     async def check(self) -> None:

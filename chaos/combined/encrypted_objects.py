@@ -10,7 +10,7 @@ import trio
 from api.client.names import Name
 from api.client.paths import bucket_path, copy_headers, object_path
 from chaos.combined.checks import RECOVERED_S_MAX
-from chaos.combined.site import Site
+from chaos.combined.site import ClientSite
 from chaos.harness.http_client import Connection, ConnectionFailed
 from chaos.load.contents import json_logs
 
@@ -27,10 +27,10 @@ _PAUSE_S = 0.2
 class EncryptedObjects:
     """The objects of one site."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: ClientSite) -> None:
         self._site = site
-        self._connection = Connection(site.roles.access())
-        self._random = Random(f"{site.context.run.seed} encrypted")
+        self._connection = Connection(site.access())
+        self._random = Random(f"{site.seed} encrypted")
         self._possible: dict[Name, set[bytes]] = {}
         self._undecided: dict[Name, set[bytes]] = {}  # contents of writes that may still take effect
 
@@ -66,7 +66,7 @@ class EncryptedObjects:
         self._connection.close_nowait()
         if waited.cancelled_caught:
             self._site.violation("an encrypted object cannot be read")
-        if (file := await trio.to_thread.run_sync(_file_with_mark, self._site.roles.folder)) is not None:
+        if (file := await trio.to_thread.run_sync(_file_with_mark, self._site.directory)) is not None:
             self._site.violation(f"{file} has the plain text of an encrypted object")
 
     def _content(self) -> bytes:

@@ -15,7 +15,7 @@ import trio
 from api.client.names import Name
 from api.client.paths import bucket_path, object_path
 from chaos.combined.checks import RECOVERED_S_MAX
-from chaos.combined.site import TIMINGS, Site
+from chaos.combined.site import TIMINGS, ClientSite
 from chaos.harness.http_client import Connection, ConnectionFailed
 
 SMALL_BYTES, LARGE_BYTES = 5000, 6000
@@ -29,10 +29,10 @@ _RETRY_S = 0.5
 class ExpiringObjects:
     """The objects of one site."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: ClientSite) -> None:
         self._site = site
-        self._random = Random(site.context.run.seed)
-        self._connection = Connection(site.roles.access())
+        self._random = Random(site.seed)
+        self._connection = Connection(site.access())
         self._expected: dict[str, int] = {}  # the status of a GET, for keys whose writes were all acknowledged
 
     async def set_rule(self) -> None:

@@ -10,7 +10,7 @@ import trio
 from api.client.names import Name
 from api.client.paths import bucket_path, object_path
 from chaos.combined.checks import RECOVERED_S_MAX
-from chaos.combined.site import Site
+from chaos.combined.site import ClientSite
 from chaos.harness.http_client import Connection, ConnectionFailed
 
 OBJECTS = 20
@@ -29,9 +29,9 @@ _PAUSE_S = 0.5
 class LockedObjects:
     """The objects of one site."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: ClientSite) -> None:
         self._site = site
-        self._connection = Connection(site.roles.access())
+        self._connection = Connection(site.access())
         self._bodies: dict[str, bytes] = {}  # by the target of the version
 
     async def store(self) -> None:
@@ -39,7 +39,7 @@ class LockedObjects:
         for path, body in _SETTINGS.items():
             response = await self._connection.request("PUT", bucket_path(_BUCKET) + path, body=body)
             assert response.status < 300, response.body
-        random = Random(f"{self._site.context.run.seed} locked")
+        random = Random(f"{self._site.seed} locked")
         for number in range(OBJECTS):
             path, body = object_path(Name(_BUCKET, str(number))), random.randbytes(OBJECT_BYTES)
             response = await self._connection.request("PUT", path, body=body)

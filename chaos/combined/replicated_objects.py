@@ -10,7 +10,7 @@ import trio
 
 from api.client.names import Name
 from api.client.paths import bucket_path, object_path
-from chaos.combined.site import Site
+from chaos.combined.site import ClientSite
 from chaos.harness.http_client import Connection, ConnectionFailed
 from cluster.limits import KIB
 
@@ -22,10 +22,10 @@ _PAUSE_S = 0.5
 class ReplicatedObjects:
     """The two buckets of one cluster."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: ClientSite) -> None:
         self._site = site
-        self._access = site.roles.access()
-        self._random = Random(f"{site.context.run.seed} replicated")
+        self._access = site.access()
+        self._random = Random(f"{site.seed} replicated")
 
     async def set_rule(self) -> None:
         """Create the buckets, the target and the rule."""
@@ -72,7 +72,7 @@ class ReplicatedObjects:
             query = f"?cursor={page['cursor']}"
 
     async def _call(self, method: str, path: str, document: object = None) -> Any:
-        connection = Connection(self._site.roles.access(operator=path == "/targets"))
+        connection = Connection(self._site.access(operator=path == "/targets"))
         try:
             response = await connection.request(method, path, body=msgspec.json.encode(document) if document else b"")
         finally:

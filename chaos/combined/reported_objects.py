@@ -14,7 +14,7 @@ from api.client.inventory import inventory_path
 from api.client.names import Name, parse
 from api.client.paths import bucket_path, object_path
 from chaos.combined.checks import RECOVERED_S_MAX
-from chaos.combined.site import Site
+from chaos.combined.site import ClientSite
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 
 _BUCKET = "reported"
@@ -33,9 +33,9 @@ _PAUSE_S = 0.5
 class ReportedObjects:
     """The objects of one site. Their keys are in the order in which they were sent."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: ClientSite) -> None:
         self._site = site
-        self._connection = Connection(site.roles.access())
+        self._connection = Connection(site.access())
         self._keys = (f"in/{number:08d}" for number in itertools.count())
         self._acknowledged: set[str] = set()
 
@@ -71,7 +71,7 @@ class ReportedObjects:
             listed = await self._keys_in(state["last"]["manifest"])
             if listed != sorted(set(listed)) or not needed <= set(listed) or max(listed, default="") > first_later:
                 self._site.violation(f"the report {state['last']['manifest']} does not show the state of its start")
-            self._site.context.run.count("inventory reports")
+            self._site.count("inventory reports")
 
     async def _keys_in(self, manifest: str) -> list[str]:
         keys: list[str] = []

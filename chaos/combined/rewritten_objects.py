@@ -57,7 +57,7 @@ class RewrittenObjects(CodedObjects):
                 with suppress(TrilithError):
                     deadline = trio.current_time() + CHANGE_S
                     await self._site.meta.commit(SetScheme(self.bucket, scheme), deadline=deadline)
-                    self._site.context.run.count("changes of a scheme")
+                    self._site.count("changes of a scheme")
                 await trio.sleep(CHANGE_S)
 
     async def check(self) -> None:

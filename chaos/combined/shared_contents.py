@@ -13,7 +13,7 @@ import trio
 
 from api.client.names import Name
 from api.client.paths import bucket_path, copy_headers, object_path
-from chaos.combined.site import Site
+from chaos.combined.site import ClientSite
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 from chaos.load.load import next_tick
 from chunkd.protocol.chunk_format import name_chunk
@@ -55,12 +55,12 @@ class _Owner:
 class SharedContents:
     """The load on one site."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: ClientSite) -> None:
         self._site = site
-        seed = site.context.run.seed
+        seed = site.seed
         self._contents = [Random(f"{seed} content {n}").randbytes(size) for n, size in enumerate(SIZES)]
         self._owners = [
-            _Owner(number, Random(f"{seed} client {number}"), Connection(site.roles.access(api=number % 2)))
+            _Owner(number, Random(f"{seed} client {number}"), Connection(site.access(api=number % 2)))
             for number in range(CLIENTS)
         ]
         self._abandoned: set[str] = set()
@@ -171,7 +171,7 @@ class SharedContents:
             for data in self._contents
             for start in range(0, len(data), CHUNK_BYTES)
         }
-        disks = map(self._site.folder, self._site.daemons)
+        disks = self._site.disks()
         return [one for disk in disks for one in replicas(disk) if one.state == "live" and one.name[1] in names]
 
 

@@ -13,12 +13,13 @@ from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
-from typing import Self, Unpack
+from typing import Protocol, Self, Unpack
 
 import msgspec
 import trio
 
 from api.admin.action import connected
+from api.client.endpoint import Access
 from api.data.nodes import Nodes
 from chaos.combined.corruption import Damage
 from chaos.faults.schedule import FaultContext, RunOptions
@@ -30,7 +31,7 @@ from chaos.load.load import FULL_MIX, PART_BYTES, UPLOAD_S_MAX
 from chunkd.store.contents import Replica
 from cluster.local.create import Shape
 from cluster.ports import free_ports
-from metaraft.protocol.client import MetaClient
+from metaraft.protocol.client import MetaClient, Metadata
 
 CHUNKDS = 4
 APIS = 2
@@ -81,6 +82,31 @@ class Fault:
     what: str
     begin: float
     end: float | None = None
+
+
+class ClientSite(Protocol):
+    """What the clients of this package need of a cluster: a `Site`, or a simulated one (`chaos.sim.whole`)."""
+
+    @property
+    def seed(self) -> int: ...
+
+    @property
+    def directory(self) -> Path:
+        """The folder that commands are given."""
+
+    @property
+    def meta(self) -> Metadata: ...
+
+    def access(self, *, operator: bool = False, api: int = 0) -> Access: ...
+
+    def disks(self) -> list[Path]:
+        """The folders of all chunk daemons."""
+
+    def count(self, what: str) -> None: ...
+
+    def violation(self, text: str) -> None: ...
+
+    async def run_command(self, *arguments: str) -> tuple[int, bytes]: ...
 
 
 @dataclass
@@ -136,6 +162,25 @@ class Site:
     def folder(self, name: str) -> Path:
         """The folder of a member or chunk daemon."""
         return self.roles.folder / name
+
+    # ---- for clients
+
+    @property
+    def seed(self) -> int:
+        return self.context.run.seed
+
+    @property
+    def directory(self) -> Path:
+        return self.roles.folder
+
+    def access(self, *, operator: bool = False, api: int = 0) -> Access:
+        return self.roles.access(operator=operator, api=api)
+
+    def disks(self) -> list[Path]:
+        return [*map(self.folder, self.daemons)]
+
+    def count(self, what: str) -> None:
+        self.context.run.count(what)
 
     # ---- parts without a fault
 

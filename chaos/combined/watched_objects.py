@@ -14,7 +14,7 @@ from api.client.names import Name
 from api.client.paths import bucket_path, object_path
 from api.native.schema import ChangeEntry, ChangePage
 from chaos.combined.checks import RECOVERED_S_MAX
-from chaos.combined.site import APIS, Site
+from chaos.combined.site import APIS, ClientSite
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 
 KEYS = 20
@@ -26,11 +26,11 @@ _PAUSE_S = 0.2
 class WatchedObjects:
     """The objects of one site. Each write has other bytes, so that its ETag names it."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: ClientSite) -> None:
         self._site = site
-        self._random = Random(site.context.run.seed)
-        self._writing = Connection(site.roles.access())
-        self._watching = [Connection(site.roles.access(api=number)) for number in range(APIS)]
+        self._random = Random(site.seed)
+        self._writing = Connection(site.access())
+        self._watching = [Connection(site.access(api=number)) for number in range(APIS)]
         self._sent: set[str] = set()
         self._acknowledged: list[str] = []
         self._changes: list[ChangeEntry] = []

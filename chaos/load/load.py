@@ -9,17 +9,13 @@ the ETag of its source, so it reads one key and writes another.
 import hashlib
 import random
 from collections.abc import Awaitable, Mapping
-from urllib.parse import quote
 
-import msgspec
 import trio
 
 from api.client.endpoint import Access
-from api.client.names import Name
-from api.client.paths import bucket_path, copy_headers, object_path, part_path, upload_path, uploads_path
-from api.native.schema import ObjectPage
 from chaos.harness.http_client import Connection, ConnectionFailed, NotSent, Response
 from chaos.load.contents import Contents
+from chaos.load.dialects import Native, Page
 from chaos.load.history import ABSENT, History, Operation
 from chaos.load.recovery_time import Progress
 from cluster.errors import TrilithError
@@ -56,9 +52,6 @@ _PAUSE_S = 0.02  # after a response that allows a retry
 _READ_BACK_S = 60.0  # without a response for any key, after which the rest is not read
 
 
-_decode_page = msgspec.json.Decoder(ObjectPage).decode
-
-
 async def next_tick(interval_s: float) -> None:
     """Wait for the next multiple of an interval, if there is one. All clients wake together, so that their requests
     overlap although the load is light."""
@@ -70,6 +63,7 @@ class Load:
     """`clients` that each send one request after the other until cancelled, to any of the API processes.
 
     `large`: some bodies have many blocks, and a few have several chunks. Otherwise nearly all work is the metadata's.
+    `dialect` has the form of the requests.
     """
 
     def __init__(
@@ -81,6 +75,7 @@ class Load:
         bucket: str = "default",
         large: bool = True,
         mix: Mapping[str, float] = MIX,
+        dialect: type[Native] = Native,
     ) -> None:
         self.history = History()
         self.progress = Progress()
@@ -88,6 +83,7 @@ class Load:
         self._accesses = accesses
         self._clients = clients
         self._mix = mix
+        self._dialect = dialect(bucket)
         self._random = random.Random(seed)
         self._large = large
         self._run = f"{seed:08x}"
@@ -113,7 +109,7 @@ class Load:
                 nursery.start_soon(self._client, client, interval_s)
 
     async def _client(self, client: int, interval_s: float) -> None:
-        connections = [Connection(access) for access in self._accesses]
+        connections = [self._dialect.connection(access) for access in self._accesses]
         try:
             while True:
                 await next_tick(interval_s)
@@ -188,7 +184,7 @@ class Load:
         now = trio.current_time()
         read = self.history.begin("get", source, expected, now, client)
         write = self.history.begin("put", key, value, now, client)
-        headers = copy_headers(Name(self.bucket, source)) | {"X-Copy-Source-If-Match": f'"{etag}"'}
+        headers = self._dialect.copy_headers(source, etag)
         lines = "".join(f"{name}: {text}\r\n" for name, text in headers.items())
         response = await self._send(connection, "COPY", "PUT", self._path(key), headers=lines, operation=write)
         if response is not None and response.status in (404, 412):
@@ -213,13 +209,12 @@ class Load:
         pieces = [data[first : first + PART_BYTES] for first in range(0, len(data), PART_BYTES)]
         digests = [_md5(piece) for piece in pieces]
         etag = f"{_md5(b''.join(digests)).hex()}-{len(pieces)}"
-        query = f"?key={quote(key, safe='')}"
-        response = await self._send(connection, "POST upload", "POST", uploads_path(self.bucket) + query)
+        response = await self._send(connection, "POST upload", "POST", self._dialect.uploads_path(key))
         if response is None or not self._succeeded(response, f"POST upload {key}"):
             return
-        upload_id = msgspec.json.decode(response.body)["upload_id"]
+        upload_id = self._dialect.upload_id(response.body)
         for number, piece in enumerate(pieces, 1):
-            path = part_path(self.bucket, upload_id, number) + query
+            path = self._dialect.part_path(key, upload_id, number)
             response = await self._send(connection, "PUT part", "PUT", path, piece)
             if response is None or not self._succeeded(response, f"PUT part {number} of {key}"):
                 return
@@ -227,8 +222,8 @@ class Load:
             return
         value = self._contents.add(key, etag, body)
         operation = self.history.begin("put", key, value, trio.current_time(), client)
-        path = upload_path(self.bucket, upload_id) + query
-        response = await self._send(connection, "POST parts", "POST", path, operation=operation)
+        path, parts = self._dialect.completion(key, upload_id, digests)
+        response = await self._send(connection, "POST parts", "POST", path, parts, operation=operation)
         if self._end_write(operation, "POST parts", response):
             self._saw[key] = (etag, value)
 
@@ -240,9 +235,9 @@ class Load:
             operation.end = trio.current_time()
             self.progress.note(operation.begin, operation.end)
             return True
-        if response.status == 412 and operation.expected is not None:
+        if self._dialect.is_unmet(response) and operation.expected is not None:
             operation.kind, operation.end = "refused", trio.current_time()
-        elif response.status not in (503, 507) or b'"OutcomeUnknown"' not in response.body:
+        elif response.status not in (503, 507) or b"OutcomeUnknown" not in response.body:
             self.history.forget(operation)  # the response rules out that it happened, and the checker relies on it
             self._succeeded(response, f"{what} {operation.key}")
         return False
@@ -250,7 +245,7 @@ class Load:
     # ---- requests
 
     def _path(self, key: str) -> str:
-        return object_path(Name(self.bucket, key))
+        return self._dialect.object_path(key)
 
     async def _send(
         self,
@@ -264,7 +259,7 @@ class Load:
     ) -> Response | None:
         """The response, counted as `what`; None if the connection failed. A write that was not sent is forgotten."""
         try:
-            response = await connection.request(method, path, body=body, headers=headers)
+            response = self._dialect.settled(await connection.request(method, path, body=body, headers=headers))
         except ConnectionFailed as error:
             self.history.counts[f"{what} broken"] += 1
             if operation is not None and isinstance(error, NotSent):
@@ -315,21 +310,20 @@ class Load:
         now = trio.current_time()
         reads = [self.history.begin("get", each, ABSENT, now, client) for each in self._groups[group]]
         page = await self._page(connection, group)
-        found = {} if page is None else {entry.key: entry.etag for entry in page.objects}
+        found = {} if page is None else page.etags
         if unknown := found.keys() - set(self._groups[group]):
             self.history.violations.append(f"LIST {group}: {sorted(unknown)} were never written")
         for operation in reads:
-            if page is None or (page.cursor is not None and operation.key not in found):
+            if page is None or (page.has_more and operation.key not in found):
                 self.history.forget(operation)  # no response, or the page ended before this key
             else:
                 self._end_read(operation, "LIST", found.get(operation.key))
 
-    async def _page(self, connection: Connection, prefix: str) -> ObjectPage | None:
-        target = f"{bucket_path(self.bucket)}/objects?prefix={quote(prefix, safe='')}"
-        response = await self._send(connection, "LIST", "GET", target)
+    async def _page(self, connection: Connection, prefix: str) -> Page | None:
+        response = await self._send(connection, "LIST", "GET", self._dialect.listing_path(prefix))
         if response is None or not self._succeeded(response, f"LIST {prefix}"):
             return None
-        return _decode_page(response.body)
+        return self._dialect.page(response.body)
 
     def record_listing(self, began: float, found: Mapping[str, str]) -> None:
         """Add a listing of all objects, with their ETags, to the history: it was read since `began`, without writes."""
@@ -369,7 +363,7 @@ class Load:
 
     async def _read_back(self, key: str, limiter: trio.CapacityLimiter) -> None:
         async with limiter:
-            connection = Connection(self._accesses[0])
+            connection = self._dialect.connection(self._accesses[0])
             while trio.current_time() - self._last_read < _READ_BACK_S:
                 before = len(self.history.operations[key])
                 await self._get(connection, key, -1)

@@ -11,7 +11,7 @@ import trio
 from api.client.endpoint import Access
 from chaos.combined import account
 from chaos.harness.http_client import Response
-from chaos.load import load as load_module
+from chaos.load import dialects
 from chaos.load.load import FULL_MIX, Load
 from chaos.load.verdict import find_violations, lost
 
@@ -119,7 +119,7 @@ class Store:
 
 async def load_on(store: Store, monkeypatch: pytest.MonkeyPatch) -> Load:
     """Run the load for some (virtual) time, and read all keys."""
-    monkeypatch.setattr(load_module, "Connection", lambda _access: store)
+    monkeypatch.setattr(dialects, "Connection", lambda _access: store)
     access = Access("http://127.0.0.1:1", "a", "s")
     load = Load(access, access, clients=8, keys=12, seed=3, large=False, mix=FULL_MIX)
     with trio.move_on_after(20):

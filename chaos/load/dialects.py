@@ -1,0 +1,126 @@
+"""The requests of a load on one bucket, in the native dialect and in S3."""
+
+import re
+from collections.abc import Sequence
+from typing import NamedTuple, override
+from urllib.parse import quote
+from xml.etree.ElementTree import fromstring
+
+import msgspec
+
+from api.client import paths
+from api.client.endpoint import Access
+from api.client.names import Name
+from api.native.schema import ObjectPage
+from api.s3.protocol.errors import STATUS
+from chaos.harness.http_client import Connection, Response
+
+_LATE_ERROR = re.compile(rb"<\?xml[^>]*>\s*<Error>\s*<Code>(\w+)")
+
+
+class Page(NamedTuple):
+    """A page of a listing, with the ETag of each key."""
+
+    etags: dict[str, str]
+    has_more: bool
+
+
+class Native:
+    """The REST API."""
+
+    def __init__(self, bucket: str) -> None:
+        self._bucket = bucket
+
+    def connection(self, access: Access) -> Connection:
+        return Connection(access)
+
+    def object_path(self, key: str) -> str:
+        return paths.object_path(Name(self._bucket, key))
+
+    def copy_headers(self, source: str, etag: str) -> dict[str, str]:
+        return paths.copy_headers(Name(self._bucket, source)) | {"X-Copy-Source-If-Match": f'"{etag}"'}
+
+    def uploads_path(self, key: str) -> str:
+        return f"{paths.uploads_path(self._bucket)}?key={quote(key, safe='')}"
+
+    def upload_id(self, body: bytes) -> str:
+        return str(msgspec.json.decode(body)["upload_id"])
+
+    def part_path(self, key: str, upload_id: str, number: int) -> str:
+        return f"{paths.part_path(self._bucket, upload_id, number)}?key={quote(key, safe='')}"
+
+    def completion(self, key: str, upload_id: str, digests: Sequence[bytes]) -> tuple[str, bytes]:
+        """The path and the body that complete an upload whose parts have these MD5s."""
+        return f"{paths.upload_path(self._bucket, upload_id)}?key={quote(key, safe='')}", b""
+
+    def listing_path(self, prefix: str) -> str:
+        return f"{paths.bucket_path(self._bucket)}/objects?prefix={quote(prefix, safe='')}"
+
+    def page(self, body: bytes) -> Page:
+        page = msgspec.json.decode(body, type=ObjectPage)
+        return Page({entry.key: entry.etag for entry in page.objects}, page.cursor is not None)
+
+    def is_unmet(self, response: Response) -> bool:
+        """Whether a write was refused because of its condition."""
+        return response.status == 412
+
+    def settled(self, response: Response) -> Response:
+        """The response with the status of its outcome."""
+        return response
+
+
+class S3(Native):
+    """Signed S3 requests."""
+
+    @override
+    def connection(self, access: Access) -> Connection:
+        return Connection(access, s3=True)
+
+    @override
+    def object_path(self, key: str) -> str:
+        return f"/{self._bucket}/{quote(key)}"
+
+    @override
+    def copy_headers(self, source: str, etag: str) -> dict[str, str]:
+        return {"x-amz-copy-source": self.object_path(source), "x-amz-copy-source-if-match": f'"{etag}"'}
+
+    @override
+    def uploads_path(self, key: str) -> str:
+        return f"{self.object_path(key)}?uploads="
+
+    @override
+    def upload_id(self, body: bytes) -> str:
+        return fromstring(body).findtext("{*}UploadId", "")  # noqa: S314 - our own server
+
+    @override
+    def part_path(self, key: str, upload_id: str, number: int) -> str:
+        return f"{self.object_path(key)}?partNumber={number}&uploadId={upload_id}"
+
+    @override
+    def completion(self, key: str, upload_id: str, digests: Sequence[bytes]) -> tuple[str, bytes]:
+        part = "<Part><PartNumber>{}</PartNumber><ETag>{}</ETag></Part>"
+        parts = "".join(part.format(number, digest.hex()) for number, digest in enumerate(digests, 1))
+        body = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>"
+        return f"{self.object_path(key)}?uploadId={upload_id}", body.encode()
+
+    @override
+    def listing_path(self, prefix: str) -> str:
+        return f"/{self._bucket}?list-type=2&prefix={quote(prefix, safe='')}"
+
+    @override
+    def page(self, body: bytes) -> Page:
+        root = fromstring(body)  # noqa: S314 - our own server
+        entries = root.iterfind("{*}Contents")
+        etags = {one.findtext("{*}Key", ""): one.findtext("{*}ETag", "").strip('"') for one in entries}
+        return Page(etags, root.findtext("{*}IsTruncated") == "true")
+
+    @override
+    def is_unmet(self, response: Response) -> bool:
+        return response.status == 412 or b"<Code>NoSuchKey<" in response.body
+
+    @override
+    def settled(self, response: Response) -> Response:
+        """A slow copy or completion begins with 200, and may end in an error."""
+        if response.status == 200 and (error := _LATE_ERROR.match(response.body)):
+            response.status = STATUS[error[1].decode()]
+        return response
