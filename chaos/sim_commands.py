@@ -6,8 +6,10 @@ import os
 import secrets
 import sys
 import time
+from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import click
 import msgspec
@@ -15,6 +17,7 @@ import msgspec
 from api.cli.output import say
 from chaos.sim import (
     campaign,
+    line_coverage,
     report,
     simulate,
     simulate_chunks,
@@ -23,6 +26,7 @@ from chaos.sim import (
     simulate_rewrites,
     simulate_slices,
     simulate_voters,
+    simulate_whole,
 )
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.garbage import scenarios as garbage_scenarios
@@ -260,6 +264,54 @@ voters = _simulation(
 
 
 @click.command()
+@click.option("--seed", type=click.IntRange(min=0), help="A single seed.")
+@click.option("--seeds", metavar="K|A-B", help="So many fresh seeds, or a range (default: 3 fresh seeds).")
+@click.option("--seconds", default=simulate_whole.FAULTS_S, show_default=True, help="Virtual seconds with faults.")
+@click.option(
+    "--with",
+    "choices",
+    multiple=True,
+    type=click.Choice([*simulate_whole.CHOICES]),
+    help="Only this layout, or only these faults and features; repeatable (default: the seed chooses).",
+)
+@click.option("--mutant", default="", metavar="NAME", help="Plant this fault of `trilith chaos mutants`.")
+@click.option("--trace", is_flag=True, help="Print all faults, and the output of all processes.")
+@click.option("--coverage", is_flag=True, help="Print which share of the product's lines has run.")
+@_jobs
+@_json
+def whole(seed: int | None, seeds: str | None, jobs: int, as_json: bool, **options: Any) -> None:
+    """Run the whole real product on simulated hosts, drives and links, with faults.
+
+    A seed always produces the same history, and so the same digest. Exits with 1 on a violation.
+    """
+    if seed is not None:
+        _reject_with("--seed", {"--seeds": seeds is not None})
+        first, last = seed, seed
+    elif (seeds := seeds or "3").isdecimal() and int(seeds):
+        first = secrets.randbits(40)
+        last = first + int(seeds) - 1
+    else:
+        first, last = _first_and_last(seeds)
+    try:
+        simulate_whole.Request(first, **options).plan()
+        search.named([options["mutant"]] if options["mutant"] else [])
+    except ValueError as error:
+        raise click.UsageError(str(error)) from error
+    except KeyError as error:
+        raise click.UsageError(f"there is no mutant {error}") from error
+    tallies, executed = [], defaultdict[str, set[int]](set)
+    requests = (simulate_whole.Request(one, **options) for one in range(first, last + 1))
+    for request, result in simulate_whole.simulate(requests, jobs):
+        say(result.describe(request))
+        tallies.append(result.tally())
+        for file, lines in result.lines.items():
+            executed[file].update(lines)
+    if options["coverage"]:
+        say(line_coverage.table(executed))
+    _finish(campaign.together(tallies), as_json=as_json)
+
+
+@click.command()
 @click.option("--seeds", default="0-199", show_default=True, metavar="A-B", help="The seeds, in each mode.")
 @click.option("--json", "as_json", is_flag=True, help="Print a JSON line for each mode.")
 @_write
@@ -283,4 +335,4 @@ bare = copy.copy(unguarded)
 """The name of the command in earlier releases."""
 bare.name, bare.hidden = "bare", True
 
-COMMANDS = (chunks, feeds, garbage, lifecycle, mutants, past, rewrites, sim, slices, unguarded, voters, bare)
+COMMANDS = (chunks, feeds, garbage, lifecycle, mutants, past, rewrites, sim, slices, unguarded, voters, whole, bare)

@@ -100,6 +100,8 @@ chaos.sim.oracle < chaos.sim.cluster < chaos.sim.faults < chaos.sim.unguarded < 
 chaos.sim.cluster < chaos.sim.chunks < chaos.sim.lifecycle, chaos.sim.speeds < chaos.sim
 chaos.sim.lifecycle < chaos.sim.rewrites < chaos.sim.bucket_snapshots < chaos.sim
 chaos.faults < chaos.combined
+chaos.crash < chaos.sim.machine < chaos.sim
+chaos.combined, chaos.sim < chaos.sim.whole
 chaos.bench, chaos.combined, chaos.crash, chaos.faults, chaos.fuzz, chaos.sim < chaos
 """
 """`a < b`: b may import a and all that a may import. Other imports between packages of the same top-level folder are

@@ -19,6 +19,13 @@ from metaraft.state.machine import UnknownMeaning
 def isolated[T](function: Callable[[], T], result: type[T], timeout_s: float | None = None) -> T:
     """The function's result. Raises its Refused, UnknownMeaning and OSError; Corrupt for any other error and for a
     crash; Unavailable (NotChecked) after the timeout, or if the fork was killed."""
+    kind, *values = msgspec.msgpack.decode(_in_fork(lambda: msgspec.msgpack.encode(_outcome(function)), timeout_s))
+    if kind:
+        raise {"refused": Refused, "unknown": UnknownMeaning, "system": OSError, "corrupt": Corrupt}[kind](*values)
+    return msgspec.convert(values[0], result)
+
+
+def _in_fork(function: Callable[[], bytes], timeout_s: float | None) -> bytes:
     (ours, theirs), tie = os.pipe(), end_with_parent()
     if (child := os.fork()) == 0:
         tie()
@@ -36,20 +43,17 @@ def isolated[T](function: Callable[[], T], result: type[T], timeout_s: float | N
         raise Corrupt("StoreRot", f"the database kills the process that reads it, by {signal.Signals(-code).name}")
     if code:
         raise Unavailable("NotChecked", f"the process that read the metadata ended with code {code}")
-    kind, *values = msgspec.msgpack.decode(response)
-    if kind:
-        raise {"refused": Refused, "unknown": UnknownMeaning, "system": OSError, "corrupt": Corrupt}[kind](*values)
-    return msgspec.convert(values[0], result)
+    return response
 
 
-def _respond(function: Callable[[], object], pipe: int) -> NoReturn:
+def _respond(function: Callable[[], bytes], pipe: int) -> NoReturn:
     code = 1
     try:
         faulthandler.disable()
         for descriptor in {*map(int, os.listdir("/proc/self/fd"))} - {0, 1, 2, pipe}:
             os.closerange(descriptor, descriptor + 1)  # a fork that hangs must hold no lock
         with open(pipe, "wb") as opened:
-            opened.write(msgspec.msgpack.encode(_outcome(function)))
+            opened.write(function())
         code = 0
     finally:
         os._exit(code)

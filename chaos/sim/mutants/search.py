@@ -26,6 +26,7 @@ from chaos.sim.mutants import (  # noqa: F401 - they register their mutants
     slow_syncs,
     stripes,
     voters,
+    whole,
 )
 from chaos.sim.mutants.mutant import MUTANTS, Mutant
 

@@ -1,0 +1,60 @@
+"""Which lines inside the functions of the product the seeds of `trilith chaos whole` execute."""
+
+import inspect
+import sys
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from types import CodeType
+
+PARTS = {
+    "chunk store": ("chunkd/store/[!p]*.py",),
+    "packs": ("chunkd/store/pack*.py",),
+    "member's loop": ("metaraft/server/*.py",),
+    "journal": ("metaraft/journal/*.py",),
+    "storage": ("metaraft/storage/*.py",),
+    "RPC": ("cluster/rpc/*.py",),
+    "data path": ("api/data/**/*.py",),
+    "steward": ("api/steward/**/*.py",),
+    "mirrors": ("metaraft/mirror/*.py",),
+    "mending": ("metaraft/mending/*.py",),
+    "backup": ("api/backup/*.py", "metaraft/backup/*.py"),
+    "recovery": ("api/recovery/*.py", "metaraft/recovery/**/*.py"),
+    "S3": ("api/s3/**/*.py",),
+}
+
+_ROOT = Path(__file__).parents[2]
+
+
+def record_into(lines: dict[str, list[int]]) -> None:
+    """From now on, add each line that runs for the first time, by the relative path of its file."""
+    monitoring, prefix = sys.monitoring, f"{_ROOT}/"
+
+    def note(code: CodeType, line: int) -> object:
+        if code.co_filename.startswith(prefix):
+            lines.setdefault(code.co_filename.removeprefix(prefix), []).append(line)
+        return monitoring.DISABLE
+
+    monitoring.use_tool_id(monitoring.COVERAGE_ID, "trilith")
+    monitoring.register_callback(monitoring.COVERAGE_ID, monitoring.events.LINE, note)
+    monitoring.set_events(monitoring.COVERAGE_ID, monitoring.events.LINE)
+
+
+def table(executed: Mapping[str, set[int]]) -> str:
+    """The share of each part, in Markdown."""
+    rows = ["| part | lines | executed |", "|---|---|---|"]
+    for part, patterns in PARTS.items():
+        total = run = 0
+        for file in (file for pattern in patterns for file in _ROOT.glob(pattern)):
+            lines = set(_lines_in_functions(compile(file.read_bytes(), file, "exec")))
+            total += len(lines)
+            run += len(lines.intersection(executed.get(str(file.relative_to(_ROOT)), ())))
+        rows.append(f"| {part} | {total:,} | {100 * run // total} % |")
+    return "\n".join(rows)
+
+
+def _lines_in_functions(code: CodeType) -> Iterator[int]:
+    if code.co_flags & inspect.CO_OPTIMIZED:  # neither a module nor a class
+        yield from (line for _, _, line in code.co_lines() if line and line != code.co_firstlineno)
+    for inner in code.co_consts:
+        if isinstance(inner, CodeType):
+            yield from _lines_in_functions(inner)

@@ -1,0 +1,155 @@
+"""The real LMDB on simulated drives. LMDB writes in C, so this module accounts for its writes.
+
+* A commit syncs its pages, and then writes one of the two pages of the header. That write is durable only after the
+  next sync. So a power cut may take back the last commit.
+* A real process may open a database only once, so simulated processes share a handle.
+* Only the thread that began a write transaction may abort it, also after a kill.
+"""
+
+import errno
+import mmap
+import os
+import posix
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from tempfile import TemporaryFile
+from typing import Any, Self
+
+import lmdb
+
+from chaos.crash.file_model import PAGE_BYTES
+from chaos.sim.machine.files import locate
+from chaos.sim.machine.scheduler import WORLD, replace
+
+_open = lmdb.open
+
+
+@dataclass
+class _Handle:
+    real: Any
+    users: int = 0
+
+
+_handles: dict[int, _Handle] = {}  # by inode
+
+
+class Environment:
+    """As `lmdb.Environment`."""
+
+    def __init__(self, path: str, **options: Any) -> None:
+        file = os.path.realpath(os.path.join(path, "data.mdb") if options.get("subdir", True) else path)
+        handle = _handles.get(posix.stat(file).st_ino) if os.path.exists(file) else None
+        if handle is None or not handle.users:
+            handle = _handles[posix.stat(file).st_ino] = _Handle(_open(path, **options))
+        elif not options.get("readonly"):  # the users are readers that have outlived the last writer
+            handle.real.close()
+            handle.real = _open(path, **options)
+        assert options.get("sync", True), "commits without any sync are not simulated"
+        drive = locate(file)[0]
+        self.inode = drive.inode(file) if drive else None
+        self.syncs_header = options.get("metasync", True)
+        self._handle, self._process, self._is_open = handle, WORLD.process, True
+        handle.users += 1
+        self._process.held[self] = self.close
+
+    def __getattr__(self, name: str) -> Any:
+        if not self._is_open:
+            raise lmdb.Error("the database is closed")
+        return getattr(self._handle.real, name)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def close(self, *_: object) -> None:
+        if self._is_open:
+            self._is_open = False
+            self._process.held.pop(self, None)
+            self._handle.users -= 1
+            if not self._handle.users:
+                self._handle.real.close()
+
+    __exit__ = close
+
+    def begin(self, *, write: bool = False, **options: Any) -> Any:
+        real = self.__getattr__("begin")(write=write, **options)
+        return _Writing(self, real) if write else real
+
+    def sync(self, _force: bool = False) -> None:
+        if self.inode is not None:
+            with _as_lmdb_errors():
+                self.inode.drive.sync(self.inode)
+
+    def copyfd(self, fd: int, **options: Any) -> None:
+        with TemporaryFile() as file:
+            self._handle.real.copyfd(file.fileno(), **options)
+            rest = memoryview(os.pread(file.fileno(), os.fstat(file.fileno()).st_size, 0))
+        with _as_lmdb_errors():
+            while rest:
+                rest = rest[os.write(fd, rest) :]
+
+
+class _Writing:
+    """A write transaction."""
+
+    def __init__(self, database: Environment, real: Any) -> None:
+        self._database, self._real = database, real
+        self.get, self.put = real.get, real.put
+        WORLD.process.held[self] = partial(WORLD.thread.call, real.abort)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._real, name)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        """Such a transaction is often empty, and then does not reach the drive. So it gets no faults."""
+        (self._store if kind is None else self.abort)()
+
+    def abort(self) -> None:
+        WORLD.process.held.pop(self, None)
+        self._real.abort()
+
+    def commit(self) -> None:
+        database = self._database
+        if (inode := database.inode) is not None:
+            inode.drive.wait_for_sync()
+            with _as_lmdb_errors(), ExitStack() as failed:
+                failed.callback(self.abort)
+                if not inode.drive.free_bytes and inode.size <= (database.info()["last_pgno"] + 1) * mmap.PAGESIZE:
+                    raise inode.drive.error(errno.ENOSPC)
+                inode.drive.maybe_fail_sync(inode)
+                failed.pop_all()
+        self._store()
+
+    def _store(self) -> None:
+        WORLD.process.held.pop(self, None)
+        if (inode := self._database.inode) is None:
+            self._real.commit()
+            return
+        headers = {start: os.pread(inode.fd, PAGE_BYTES, start) for start in (0, mmap.PAGESIZE)}
+        self._real.commit()
+        for start, before in headers.items():
+            if os.pread(inode.fd, PAGE_BYTES, start) != before:
+                inode.make_durable()
+                inode.drive.changed[inode] = None
+                before = inode.failed.pop(start // PAGE_BYTES, before)  # noqa: PLW2901 - what the drive has
+                if not self._database.syncs_header:
+                    inode.dirty[start // PAGE_BYTES] = before
+                inode.touch()
+
+
+@contextmanager
+def _as_lmdb_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        failure = lmdb.Error(str(error))
+        vars(failure)["code"] = error.errno
+        raise failure from None
+
+
+def install() -> None:
+    replace(lmdb, open=Environment)

@@ -1,0 +1,260 @@
+"""A drive: a real folder in memory, and what a power cut would take back.
+
+The guarantees are the same as in `chaos.crash.file_model`:
+* Bytes and size of a file are durable after its sync. Until then each sector may keep its former bytes.
+* A name is durable after the sync of its folder. Until then each change of a name may be lost, unless a change that is
+  kept builds on it. A rename is atomic.
+* After a failed sync the bytes stay readable, but no later sync makes them durable, unless their page is written
+  again. Linux behaves so ('Can Applications Recover from fsync Failures?', ATC 2020).
+
+A power cut changes the files in place, so they keep their inodes. A removed file moves to an attic for that reason.
+"""
+
+import errno
+import itertools
+import posix  # the calls of `os`, which `chaos.sim.machine.files` replaces
+import stat
+import sys
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import NamedTuple
+
+from chaos.crash.file_model import PAGE_BYTES, SECTOR_BYTES
+from chaos.sim.machine.network import os_error
+from chaos.sim.machine.scheduler import WORLD, Host, Thread, ignore, wall_time
+
+TOTAL_BYTES = 100 << 30
+
+_calls = Counter[int]()  # by the functions on the stack
+
+
+@dataclass(eq=False)
+class Inode:
+    """A file or a folder, with a descriptor of the simulator. `dirty` has the durable bytes of the changed pages, and
+    `failed` has the same for the pages whose sync has failed."""
+
+    drive: "Drive"
+    fd: int
+    durable_size: int
+    dirty: dict[int, bytes] = field(default_factory=dict)
+    failed: dict[int, bytes] = field(default_factory=dict)
+
+    @property
+    def size(self) -> int:
+        return posix.fstat(self.fd).st_size
+
+    def before_change(self, start: int, end: int) -> None:
+        """Remember the durable bytes of a range."""
+        self.drive.changed[self] = None
+        for page in range(start // PAGE_BYTES, -(-end // PAGE_BYTES)):
+            if page in self.failed:
+                self.dirty[page] = self.failed.pop(page)
+            elif page not in self.dirty:
+                is_new = page * PAGE_BYTES >= self.durable_size
+                self.dirty[page] = b"" if is_new else posix.pread(self.fd, PAGE_BYTES, page * PAGE_BYTES)
+
+    def touch(self) -> None:
+        with suppress(OSError):  # a symbolic link
+            posix.utime(self.fd, (wall_time(), wall_time()))
+
+    def make_durable(self) -> None:
+        self.dirty, self.durable_size = {}, self.size
+
+    def lose_changes(self, is_kept: Callable[[], bool]) -> None:
+        size = self.size
+        kept_size = size if is_kept() else self.durable_size
+        for page, before in (self.dirty | self.failed).items():
+            start, is_torn, is_page_kept = page * PAGE_BYTES, WORLD.random.random() < 0.2, is_kept()
+            content = bytearray(before.ljust(PAGE_BYTES, b"\0"))
+            for at in range(0, PAGE_BYTES, SECTOR_BYTES) if page in self.dirty else ():
+                if is_kept() if is_torn else is_page_kept:
+                    sector = posix.pread(self.fd, max(0, min(SECTOR_BYTES, size - start - at)), start + at)
+                    content[at : at + len(sector)] = sector
+            posix.pwrite(self.fd, content, start)
+        posix.ftruncate(self.fd, kept_size)
+        self.failed = {}
+        self.make_durable()
+
+
+class Name(NamedTuple):
+    """An entry of a folder."""
+
+    folder: Inode
+    text: str
+
+
+class _Move(NamedTuple):
+    """A change of a name. A creation is a move from the attic, and a removal is a move to the attic."""
+
+    inode: Inode
+    source: Name
+    target: Name
+    replaced: Name | None
+
+
+class Drive:
+    """`sync_s` is the usual time of a sync. The next `failing_syncs` syncs of changed files fail. The `watchers` are
+    woken just before some changes and syncs, and most often before those that the program seldom makes."""
+
+    def __init__(self, folder: Path, attic: Path, host: Host, sync_s: float) -> None:
+        self.folder, self.host, self.sync_s = folder, host, sync_s
+        self.free_bytes = TOTAL_BYTES // 2
+        self.failing_syncs = 0
+        self.frozen_until = 0.0
+        self.watchers: list[Thread] = []
+        self.on_removal: Callable[[str], object] = ignore
+        self.changed: dict[Inode, None] = {}
+        self._inodes: dict[int, Inode] = {}
+        self._moves: list[_Move] = []
+        self._numbers = itertools.count()
+        for one in (folder, attic):
+            one.mkdir(parents=True)
+        self.inode(str(folder)).touch()
+        self._attic = self.inode(str(attic))
+
+    def inode(self, path: str) -> Inode:
+        """Raises OSError."""
+        found = posix.lstat(path)
+        if found.st_ino not in self._inodes:
+            flags = {stat.S_IFREG: posix.O_RDWR, stat.S_IFDIR: posix.O_RDONLY}.get(
+                stat.S_IFMT(found.st_mode), posix.O_PATH
+            )
+            self._inodes[found.st_ino] = Inode(self, posix.open(path, flags | posix.O_NOFOLLOW), found.st_size)
+        return self._inodes[found.st_ino]
+
+    # ---- calls of processes
+
+    def begin_call(self) -> None:
+        """Wait while the drive is frozen. Other threads, and faults, may come first."""
+        frame, place = sys._getframe(), 0
+        for _ in range(10):
+            frame = frame.f_back or frame
+            place = hash((place, frame.f_code.co_name))
+        _calls[place] += 1
+        if is_watched := self.watchers and WORLD.random.random() < 0.2 / _calls[place]:
+            WORLD.wake_all(self.watchers)
+        if is_watched or WORLD.random.random() < 0.1:
+            WORLD.sleep(1e-4)
+        while WORLD.now < self.frozen_until:
+            WORLD.wait(self.frozen_until)
+
+    def take_space(self, size: int) -> None:
+        """Raises OSError."""
+        if size > self.free_bytes:
+            raise self.error(errno.ENOSPC)
+        self.free_bytes -= size
+
+    def error(self, code: int) -> OSError:
+        WORLD.process.had_drive_error = True
+        return os_error(code)
+
+    def wait_for_sync(self) -> None:
+        self.begin_call()
+        WORLD.sleep(WORLD.random.expovariate(1 / self.sync_s))
+
+    def maybe_fail_sync(self, inode: Inode) -> None:
+        """Raises OSError."""
+        if self.failing_syncs:
+            self.failing_syncs -= 1
+            inode.failed, inode.dirty = inode.failed | inode.dirty, {}
+            raise self.error(errno.EIO)
+
+    def sync(self, inode: Inode | None) -> None:
+        """Sync a file, a folder, or all of the drive. Raises OSError."""
+        is_early = WORLD.random.random() < 0.3  # then the sync misses what other threads write meanwhile
+        (self.begin_call if is_early else self.wait_for_sync)()
+        if inode is not None and inode.dirty:
+            self.maybe_fail_sync(inode)
+        for one in self.changed if inode is None else [inode]:
+            one.make_durable()
+        if inode not in self.changed:
+            self._keep(lambda move: inode in (None, move.source.folder, move.target.folder))
+        if is_early:
+            self.wait_for_sync()
+
+    def note_created(self, path: str) -> None:
+        self.inode(path).touch()
+        self._note(_Move(self.inode(path), self._in_attic(), self._name(path), None))
+
+    def remove(self, path: str) -> None:
+        inode, source, target = self.inode(path), self._name(path), self._in_attic()
+        _rename(source, target)
+        self.on_removal(path)
+        self.free_bytes += inode.size if inode in self.changed else 0
+        self._note(_Move(inode, source, target, None))
+
+    def rename(self, path: str, new: str) -> None:
+        inode, source, target, replaced = self.inode(path), self._name(path), self._name(new), None
+        if source == target:
+            return
+        if Path(new).exists(follow_symlinks=False) and not (
+            Path(new).is_dir(follow_symlinks=False) and posix.listdir(new)
+        ):
+            _rename(target, replaced := self._in_attic())
+        posix.rename(path, new)
+        self._note(_Move(inode, source, target, replaced))
+
+    # ---- power
+
+    def cut_power(self) -> None:
+        """Take back all, some or none of the changes that are not durable. No process may have a file open."""
+        share = WORLD.random.choice((0, 0, 0.5, 0.9))
+
+        def is_kept(_: object = None) -> bool:
+            return WORLD.random.random() < share
+
+        for inode in self.changed:
+            if inode.dirty or inode.failed or inode.size != inode.durable_size:
+                modified = posix.fstat(inode.fd).st_mtime
+                inode.lose_changes(is_kept)
+                posix.utime(inode.fd, (modified, modified))
+        self._keep(is_kept)
+        while self._moves:
+            move = self._moves.pop()
+            _rename(move.target, move.source)
+            if move.replaced is not None:
+                _rename(move.replaced, move.target)
+            move.source.folder.touch()
+            move.target.folder.touch()
+
+    def erase(self) -> None:
+        """Put an empty drive in the place of this one. Open files stay usable."""
+        posix.rename(self.folder, self._in_attic().text, dst_dir_fd=self._attic.fd)
+        posix.mkdir(self.folder)
+        self.inode(str(self.folder)).touch()
+        self._moves = []
+
+    def _keep(self, is_chosen: Callable[[_Move], bool]) -> None:
+        """Make some moves durable, and the earlier moves that they build on."""
+        needed: set[Inode | Name] = set()
+        removed: set[Inode] = set()
+        left = []
+        for move in reversed(self._moves):
+            if is_chosen(move) or not needed.isdisjoint(move[:3]) or move.source.folder in removed:
+                needed.update(move[:3])
+                if move.target.folder is self._attic:
+                    removed.add(move.inode)
+                elif move.source.folder not in (self._attic, move.target.folder):
+                    needed.add(move.target.folder)
+            else:
+                left.append(move)
+        self._moves = left[::-1]
+
+    def _note(self, move: _Move) -> None:
+        self._moves.append(move)
+        move.source.folder.touch()
+        move.target.folder.touch()
+
+    def _name(self, path: str) -> Name:
+        folder, _, text = path.rpartition("/")
+        return Name(self.inode(folder), text)
+
+    def _in_attic(self) -> Name:
+        return Name(self._attic, str(next(self._numbers)))
+
+
+def _rename(source: Name, target: Name) -> None:
+    posix.rename(source.text, target.text, src_dir_fd=source.folder.fd, dst_dir_fd=target.folder.fd)

@@ -1,0 +1,108 @@
+"""Lets each process have its own `trio.run`, with simulated sockets and signals."""
+
+import errno
+import math
+from collections.abc import Awaitable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import trio
+from outcome import Error
+from trio._core import _run, _thread_cache
+from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_rescheduled
+
+from chaos.sim.machine.network import NETWORK, End, os_error
+from chaos.sim.machine.scheduler import WORLD, replace
+
+PASS_S = 5e-6
+"""The virtual time of one pass through an event loop. So the clock also advances while a loop never waits."""
+
+YIELD_SHARE = 0.1
+"""How often a loop that has more work lets other threads run first (chosen: a switch costs as much as a pass)."""
+
+
+class Poller:
+    """Takes the place of trio's use of epoll."""
+
+    def __init__(self) -> None:
+        self._readers: dict[End, Task] = {}
+        self._writers: dict[End, Task] = {}
+        self._changed: list[End] = []
+        self._thread = WORLD.thread
+        self._is_waiting = False
+
+    def get_events(self, timeout_s: float) -> list[End]:
+        WORLD.now += PASS_S
+        if timeout_s and not self._changed:
+            self._is_waiting = True
+            WORLD.wait(WORLD.now + timeout_s)
+            self._is_waiting = False
+        elif WORLD.random.random() < YIELD_SHARE:
+            WORLD.wait(WORLD.now)
+        changed, self._changed = self._changed, []
+        return changed
+
+    def process_events(self, changed: list[End]) -> None:
+        for end in changed:
+            if end in self._readers and end.is_readable():
+                reschedule(self._readers.pop(end))
+            if end in self._writers and end.is_writable():
+                reschedule(self._writers.pop(end))
+
+    def wait_readable(self, file: Any) -> Awaitable[None]:
+        return self._wait(_end_of(file), self._readers)
+
+    def wait_writable(self, file: Any) -> Awaitable[None]:
+        return self._wait(_end_of(file), self._writers)
+
+    def notify_closing(self, file: Any) -> None:
+        for tasks in (self._readers, self._writers):
+            if (task := tasks.pop(_end_of(file), None)) is not None:
+                reschedule(task, Error(trio.ClosedResourceError("another task closed this socket")))
+
+    def close(self) -> None:
+        """The poller holds nothing."""
+
+    def _wait(self, end: End, tasks: dict[End, Task]) -> Awaitable[None]:
+        def abort(_: object) -> Abort:
+            del tasks[end]
+            return Abort.SUCCEEDED
+
+        if end in tasks:
+            raise trio.BusyResourceError("another task waits for this socket")
+        tasks[end], end.on_change = current_task(), self._note
+        self._note(end)
+        return wait_task_rescheduled(abort)  # noqa: ASYNC105 - the caller awaits it
+
+    def _note(self, end: End) -> None:
+        if (end in self._readers and end.is_readable()) or (end in self._writers and end.is_writable()):
+            self._changed.append(end)
+            if self._is_waiting:
+                WORLD.wake(self._thread)
+
+
+def _end_of(file: Any) -> End:
+    if (end := NETWORK.ends.get(file if isinstance(file, int) else file.fileno())) is None:
+        raise os_error(errno.EBADF)
+    return end
+
+
+@contextmanager
+def _open_signal_receiver(*numbers: int) -> Iterator[trio.MemoryReceiveChannel[int]]:
+    sender, receiver = trio.open_memory_channel[int](math.inf)
+    process, token = WORLD.process, trio.lowlevel.current_trio_token()
+    before = dict(process.handlers)
+    process.handlers |= dict.fromkeys(numbers, lambda number: token.run_sync_soon(sender.send_nowait, number))
+    try:
+        yield receiver
+    finally:
+        for number in numbers:
+            process.handlers.pop(number, None)
+        process.handlers |= {number: before[number] for number in numbers if number in before}
+
+
+def install() -> None:
+    replace(_run, TheIOManager=Poller, _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=WORLD.random)
+    replace(_thread_cache, set_os_thread_name=None, IDLE_TIMEOUT=-1)
+    WORLD.keep_apart(_thread_cache, "THREAD_CACHE", _thread_cache.ThreadCache)
+    replace(trio, open_signal_receiver=_open_signal_receiver)

@@ -1,0 +1,338 @@
+"""Sends the calls of `os` and `open` through the simulated drives, whichever module makes them.
+
+Reads go straight to the real files. `/proc` describes the simulated host, and `/sys` has no readable file.
+"""
+
+import builtins
+import errno
+import fcntl
+import io
+import itertools
+import os
+import posix
+import re
+import shutil
+import stat
+from collections.abc import Buffer, Callable, Sequence
+from functools import partial
+from typing import Any
+
+from chaos.crash.file_model import PAGE_BYTES
+from chaos.sim.machine.drives import TOTAL_BYTES, Drive, Inode
+from chaos.sim.machine.network import NETWORK, os_error
+from chaos.sim.machine.scheduler import WORLD, ignore, replace, wall_time
+
+USER = 1000
+"""The owner of all files and processes."""
+
+DRIVES: dict[str, Drive] = {}
+"""By the path of their folder, with a final slash."""
+
+_inodes: dict[int, Inode] = {}  # by the descriptors of processes
+_numbers: dict[tuple[int, int], tuple[int, int]] = {}
+_serials = itertools.count(1)
+_flock = fcntl.flock
+
+
+def mount(drive: Drive) -> Drive:
+    DRIVES[f"{drive.folder}/"] = drive
+    return drive
+
+
+def locate(path: Any, dir_fd: int | None = None) -> tuple[Drive | None, str]:
+    """The drive of a path, and the absolute path without links in its folders. Raises OSError."""
+    fd = posix.open((parts := os.path.split(os.fsdecode(path)))[0] or ".", os.O_PATH, dir_fd=dir_fd)
+    try:
+        return _on_drive(os.path.normpath(os.path.join(_path_of(fd), parts[1])))
+    finally:
+        posix.close(fd)
+
+
+def drive_of(file: Any) -> Drive | None:
+    """The drive of a descriptor, or of what a path leads to. Raises OSError."""
+    fd = posix.dup(file) if isinstance(file, int) else posix.open(file, os.O_PATH)
+    try:
+        return _on_drive(_path_of(fd))[0]
+    finally:
+        posix.close(fd)
+
+
+def _path_of(fd: int) -> str:
+    return posix.readlink(f"/proc/self/fd/{fd}")
+
+
+def _on_drive(text: str) -> tuple[Drive | None, str]:
+    inside = f"{text}/"
+    for folder, drive in DRIVES.items():
+        if inside.startswith(folder):
+            return drive, text
+    return None, text
+
+
+# ---- descriptors
+
+
+def _open(path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | None = None) -> int:
+    if flags & os.O_TMPFILE == os.O_TMPFILE:
+        return _hold(posix.open(path, flags, mode), None)
+    if flags & (os.O_CREAT | os.O_TRUNC) and (drive := locate(path, dir_fd)[0]):
+        drive.begin_call()
+    is_new = flags & os.O_CREAT and not posix.access(path, os.F_OK, dir_fd=dir_fd)
+    fd = posix.open(path, flags & ~os.O_TRUNC, mode, dir_fd=dir_fd)
+    drive, path = _on_drive(_path_of(fd))
+    _hold(fd, drive.inode(path) if drive else None)
+    if is_new and drive:
+        drive.note_created(path)
+    elif flags & os.O_TRUNC and posix.fstat(fd).st_size:
+        _truncate(fd, 0)
+    return fd
+
+
+def _hold(fd: int, inode: Inode | None) -> int:
+    WORLD.process.held[fd] = partial(_disable, fd)
+    if inode is not None:
+        _inodes[fd] = inode
+    return fd
+
+
+def _disable(fd: int) -> None:
+    """Close the file of an ended process. The number stays taken, because a finalizer may still close it."""
+    _inodes.pop(fd, None)
+    posix.dup2(null := posix.open(os.devnull, os.O_RDWR), fd)
+    posix.close(null)
+
+
+def _forget(fd: int) -> None:
+    _inodes.pop(fd, None)
+    WORLD.process.held.pop(fd, None)
+
+
+def _close(fd: int) -> None:
+    _forget(fd)
+    posix.close(fd)
+
+
+def pass_on(fd: int) -> Callable[[], int]:
+    """Returns a function that gives the process which calls it a descriptor of the same file."""
+    return partial(_hold, posix.dup(fd), _inodes.get(fd))
+
+
+def _lock(file: Any, how: int) -> None:
+    while True:
+        try:
+            return _flock(file, how | fcntl.LOCK_NB)
+        except BlockingIOError:
+            if how & fcntl.LOCK_NB:
+                raise
+        WORLD.sleep(0.01)
+
+
+# ---- contents
+
+
+def _pwrite(fd: int, data: Buffer, offset: int | None = None) -> int:
+    """Without an offset this is `os.write`."""
+    if (inode := _inodes.get(fd)) is None:
+        return posix.write(fd, data) if offset is None else posix.pwrite(fd, data, offset)
+    inode.drive.begin_call()
+    view, size, start, flags = memoryview(data).cast("B"), inode.size, offset, fcntl.fcntl(fd, fcntl.F_GETFL)
+    if start is None:
+        start = size if flags & os.O_APPEND else os.lseek(fd, 0, os.SEEK_CUR)
+    view = view[: max(1, size + inode.drive.free_bytes - start)]
+    inode.drive.take_space(max(0, start + len(view) - size))
+    inode.before_change(start, start + len(view))
+    written = posix.write(fd, view) if offset is None else posix.pwrite(fd, view, offset)
+    inode.touch()
+    if flags & os.O_DSYNC:
+        inode.drive.sync(inode)
+    return written
+
+
+def _pwritev(fd: int, buffers: Sequence[Buffer], offset: int) -> int:
+    return _pwrite(fd, b"".join(buffers), offset)
+
+
+def _preadv(fd: int, buffers: Any, offset: int, flags: int = 0) -> int:
+    if flags and WORLD.random.random() < 0.3:  # RWF_NOWAIT, and the page is not cached
+        raise os_error(errno.EAGAIN)
+    return posix.preadv(fd, buffers, offset)
+
+
+def _truncate(file: Any, size: int, *, only_grows: bool = False) -> None:
+    drive, path = (None, "") if isinstance(file, int) else locate(file)
+    if (inode := drive.inode(path) if drive else _inodes.get(file)) is None:
+        posix.truncate(file, max(size, posix.stat(file).st_size * only_grows))
+        return
+    inode.drive.begin_call()
+    if size > inode.size or not only_grows:
+        inode.drive.take_space(size - inode.size)
+        inode.before_change(size, inode.size)
+        posix.truncate(file, size)
+        inode.touch()
+
+
+def allocate(fd: int, offset: int, length: int, mode: int = 0) -> bool:
+    """fallocate(2). Any `mode` punches a hole. Preallocated space takes no real memory."""
+    if not mode:
+        _truncate(fd, offset + length, only_grows=True)
+    elif (length := min(length, _inodes[fd].size - offset)) > 0:
+        _inodes[fd].drive.free_bytes += _pwrite(fd, bytes(length), offset)
+    return True
+
+
+def _sync(file: Any) -> None:
+    if (inode := _inodes.get(file if isinstance(file, int) else file.fileno())) is not None:
+        inode.drive.sync(inode)
+
+
+def sync_drive(path: Any) -> None:
+    """syncfs(2)."""
+    if (drive := drive_of(path)) is not None:
+        drive.sync(None)
+
+
+def _statvfs(path: Any) -> os.statvfs_result:
+    drive = drive_of(path)
+    free = (drive.free_bytes if drive else TOTAL_BYTES) // PAGE_BYTES
+    return os.statvfs_result((PAGE_BYTES, PAGE_BYTES, TOTAL_BYTES // PAGE_BYTES, free, free, 0, 0, 0, 0, 255))
+
+
+def _stat(path: Any, *, dir_fd: int | None = None, follow_symlinks: bool = True) -> os.stat_result:
+    """Inodes are numbered in the order of the first look at them, and each drive is a device."""
+    found = posix.stat(path, dir_fd=dir_fd, follow_symlinks=follow_symlinks)
+    if (numbers := _numbers.get((found.st_dev, found.st_ino))) is None:
+        drive = drive_of(path) if follow_symlinks and dir_fd is None else locate(path, dir_fd)[0]
+        numbers = (next(_serials), [*DRIVES.values()].index(drive) + 1) if drive else (found.st_ino, 0)
+        _numbers[found.st_dev, found.st_ino] = numbers
+    times = (*(found[8],) * 3, *(found.st_mtime,) * 3, *(found.st_mtime_ns,) * 3)
+    blocks = PAGE_BYTES, -(-found.st_size // 512), 0
+    return os.stat_result((found.st_mode, *numbers, found.st_nlink, USER, USER, found.st_size, *times, *blocks))
+
+
+class Output(io.BytesIO):
+    """A stream that passes on what is written to it."""
+
+    def __init__(self, take: Callable[[bytes], object]) -> None:
+        self._take = take
+
+    def write(self, data: Buffer, /) -> int:
+        self._take(written := bytes(data))
+        return len(written)
+
+    def as_text(self) -> io.TextIOWrapper:
+        return io.TextIOWrapper(self, "utf-8", write_through=True)
+
+
+class _File(io.FileIO):
+    def write(self, data: Buffer, /) -> int:
+        return _pwrite(self.fileno(), data)
+
+    def truncate(self, size: int | None = None, /) -> int:
+        _truncate(self.fileno(), size := self.tell() if size is None else size)
+        return size
+
+    def close(self) -> None:
+        if not self.closed and self.closefd:
+            _forget(self.fileno())
+        super().close()
+
+
+def _open_object(
+    file: Any,
+    mode: str = "r",
+    buffering: int = -1,
+    encoding: str | None = None,
+    errors: str | None = None,
+    newline: str | None = None,
+    closefd: bool = True,
+    opener: Any = None,
+) -> Any:
+    opened: Any
+    if file in NETWORK.ends:
+        return Output(partial(os.write, file)).as_text()
+    if str(file).startswith(("/proc/", "/sys/")):
+        opened = io.BytesIO(_system_file(str(file)).encode())
+    else:
+        file = file if isinstance(file, int) else os.fspath(file)
+        opened = _File(file, mode.replace("t", ""), closefd, opener or partial(_open, mode=0o666))
+        if buffering:
+            kind = io.BufferedRandom if "+" in mode else io.BufferedReader if "r" in mode else io.BufferedWriter
+            opened = kind(opened)
+    return opened if "b" in mode else io.TextIOWrapper(opened, encoding, errors, newline, buffering == 1)
+
+
+def _system_file(path: str) -> str:
+    host, drives = WORLD.process.host, [None, *DRIVES.values()]
+    if path == "/proc/sys/kernel/random/boot_id":
+        return f"{host.name}-{host.booted_at:.6f}\n"
+    if path == "/proc/self/mountinfo":
+        points = enumerate(drive.folder if drive else "/" for drive in drives)
+        return "".join(f"{number} 0 4000:{number} / {point} rw - ext4 drive rw\n" for number, point in points)
+    if found := re.fullmatch(r"/proc/self/fdinfo/(\d+)", path):
+        return f"mnt_id: {drives.index(drive_of(int(found[1])))}\n"
+    if found := re.fullmatch(r"/proc/(\d+)/stat", path):
+        process = WORLD.processes.get(int(found[1]))
+        if process is not None and process.code is None and process.host is host:
+            return f"{process.pid} (python) S{' 1' * 49}\n"
+    raise os_error(errno.ENOENT)
+
+
+# ---- names
+
+
+def _mkdir(path: Any, mode: int = 0o777, *, dir_fd: int | None = None) -> None:
+    drive, path = locate(path, dir_fd)
+    if drive is not None and not os.path.lexists(path):
+        drive.begin_call()
+        drive.take_space(PAGE_BYTES)
+    posix.mkdir(path, mode)
+    if drive is not None:
+        drive.note_created(path)
+
+
+def _symlink(target: Any, path: Any, *_: object) -> None:
+    drive, path = locate(path)
+    posix.symlink(target, path)
+    if drive is not None:
+        drive.note_created(path)
+
+
+def _remove(remove: Callable[[str], None], path: Any, *, dir_fd: int | None = None) -> None:
+    drive, path = locate(path, dir_fd)
+    if drive is not None:
+        drive.begin_call()
+    is_folder = stat.S_ISDIR(posix.lstat(path).st_mode)
+    if drive is None or is_folder != (remove is posix.rmdir) or (is_folder and posix.listdir(path)):
+        remove(path)  # on a drive, this raises the right error
+    else:
+        drive.remove(path)
+
+
+def _rename(source: Any, target: Any) -> None:
+    (drive, source), (other, target) = locate(source), locate(target)
+    if drive is not other:
+        raise os_error(errno.EXDEV)
+    if drive is None:
+        posix.rename(source, target)
+    else:
+        drive.begin_call()
+        drive.rename(source, target)
+
+
+def _utime(path: Any, times: Any = None, **named: Any) -> None:
+    posix.utime(path, times if times or "ns" in named else (wall_time(), wall_time()), **named)
+
+
+def install() -> None:
+    replace(os, open=_open, close=_close, dup=lambda fd: pass_on(fd)(), statvfs=_statvfs, utime=_utime)
+    replace(os, write=_pwrite, pwrite=_pwrite, pwritev=_pwritev, preadv=_preadv, fsync=_sync, fdatasync=_sync)
+    replace(os, truncate=_truncate, ftruncate=_truncate, posix_fallocate=allocate, posix_fadvise=ignore)
+    replace(os, mkdir=_mkdir, rename=_rename, replace=_rename, listdir=lambda path=".": sorted(posix.listdir(path)))
+    replace(os, **{name: partial(_remove, getattr(posix, name)) for name in ("unlink", "remove", "rmdir")})
+    replace(os, stat=_stat, fstat=_stat, lstat=partial(_stat, follow_symlinks=False), symlink=_symlink)
+    replace(fcntl, flock=_lock)
+    replace(builtins, open=_open_object)
+    replace(io, open=_open_object)
+    vars(shutil).update(_USE_CP_SENDFILE=False, _USE_CP_COPY_FILE_RANGE=False)
+    # The other form of `rmtree` compares the results of `os.fstat` and of `os.scandir`, whose inodes are real.
+    vars(shutil).update(_use_fd_functions=False, _rmtree_impl=vars(shutil)["_rmtree_unsafe"])

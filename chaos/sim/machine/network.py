@@ -1,0 +1,249 @@
+"""Connections in memory, and the links between hosts. No byte reaches a real socket.
+
+* Within a host, bytes arrive at once. Between hosts they arrive in order, after the delay of their link.
+* A link that is cut holds bytes back, as the retransmissions of TCP do. A connection with keep-alive breaks after
+  `SILENCE_S_MAX`.
+* A host without power sends nothing, not even the end of its connections. They are reset when the host is back.
+"""
+
+import errno
+import itertools
+import os
+import socket
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import Any
+
+from chaos.sim.machine.scheduler import WORLD, Host, Process, Thread
+
+SILENCE_S_MAX = 5
+RETRANSMIT_S = 0.2
+
+_FIRST_DESCRIPTOR = 1 << 30  # no real descriptor is that high
+
+
+def os_error(code: int) -> OSError:
+    return OSError(code, os.strerror(code))
+
+
+class Network:
+    """`delays_s` has the links that are slow or cut (infinite), by sender and receiver."""
+
+    def __init__(self) -> None:
+        self.hosts = {WORLD.process.host.address: WORLD.process.host}
+        self.delay_s = 0.0002
+        self.window_bytes = 1 << 20
+        self.delays_s: dict[tuple[Host, Host], float] = {}
+        self.ends: dict[int, End] = {}
+        self.listeners: dict[tuple[Host, str | int], list[End]] = {}
+        self.descriptors = itertools.count(_FIRST_DESCRIPTOR)
+        self.ports = itertools.cycle(range(32768, 61000))
+
+    def carries(self, sender: Host, receiver: Host) -> bool:
+        return sender.is_on and receiver.is_on and self.delays_s.get((sender, receiver)) != inf
+
+    def probe(self) -> None:
+        """Send keep-alive probes, now and each second."""
+        for end in [*self.ends.values()]:
+            if (peer := end.peer) is None or peer.host is end.host or end.is_broken:
+                continue
+            if self.carries(end.host, peer.host) and self.carries(peer.host, end.host):
+                end.silent_s = 0
+                if peer.is_broken or peer.booted_at != peer.host.booted_at:
+                    end.fail(errno.ECONNRESET)
+            else:
+                end.silent_s += 1
+                if end.silent_s >= SILENCE_S_MAX and end.options.get((socket.SOL_SOCKET, socket.SO_KEEPALIVE)):
+                    end.fail(errno.ETIMEDOUT)
+        WORLD.after(1, self.probe)
+
+
+NETWORK = Network()
+
+
+class End:
+    """A socket or one end of a pipe, as the kernel sees it. No method waits."""
+
+    def __init__(self, family: int, host: Host) -> None:
+        self.family, self.host, self.booted_at = family, host, host.booted_at
+        self.name: Any = "" if family == socket.AF_UNIX else ("0.0.0.0", 0)  # noqa: S104 - not a real socket
+        self.options: dict[tuple[int, int], Any] = {}
+        self.peer: End | None = None
+        self.arrivals: deque[End] | None = None  # of a listener
+        self.error = self.silent_s = 0
+        self.is_broken = self.is_closed = False
+        self.waiters: list[Thread] = []
+        self.on_change: Callable[[End], None] | None = None
+        self.timeout_s = inf  # of the calls that would block
+        self._holders: set[Process] = set()
+        self._received: deque[tuple[memoryview, Any]] = deque()
+        self._unread_bytes = 0  # sent by this end
+        self._has_ended = self._is_shut = False
+        self._packets: deque[tuple[float, Host, Callable[[], None]]] = deque()
+
+    def open(self) -> int:
+        """Give the running process a descriptor for this end."""
+        self._descriptor = next(NETWORK.descriptors)
+        NETWORK.ends[self._descriptor] = self
+        self.share(WORLD.process)
+        return self._descriptor
+
+    def share(self, process: Process) -> None:
+        """Keep the end open until this process has closed it too."""
+        process.held[self] = partial(self.close, process)
+        self._holders.add(process)
+
+    def is_readable(self) -> bool:
+        return bool(self._received or self._has_ended or self.arrivals or self.is_broken)
+
+    def is_writable(self) -> bool:
+        return self.is_broken or (self.peer is not None and self._unread_bytes < NETWORK.window_bytes)
+
+    def listen(self) -> None:
+        self.arrivals = deque()
+        NETWORK.listeners.setdefault(_place(self.host, self.name), []).append(self)
+
+    def connect(self, host: Host, name: Any) -> None:
+        """Begin to connect. The end becomes writable, with a `peer` or an `error`."""
+
+        def arrive() -> None:
+            other = End(self.family, host)
+            if not (listeners := NETWORK.listeners.get(_place(host, name))):
+                other._transmit(self.host, partial(self.fail, errno.ECONNREFUSED))
+                return
+            listener = WORLD.random.choice(listeners)
+            assert listener.arrivals is not None
+            other.name, other.peer = name, self
+            other._transmit(self.host, partial(establish, other))
+            listener.arrivals.append(other)
+            listener._changed()
+
+        def establish(other: End) -> None:
+            self.peer = other
+            self._changed()
+            if self.is_closed:
+                self._reset()
+
+        self._transmit(host, arrive)
+
+    def send(self, data: memoryview, attached: Any = None) -> int:
+        """Returns how many bytes were taken. Raises BlockingIOError, OSError."""
+        if self.is_broken or self._is_shut or (peer := self.peer) is None:
+            raise os_error(errno.EPIPE)
+        if (room := NETWORK.window_bytes - self._unread_bytes) <= 0:
+            raise BlockingIOError(errno.EAGAIN, "the window is full")
+        if taken := memoryview(bytes(data[:room])):
+            self._unread_bytes += len(taken)
+            self._transmit(peer.host, partial(peer._arrive, taken, attached))
+        return len(taken)
+
+    def receive(self, most: int) -> tuple[bytes, Any]:
+        """Returns bytes, and what was attached to the last of them. Raises BlockingIOError, OSError."""
+        received, pieces, attached = self._received, [], None
+        if not received:
+            if self.error:
+                code, self.error = self.error, 0
+                raise os_error(code)
+            if self._has_ended or self.is_broken:
+                return b"", None
+            raise BlockingIOError(errno.EAGAIN, "nothing has arrived")
+        while received and most and attached is None:
+            piece, attached = received.popleft()
+            if len(piece) > most:
+                received.appendleft((piece[most:], None))
+                piece = piece[:most]
+            pieces.append(piece)
+            most -= len(piece)
+        data, peer = b"".join(pieces), self.peer
+        assert peer is not None
+        peer._unread_bytes -= len(data)
+        if peer._unread_bytes + len(data) >= NETWORK.window_bytes:
+            peer._changed()
+        return data, attached
+
+    def shut(self) -> None:
+        """Send the end of the stream."""
+        if self.peer is not None and not self._is_shut:
+            self._is_shut = True
+            self._transmit(self.peer.host, self.peer._end)
+
+    def close(self, process: Process) -> None:
+        process.held.pop(self, None)
+        self._holders.discard(process)
+        if self._holders:
+            return
+        self.is_closed = True
+        del NETWORK.ends[self._descriptor]
+        if self.arrivals is not None:
+            NETWORK.listeners[_place(self.host, self.name)].remove(self)
+            for waiting in self.arrivals:
+                waiting._reset()
+        elif self._received:
+            self._reset()
+        else:
+            self.shut()
+
+    def fail(self, code: int) -> None:
+        if not self.is_broken:
+            self.is_broken, self.error = True, 0 if self._has_ended else code
+            self._changed()
+
+    def _reset(self) -> None:
+        if self.peer is not None:
+            self._transmit(self.peer.host, partial(self.peer.fail, errno.ECONNRESET))
+
+    def _end(self) -> None:
+        self._has_ended = True
+        self.is_broken |= self.family == socket.AF_UNIX and self.peer is not None and self.peer.is_closed
+        self._changed()
+
+    def _arrive(self, data: memoryview, attached: Any) -> None:
+        if self.is_closed or self.is_broken:
+            self._reset()
+        else:
+            self._received.append((data, attached))
+            self._changed()
+
+    def _changed(self) -> None:
+        if self.waiters:
+            WORLD.wake_all(self.waiters)
+        if self.on_change is not None:
+            self.on_change(self)
+
+    def _transmit(self, host: Host, arrive: Callable[[], None]) -> None:
+        if host is self.host:
+            arrive()
+            return
+        delay_s = NETWORK.delays_s.get((self.host, host), inf)
+        delay_s = (NETWORK.delay_s if delay_s == inf else delay_s) * (0.5 + WORLD.random.random())
+        if not self._packets:
+            WORLD.after(delay_s, self._deliver)
+        self._packets.append((WORLD.now + delay_s, host, arrive))
+
+    def _deliver(self) -> None:
+        _, host, arrive = self._packets[0]
+        if self.booted_at != self.host.booted_at:
+            self._packets.clear()
+        elif NETWORK.carries(self.host, host):
+            arrive()
+            self._packets.popleft()
+            if self._packets:
+                WORLD.after(self._packets[0][0] - WORLD.now, self._deliver)
+        elif self.is_broken or (self.is_closed and self.peer is None):
+            self._packets.clear()
+        else:
+            WORLD.after(RETRANSMIT_S, self._deliver)
+
+
+def open_pair(flags: int = 0) -> tuple[int, int]:
+    """The descriptors of two connected ends, as of `os.pipe2`."""
+    one, other = End(socket.AF_UNIX, WORLD.process.host), End(socket.AF_UNIX, WORLD.process.host)
+    one.peer, other.peer = other, one
+    one.timeout_s = other.timeout_s = 0 if flags & os.O_NONBLOCK else inf
+    return one.open(), other.open()
+
+
+def _place(host: Host, name: Any) -> tuple[Host, str | int]:
+    return host, name if isinstance(name, str) else name[1]

@@ -1,0 +1,247 @@
+"""Runs Python programs as simulated processes, and keeps the real machine out of their sight and reach."""
+
+import errno
+import faulthandler
+import importlib
+import io
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import product
+from math import inf
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, NoReturn, Self
+
+import trio
+from outcome import Outcome, capture
+
+from chaos.sim.machine.files import DRIVES, USER, Output
+from chaos.sim.machine.network import NETWORK, open_pair, os_error
+from chaos.sim.machine.scheduler import WORLD, Host, Process, ignore, replace
+
+CORES = 2
+MEMORY_PAGES = 2 << 20
+
+
+on_line: list[Callable[[str], None]] = []
+"""These functions get each line that a program prints, in the thread that prints it."""
+
+
+class Program:
+    """As `subprocess.Popen`, for `python -m MODULE`. The program gets no input. With a `preexec_fn` or a pipe as its
+    input, the program gets SIGTERM when its parent ends."""
+
+    def __init__(self, args: Sequence[Any], *, host: Host | None = None, **options: Any) -> None:
+        self.args = [*map(str, args)]
+        assert self.args[0] == sys.executable, f"{self.args[0]} is not simulated"
+        self._words = self.args[self.args.index("-m") + 1 :]
+        self._is_text = any(map(options.get, ("text", "encoding", "errors")))
+        self._environment = dict(options.get("env") or os.environ)
+        self._captured = bytearray(), bytearray()
+        self.process = WORLD.start_process(" ".join(self._words), host or WORLD.process.host, self._run)
+        self.pid = self.process.pid
+        self.send_signal = partial(WORLD.send_signal, self.process)
+        self.terminate, self.kill = (partial(self.send_signal, one) for one in (signal.SIGTERM, signal.SIGKILL))
+        self._stdout = self._stderr = self._stream(options.get("stdout"), self._captured[0])
+        if options.get("stderr") != subprocess.STDOUT:
+            self._stderr = self._stream(options.get("stderr"), self._captured[1])
+        for fd in options.get("pass_fds", ()):
+            NETWORK.ends[fd].share(self.process)
+        if options.get("preexec_fn") or options.get("stdin") == subprocess.PIPE:
+            WORLD.process.held[self] = self.terminate
+        if not self.process.host.is_on:
+            self.kill()
+
+    def _stream(self, target: Any, captured: bytearray) -> io.TextIOWrapper:
+        """Output to a file reaches only `on_line`."""
+        pipe = NETWORK.ends.get(target)
+
+        def take(data: bytes) -> None:
+            for line, notify in product(data.decode(errors="replace").splitlines(), on_line):
+                notify(line)
+            if pipe is not None:
+                pipe.send(memoryview(data))
+            elif target == subprocess.PIPE:
+                captured.extend(data)
+
+        return Output(take).as_text()
+
+    def _run(self) -> int:
+        replace(sys, argv=self._words, stdout=self._stdout, stderr=self._stderr)
+        os.environ.update(self._environment)
+        module = importlib.import_module(self._words[0])
+        if hasattr(module, "__path__"):
+            module = importlib.import_module(f"{module.__name__}.__main__")
+        # Only the last block runs, and not the whole module anew, so that replacements in the module stay.
+        _, block = Path(str(module.__file__)).read_text("utf-8").split('\nif __name__ == "__main__":')
+        try:
+            exec(f"if True:{block}", vars(module))  # noqa: S102 - our own modules
+        except SystemExit as end:
+            return int(end.code or 0)
+        return 0
+
+    @property
+    def returncode(self) -> int | None:
+        return self.process.code
+
+    def poll(self) -> int | None:
+        return self.process.code
+
+    def wait(self, timeout: float | None = None) -> int:
+        if (code := WORLD.join(self.process, timeout or inf)) is None:
+            raise subprocess.TimeoutExpired(self.args, timeout or inf)
+        return code
+
+    def communicate(self, _input: None = None, timeout: float | None = None) -> tuple[Any, ...]:
+        self.wait(timeout)
+        return tuple(one.decode() if self._is_text else bytes(one) for one in self._captured)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.wait()
+
+    def __class_getitem__(cls, _: object) -> type[Self]:
+        return cls
+
+
+class _TrioProcess(trio.abc.ReceiveStream):
+    """As `trio.Process`. It is also the stream of the program's output, which arrives when the program has ended."""
+
+    def __init__(self, program: Program) -> None:
+        self._program = program
+        self._was_read = False
+        self.stdio = self.stdout = self
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._program, name)
+
+    async def wait(self) -> int:
+        return await trio.to_thread.run_sync(self._program.wait, abandon_on_cancel=True)
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        await self.wait()
+        was_read, self._was_read = self._was_read, True
+        return b"" if was_read else bytes(self._program.communicate()[0])
+
+    async def aclose(self) -> None:
+        await trio.lowlevel.checkpoint()
+
+
+def call_in_process[T](name: str, host: Host, function: Callable[[], T], timeout_s: float = inf) -> T:
+    """Call a function in a new process, which ends with the running one. Raises what the function raises, or
+    ChildProcessError if the process was killed or took too long."""
+    outcomes: list[Outcome[T]] = []
+    streams, parent = {"stdout": sys.stdout, "stderr": sys.stderr}, WORLD.process
+
+    def main() -> int:
+        replace(sys, **streams)
+        outcomes.append(capture(function))
+        return 0
+
+    child = WORLD.start_process(name, host, main)
+    parent.held[child] = partial(WORLD.end, child)
+    WORLD.join(child, timeout_s if host.is_on else 0)
+    WORLD.end(child)
+    parent.had_drive_error |= child.had_drive_error
+    if not outcomes:
+        raise ChildProcessError(f"{name} was killed")
+    return outcomes[0].unwrap()
+
+
+def cut_power(host: Host) -> None:
+    """End all processes of a host, and lose what its drives have not synced."""
+    host.is_on = False
+    for process in WORLD.processes.values():
+        if process.host is host:
+            WORLD.end(process)
+    for drive in DRIVES.values():
+        if drive.host is host:
+            drive.cut_power()
+
+
+def boot(host: Host) -> None:
+    host.is_on, host.booted_at = True, WORLD.now - 10
+
+
+async def _open_process(command: Sequence[Any], **options: Any) -> _TrioProcess:
+    await trio.lowlevel.checkpoint()
+    return _TrioProcess(Program(command, **options))
+
+
+async def _run_process(command: Sequence[Any], *, task_status: Any = trio.TASK_STATUS_IGNORED, **options: Any) -> Any:
+    options |= {name: subprocess.PIPE for name in ("stdout", "stderr") if options.get(f"capture_{name}")}
+    child = await _open_process(command, **options)
+    try:
+        task_status.started(child)
+        await child.wait()
+    finally:
+        child.terminate()
+        with trio.CancelScope(shield=True):
+            await child.wait()
+    done = subprocess.CompletedProcess(command, child.returncode, *child.communicate())
+    if options.get("check", True):
+        done.check_returncode()
+    return done
+
+
+def _find(pid: int) -> Process:
+    found = WORLD.processes.get(pid)
+    if found is None or found.code is not None or found.host is not WORLD.process.host:
+        raise os_error(errno.ESRCH)
+    return found
+
+
+def _open_pidfd(pid: int) -> int:
+    process, (ours, theirs) = _find(pid), open_pair()
+    NETWORK.ends[theirs].share(process)
+    os.close(theirs)
+    return ours
+
+
+def _set_handler(number: int, handler: object) -> signal.Handlers:
+    """A handler that is a function does not run: its signal ends the process."""
+    WORLD.process.handlers.pop(number, None)
+    if handler == signal.SIG_IGN:
+        WORLD.process.handlers[number] = ignore
+    return signal.SIG_DFL
+
+
+def _refuse(*_: object) -> NoReturn:
+    raise AssertionError("this call is not simulated")
+
+
+def install() -> None:
+    read, write, sysconf = os.read, os.write, os.sysconf
+    replace(sys, executable="/simulated/python", stdin=SimpleNamespace(fileno=lambda: 0, isatty=lambda: False))
+    replace(os, environ={}, isatty=lambda _fd: False)
+    WORLD.keep_apart(os, "environ", dict)
+    for name in ("argv", "stdout", "stderr"):
+        WORLD.keep_apart(sys, name, list)
+    replace(subprocess, Popen=Program)
+    replace(trio, run_process=_run_process)
+    replace(trio.lowlevel, open_process=_open_process)
+    vars(os)["pidfd_open"] = _open_pidfd  # some builds of Python lack it
+    replace(
+        os,
+        read=lambda fd, most: read(fd, most) if fd else WORLD.wait(),
+        write=lambda fd, data: write(fd, data) if fd > 2 else (sys.stdout, sys.stderr)[fd - 1].buffer.write(data),
+        getpid=lambda: WORLD.process.pid,
+        getppid=lambda: WORLD.process.parent_pid,
+        kill=lambda pid, number: WORLD.send_signal(_find(pid), number),
+        _exit=lambda code: WORLD.end(WORLD.process, code),
+        nice=ignore,
+        sysconf=lambda name: MEMORY_PAGES if name == "SC_PHYS_PAGES" else sysconf(name),
+        getresuid=lambda: (USER,) * 3,
+        **dict.fromkeys(("getuid", "geteuid", "getgid", "getegid"), lambda: USER),
+        **dict.fromkeys(("cpu_count", "process_cpu_count"), lambda: CORES),
+        **dict.fromkeys(("fork", "killpg", "execv", "execve", "dup2", "chdir", "link"), _refuse),
+    )
+    replace(signal, signal=_set_handler, getsignal=lambda _number: signal.SIG_DFL, raise_signal=_refuse, alarm=ignore)
+    replace(signal, set_wakeup_fd=lambda *_, **__: -1)
+    replace(faulthandler, enable=ignore, disable=ignore)

@@ -1,0 +1,224 @@
+"""Puts `socket`, `select.poll` and pipes on the simulated network."""
+
+import errno
+import io
+import os
+import select
+import selectors  # noqa: F401 - it tries the real poll
+import socket
+import ssl  # noqa: F401 - it derives a class from the real socket
+import struct
+from collections.abc import Buffer, Callable, Iterable
+from math import inf
+from typing import Any, Self
+
+from chaos.sim.machine import files
+from chaos.sim.machine.network import NETWORK, End, open_pair, os_error
+from chaos.sim.machine.scheduler import WORLD, Host, replace
+
+_LOCAL = ("127.0.0.1", "0.0.0.0", "")  # noqa: S104 - not a real socket
+_getaddrinfo = socket.getaddrinfo
+
+
+class Socket:
+    """As `socket.socket`, for streams. A datagram socket only reveals the address of its host."""
+
+    def __init__(
+        self, family: int = socket.AF_INET, type: int = socket.SOCK_STREAM, proto: int = 0, fileno: int | None = None
+    ) -> None:
+        self._fd = End(family, WORLD.process.host).open() if fileno is None else fileno
+        self.family, self.type, self.proto = self._end.family, type, proto
+        self._readers, self._is_closed = 0, False
+
+    @property
+    def _end(self) -> End:
+        if (end := NETWORK.ends.get(self._fd)) is None:
+            raise os_error(errno.EBADF)
+        return end
+
+    def _once(self, is_ready: Callable[[End], bool]) -> End:
+        end = self._end
+        if end.timeout_s and not WORLD.wait_for(lambda: is_ready(end), end.waiters, end.timeout_s):
+            raise TimeoutError("timed out")
+        return end
+
+    def fileno(self) -> int:
+        return self._fd
+
+    def detach(self) -> int:
+        fd, self._fd = self._fd, -1
+        return fd
+
+    def close(self, *_: object) -> None:
+        self._is_closed = True
+        if not self._readers and (end := NETWORK.ends.get(self.detach())) is not None:
+            end.close(WORLD.process)
+
+    def makefile(self: Any, _mode: str) -> io.BufferedReader:
+        self._readers += 1
+        return io.BufferedReader(socket.SocketIO(self, "rb"))
+
+    def _decref_socketios(self) -> None:
+        self._readers -= 1
+        if self._is_closed:
+            self.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    __exit__ = __del__ = close
+
+    def setblocking(self, blocks: bool) -> None:
+        self._end.timeout_s = inf if blocks else 0
+
+    def settimeout(self, seconds: float | None) -> None:
+        self._end.timeout_s = inf if seconds is None else seconds
+
+    def setsockopt(self, level: int, option: int, value: object) -> None:
+        self._end.options[level, option] = value
+
+    def getsockopt(self, level: int, option: int, _size: int = 0) -> Any:
+        match level, option:
+            case socket.SOL_SOCKET, socket.SO_PEERCRED:
+                return struct.pack("3i", 0, os.geteuid(), os.getegid())
+            case socket.SOL_SOCKET, socket.SO_ACCEPTCONN:
+                return self._end.arrivals is not None
+            case socket.SOL_SOCKET, socket.SO_ERROR:
+                return self._end.error
+        return self._end.options.get((level, option), 0)
+
+    def getsockname(self) -> Any:
+        return self._end.name
+
+    def getpeername(self) -> Any:
+        if (peer := self._end.peer) is None or self._end.is_broken:
+            raise os_error(errno.ENOTCONN)
+        return peer.name
+
+    def bind(self, name: Any) -> None:
+        end = self._end
+        if self.family != socket.AF_UNIX:
+            if name[0] not in (*_LOCAL, end.host.address):
+                raise os_error(errno.EADDRNOTAVAIL)
+            if NETWORK.listeners.get((end.host, name[1])) and not self.getsockopt(
+                socket.SOL_SOCKET, socket.SO_REUSEPORT
+            ):
+                raise os_error(errno.EADDRINUSE)
+            name = name[0], name[1] or next(NETWORK.ports)
+        end.name = name
+
+    def listen(self, _backlog: int = 0) -> None:
+        self._end.listen()
+
+    def accept(self) -> tuple["Socket", Any]:
+        if not (arrivals := self._once(End.is_readable).arrivals):
+            raise os_error(errno.EAGAIN)
+        end = arrivals.popleft()
+        return Socket(fileno=end.open()), end.peer and end.peer.name
+
+    def connect(self, name: Any) -> None:
+        if code := self.connect_ex(name):
+            raise os_error(code)
+
+    def connect_ex(self, name: Any) -> int:
+        end = self._end
+        host: Host | None = end.host
+        if self.family != socket.AF_UNIX:
+            end.name = "127.0.0.1" if name[0] in _LOCAL else end.host.address, next(NETWORK.ports)
+            host = host if name[0] in _LOCAL else NETWORK.hosts.get(name[0])
+        if host is None or self.type == socket.SOCK_DGRAM:
+            return 0 if host else errno.ENETUNREACH
+        end.connect(host, name)
+        return end.error if self._once(End.is_writable).is_writable() else errno.EINPROGRESS
+
+    def shutdown(self, _how: int) -> None:
+        self._end.shut()
+
+    def send(self, data: Buffer, _flags: int = 0) -> int:
+        return self._once(End.is_writable).send(memoryview(data).cast("B"))
+
+    def sendmsg(self, parts: Iterable[Buffer]) -> int:
+        return self.send(b"".join(parts))
+
+    def sendall(self, data: Buffer) -> None:
+        view = memoryview(data)
+        while view:
+            view = view[self.send(view) :]
+
+    def recv(self, most: int, flags: int = 0) -> bytes:
+        assert not flags or flags == socket.MSG_WAITALL, "no other flag is simulated"
+        return self._once(End.is_readable).receive(most)[0]
+
+    def recv_into(self, buffer: Buffer, most: int = 0, flags: int = 0) -> int:
+        view = memoryview(buffer)
+        data = self.recv(most or len(view), flags)
+        view[: len(data)] = data
+        return len(data)
+
+    def send_fds(self, parts: Iterable[Buffer], fds: list[int]) -> int:
+        assert self.family == socket.AF_UNIX, "files are passed only within a host"
+        return self._once(End.is_writable).send(memoryview(b"".join(parts)), [*map(files.pass_on, fds)])
+
+    def recv_fds(self, most: int, *_: int) -> tuple[bytes, list[int], int, None]:
+        data, passed = self._once(End.is_readable).receive(most)
+        return data, [take() for take in passed or ()], 0, None
+
+    def recvfrom(self, *_: object) -> None:
+        raise os_error(errno.EOPNOTSUPP)
+
+    recvfrom_into = recvmsg = recvmsg_into = sendto = recvfrom  # trio looks these up when it is imported
+
+
+class Poll:
+    """As `select.poll`, for whether sockets are readable at this moment."""
+
+    def __init__(self) -> None:
+        self._fds: list[int] = []
+        self.unregister = self._fds.remove
+
+    def register(self, file: Socket | int, _events: int) -> None:
+        self._fds.append(file if isinstance(file, int) else file.fileno())
+
+    def poll(self, timeout_ms: float) -> list[tuple[int, int]]:
+        assert timeout_ms == 0, "a poll that waits is not simulated"
+        return [(fd, select.POLLIN) for fd in self._fds if fd not in NETWORK.ends or NETWORK.ends[fd].is_readable()]
+
+
+def _resolve(host: Any, port: Any, family: int = 0, type: int = 0, proto: int = 0, flags: int = 0) -> Any:
+    host = "127.0.0.1" if host in ("localhost", b"localhost") else host
+    return _getaddrinfo(host, port, family, type, proto, flags | socket.AI_NUMERICHOST)
+
+
+def _also_for_pipes(for_files: Callable[..., Any], for_pipes: Callable[..., Any]) -> Callable[..., Any]:
+    def call(fd: int, *arguments: Any) -> Any:
+        if fd not in NETWORK.ends:
+            return for_files(fd, *arguments)
+        pipe = Socket(fileno=fd)
+        try:
+            return for_pipes(pipe, *arguments)
+        finally:
+            pipe.detach()
+
+    return call
+
+
+def install() -> None:
+    replace(
+        socket,
+        socket=Socket,
+        socketpair=lambda: tuple(Socket(fileno=fd) for fd in open_pair()),
+        send_fds=Socket.send_fds,
+        recv_fds=Socket.recv_fds,
+        getaddrinfo=_resolve,
+        has_dualstack_ipv6=lambda: False,
+        **dict.fromkeys(("gethostname", "getfqdn"), lambda: WORLD.process.host.name),
+    )
+    replace(select, poll=Poll)
+    replace(
+        os,
+        pipe2=open_pair,
+        read=_also_for_pipes(os.read, Socket.recv),
+        readv=_also_for_pipes(os.readv, lambda pipe, buffers: pipe.recv_into(buffers[0])),
+        write=_also_for_pipes(os.write, Socket.send),
+        close=_also_for_pipes(os.close, Socket.close),
+    )

@@ -1,0 +1,102 @@
+"""Puts `threading`, `queue`, `time` and random bytes under the scheduler."""
+
+import gc
+import os
+import queue
+import random
+import threading
+import time
+from collections.abc import Callable
+from math import inf
+from typing import Any
+
+from chaos.sim.machine.scheduler import WORLD, Process, Thread, ignore, monotonic_time, replace, wall_time
+
+_module_locks: list["Lock"] = []
+"""Locks that imports have made. All processes share them, so the end of a process must release them."""
+
+
+class Lock:
+    """As `threading.Lock`."""
+
+    __slots__ = ("_waiters", "holder")
+
+    def __init__(self) -> None:
+        self.holder: Process | None = None
+        self._waiters: list[Thread] = []
+        if not WORLD.now:
+            _module_locks.append(self)
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        if self.holder is not None:
+            timeout_s = (inf if timeout < 0 else timeout + 1e-9) if blocking else 0
+            if not WORLD.wait_for(lambda: self.holder is None, self._waiters, timeout_s):
+                return False
+        self.holder = WORLD.process
+        return True
+
+    def release(self, *_: object) -> None:
+        if self.holder is None:
+            raise RuntimeError("release unlocked lock")
+        self.holder = None
+        if self._waiters:
+            WORLD.wake_all(self._waiters)
+
+    def locked(self) -> bool:
+        return self.holder is not None
+
+    def _at_fork_reinit(self) -> None:
+        self.holder = None
+
+    __enter__ = acquire
+    __exit__ = release
+
+
+def _release_module_locks(process: Process) -> None:
+    for lock in _module_locks:
+        if lock.holder is process:
+            lock.release()
+
+
+def _start(thread: Any) -> None:
+    def run() -> None:
+        thread.run()
+        thread.ended.set()
+
+    thread.ended = threading.Event()
+    WORLD.start_thread(run)
+
+
+def _at_wall_time[T](convert: Callable[[float], T]) -> Callable[..., T]:
+    return lambda seconds=None: convert(wall_time() if seconds is None else seconds)
+
+
+def install() -> None:
+    reentrant = type("RLock", (vars(threading)["_PyRLock"],), {"__module__": "_thread"})  # trio asserts the module
+    replace(threading, Lock=Lock, _allocate_lock=Lock, _CRLock=reentrant, _time=monotonic_time)
+    replace(
+        threading.Thread,
+        start=_start,
+        join=lambda thread, timeout=None: ignore(thread.ended.wait(timeout)),
+        is_alive=lambda thread: hasattr(thread, "ended") and not thread.ended.is_set(),
+    )
+    WORLD.on_end.append(_release_module_locks)
+    replace(queue, SimpleQueue=vars(queue)["_PySimpleQueue"], time=monotonic_time)
+    strftime, seed = time.strftime, random.Random.seed
+    replace(
+        time,
+        time=wall_time,
+        time_ns=lambda: int(wall_time() * 1e9),
+        sleep=WORLD.sleep,
+        clock_gettime=lambda clock: wall_time() if clock == time.CLOCK_REALTIME else monotonic_time(),
+        strftime=lambda form, moment=None: strftime(form, moment or time.gmtime()),
+        **dict.fromkeys(("gmtime", "localtime"), _at_wall_time(time.gmtime)),
+        **dict.fromkeys(("monotonic", "perf_counter"), monotonic_time),
+        **dict.fromkeys(("monotonic_ns", "perf_counter_ns"), lambda: int(monotonic_time() * 1e9)),
+        **dict.fromkeys(("process_time", "thread_time"), lambda: 0.0),
+    )
+    replace(os, urandom=WORLD.random.randbytes)
+    replace(random, _urandom=WORLD.random.randbytes)
+    replace(random.Random, seed=lambda self, a=None: seed(self, WORLD.random.getrandbits(64) if a is None else a))
+    gc.disable()  # a collection would run the finalizers of one process in another
+    replace(gc, enable=ignore, collect=ignore, freeze=ignore)

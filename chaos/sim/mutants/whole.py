@@ -1,0 +1,133 @@
+"""Mutants of code that only the simulator of the whole product runs. Each names the choices that its seeds have."""
+
+import copy
+import time
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import patch
+
+from api.backup import stores
+from api.cli.hosts import newcomer
+from chaos.sim.machine.scheduler import EPOCH_S
+from chaos.sim.mutants.mutant import Faulty, mutant
+from chaos.sim.simulate import Outcome
+from chaos.sim.simulate_whole import Request, simulate
+from chunkd.store import compaction
+from chunkd.store.compaction import Compaction
+from chunkd.store.locks import GroupFsync
+from chunkd.store.pack_writer import PackWriter
+from chunkd.store.store import Store
+from chunkd.store.writer import FileWriter
+from cluster.disk import Disk
+from metaraft.journal.journal import Journal
+from metaraft.mirror.writer import Writer
+from metaraft.raft.messages import VoteResponse
+from metaraft.server.ready_loop import ReadyLoop
+
+
+def _mutant(name: str, owner: Any, attribute: str, source: str, choices: str) -> Callable[[Faulty], Faulty]:
+    def simulator(seed: int) -> Outcome:
+        ((_, result),) = simulate([Request(seed, choices=tuple(choices.split()), mutant=name)])
+        return Outcome(seed, 0, result.virtual_s, 0, result.counts, result.broken)
+
+    return mutant(name, owner, attribute, source, simulator=simulator)
+
+
+def _leaving_out(call: str, original: Any, self: Any, *arguments: Any) -> Any:
+    """Run a method of an object whose disk ignores one call from now on."""
+    self._disk = copy.copy(self._disk)
+    setattr(self._disk, call, lambda *_: None)
+    return original(self, *arguments)
+
+
+@_mutant("acks a pack before its sync", PackWriter, "_write", "packs", "one-folder power-cut")
+def _(original: Any, self: PackWriter, *arguments: Any) -> None:
+    """a batch of records is synced only when the next batch is written"""
+    self._folder.disk.fdatasync(self._fd)
+    _leaving_out("fdatasync", original, self, *arguments)
+
+
+@_mutant("votes before its sync", ReadyLoop, "_begin_step", "Raft, figure 2", "four-drives cut-after-vote")
+def _(original: Any, self: ReadyLoop, inbox: Any) -> Any:
+    """the member's loop sends a vote before the journal has it"""
+    ready = original(self, inbox)
+    for slot, message in ready.messages:
+        if isinstance(message, VoteResponse):
+            self._send(slot, message)
+    return ready
+
+
+@_mutant("removes a pack too early", Compaction, "_copy_some", "packs", "one-folder cut-after-removal")
+def _(original: Any, self: Compaction, job: Any, *, is_low: bool) -> None:
+    """a compaction removes its source before the copies are durable"""
+    packs = self._packs
+
+    def append(chunks: Any) -> None:
+        if (
+            sum(record.size for record in job.records if record not in job.deleted) < compaction.STEP_BYTES
+        ):  # the only step
+            self._folder.layout.pack(job.pack.id).unlink()
+            self._folder.disk.sync_directory(self._folder.layout.packs)
+        packs.writer.append(chunks)
+
+    faulty = copy.copy(self)
+    faulty._packs = copy.copy(packs)
+    vars(faulty._packs)["writer"] = SimpleNamespace(append=append)
+    original(faulty, job, is_low=is_low)
+
+
+@_mutant("deletes beyond the horizon", Store, "delete", "garbage collection", "one-folder late-deletion")
+def _(original: Any, self: Store, names: Any, _horizon: int) -> Any:
+    """the chunk store deletes a chunk that was stored again after the horizon"""
+    return original(self, names, 1 << 62)
+
+
+@_mutant("does not sync a pack's name", PackWriter, "_pack_for", "packs", "one-folder power-cut")
+def _(*arguments: Any) -> Any:
+    """records are acknowledged in a new pack whose folder is not synced"""
+    return _leaving_out("sync_directory", *arguments)
+
+
+@_mutant("does not sync a chunk's file", FileWriter, "sync", "chunk store", "one-folder power-cut")
+def _(*arguments: Any) -> Any:
+    """a large chunk gets its name before its bytes are durable"""
+    return _leaving_out("fdatasync", *arguments)
+
+
+@_mutant("does not sync a chunk's name", GroupFsync, "sync", "chunk store", "one-folder power-cut")
+def _(*_: Any) -> None:
+    """a large chunk is acknowledged before its folder is synced"""
+
+
+@_mutant("does not sync the journal", Journal, "sync", "Raft, figure 2", "one-folder power-cut")
+def _(original: Any, self: Journal) -> None:
+    """a command is answered while its entry is only in the page cache"""
+    with patch.object(self._disk, "fdatasync"):
+        original(self)
+
+
+@_mutant("repeats a failed sync", Disk, "fdatasync", "fsync failures (ATC 2020)", "one-folder failed-sync")
+def _(original: Any, self: Disk, fd: int) -> None:
+    """a second sync succeeds, but does not store what the first has lost"""
+    try:
+        original(self, fd)
+    except OSError:
+        original(self, fd)
+
+
+@_mutant("does not sync a backup", stores, "sync_directory", "backups", "one-folder backup")
+def _(*_: Any) -> None:
+    """a backup is called good before the names of its files are durable"""
+
+
+@_mutant("lets a mirror fall behind", Writer, "_take", "mirrors", "one-folder recovery")
+def _(original: Any, self: Writer, commit: int) -> None:
+    """a mirror lacks the last hundred entries"""
+    original(self, max(self._taken, commit - 100))
+
+
+@_mutant("founds a second cluster", newcomer, "why_not_founder", "autojoin", "three-hosts emptied")
+def _(original: Any, own: Any, others: Any, silent: Any) -> Any:
+    """a host that returns empty takes the silence of all others for proof that there is no cluster"""
+    return original(own, others, silent) if others or time.time() < EPOCH_S + 5 else None  # the first start is spared

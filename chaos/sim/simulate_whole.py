@@ -1,0 +1,142 @@
+"""Runs seeds of the whole product (`chaos.sim.whole`), which needs processes of its own."""
+
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack
+from random import Random
+from select import select
+from typing import IO, NamedTuple
+
+import msgspec
+
+from chaos.sim.campaign import Tally
+
+FAULTS_S = 15.0
+"""For how many virtual seconds faults begin, by default."""
+
+LAYOUTS = ONE_FOLDER, FOUR_DRIVES, THREE_HOSTS = "one-folder", "four-drives", "three-hosts"
+
+FAULTS: dict[str, tuple[str, ...]] = {
+    **dict.fromkeys(("kill", "pause", "restart", "power-cut", "wrong-clock", "late-deletion"), LAYOUTS),
+    **dict.fromkeys(("failed-sync", "full-drive", "frozen-drive", "cut-first-start", "cut-after-removal"), LAYOUTS),
+    **dict.fromkeys(("cut-after-vote", "flipped-bits", "emptied"), (FOUR_DRIVES, THREE_HOSTS)),
+    **dict.fromkeys(("blackout", "cut-links", "slow-links"), (THREE_HOSTS,)),
+}
+FEATURES: dict[str, tuple[str, ...]] = {
+    **dict.fromkeys(("large", "shared", "encrypted", "expiring", "locked"), LAYOUTS),
+    **dict.fromkeys(("watched", "reported", "replicated"), LAYOUTS),
+    **dict.fromkeys(("coded", "compressed", "rewritten"), (FOUR_DRIVES,)),
+}
+DISASTERS: dict[str, tuple[str, ...]] = {
+    **dict.fromkeys(("backup", "recovery"), LAYOUTS),
+    **dict.fromkeys(("mending", "salvage"), (ONE_FOLDER,)),
+}
+"""Each choice, and the layouts that can have it."""
+
+CHOICES = {**{layout: (layout,) for layout in LAYOUTS}, **FAULTS, **FEATURES, **DISASTERS}
+
+
+class Plan(NamedTuple):
+    """What a seed consists of."""
+
+    layout: str
+    faults: list[str]
+    features: list[str]
+    disasters: list[str]
+
+    def __str__(self) -> str:
+        return " ".join([self.layout, *self.faults, *self.features, *self.disasters])
+
+
+class Request(msgspec.Struct, frozen=True):
+    """A seed to run. `trace` prints its transcript on standard error, and `coverage` records the lines that run."""
+
+    seed: int
+    seconds: float = FAULTS_S
+    choices: tuple[str, ...] = ()
+    mutant: str = ""
+    trace: bool = False
+    coverage: bool = False
+
+    def plan(self) -> Plan:
+        """The seed chooses a layout that fits the `choices`. It also chooses all else, unless the `choices` name more
+        than a layout. Raises ValueError."""
+        rng = Random(f"{self.seed} plan")
+        layouts = [one for one in LAYOUTS if all(one in CHOICES[name] for name in self.choices)]
+        if not layouts or len(DISASTERS.keys() & self.choices) > 1:
+            raise ValueError(f"no seed can have {' and '.join(self.choices)}")
+        layout = layouts[self.seed % len(layouts)]
+
+        def some(table: dict[str, tuple[str, ...]], *numbers: int) -> list[str]:
+            if {*self.choices} - {layout}:
+                return [name for name in table if name in self.choices]
+            return rng.sample([name for name in table if layout in table[name]], rng.choice(numbers))
+
+        return Plan(layout, some(FAULTS, 1, 2, 3, 4, 5), some(FEATURES, 0, 1, 1, 2), some(DISASTERS, 0, 1))
+
+    @property
+    def command(self) -> str:
+        """The command that repeats the seed."""
+        words = ["trilith", "chaos", "whole", "--seed", str(self.seed)]
+        words += ["--seconds", str(self.seconds)] * (self.seconds != FAULTS_S)
+        words += [f"--with={name}" for name in self.choices]
+        return shlex.join([*words, *["--mutant", self.mutant] * bool(self.mutant), "--trace"])
+
+
+class Result(msgspec.Struct, frozen=True):
+    """`broken` is the violation, if any, and `last` has the lines before it. Equal runs have equal digests."""
+
+    seed: int
+    broken: str = ""
+    digest: str = ""
+    virtual_s: float = 0.0
+    cpu_s: float = 0.0
+    counts: dict[str, int] = {}
+    last: list[str] = []
+    lines: dict[str, list[int]] = {}
+
+    def describe(self, request: Request) -> str:
+        """One line; or the last events, the violation, and the command that repeats them."""
+        head = f"seed {self.seed}, digest {self.digest}: {request.plan()}"
+        end = f"seed {self.seed} violated {self.broken}\nTo repeat it: {request.command}"
+        return "\n".join([head, *self.last, end]) if self.broken else head
+
+    def tally(self) -> Tally:
+        broken = {str(self.seed): self.broken} if self.broken else {}
+        return Tally(self.seed, self.seed, 1, self.virtual_s / 3600, self.cpu_s, self.counts, broken)
+
+    def print(self) -> None:
+        """Print on the real standard output."""
+        print(msgspec.json.encode(self).decode(), file=sys.__stdout__, flush=True)
+
+
+def simulate(requests: Iterable[Request], jobs: int = 1) -> Iterator[tuple[Request, Result]]:
+    """Run seeds in so many processes, and yield each when it has ended."""
+    command = [sys.executable, "-P", "-m", "chaos.sim.whole"]
+    environment = {**os.environ, "PYTHONHASHSEED": "0", "TZ": "UTC"}
+    waiting = iter(requests)
+    running: dict[IO[bytes], tuple[IO[bytes], Request]] = {}
+
+    def begin(given: IO[bytes], results: IO[bytes]) -> None:
+        if (request := next(waiting, None)) is not None:
+            given.write(msgspec.json.encode(request) + b"\n")
+            given.flush()
+            running[results] = given, request
+
+    with ExitStack() as stack:
+        for _ in range(jobs):
+            process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE)  # noqa: S603 - this program
+            stack.enter_context(process)
+            assert process.stdin is not None
+            assert process.stdout is not None
+            begin(process.stdin, process.stdout)
+        while running:
+            results = select([*running], [], [])[0][0]
+            given, request = running.pop(results)
+            if not (line := results.readline()):
+                raise RuntimeError("the simulator has ended without a result")
+            yield request, msgspec.json.decode(line, type=Result)
+            begin(given, results)

@@ -1,0 +1,200 @@
+"""The hosts of a seed. Each runs the command that a user would type, and runs it again when it ends."""
+
+import subprocess
+import sys
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any, NoReturn
+
+import msgspec
+import trio
+from msgspec.structs import replace as changed
+
+from api.cli.local.first_start import ROOT_VARIABLES
+from api.client.endpoint import Access
+from chaos.combined.site import TIMINGS
+from chaos.harness.http_client import Connection, ConnectionFailed
+from chaos.load.load import PART_BYTES
+from chaos.sim.machine import programs
+from chaos.sim.machine.drives import Drive
+from chaos.sim.machine.files import mount
+from chaos.sim.machine.network import NETWORK
+from chaos.sim.machine.programs import Program, call_in_process
+from chaos.sim.machine.scheduler import WORLD, Host, Process, replace
+from chaos.sim.simulate_whole import FOUR_DRIVES, ONE_FOLDER, THREE_HOSTS
+from chaos.sim.whole.transcript import Transcript, name_of
+from cluster.config import FILE_NAME, Config, dump, load
+from cluster.errors import OutcomeUnknown
+from cluster.exit_codes import RoleExit
+from cluster.identity import operator_identity
+from cluster.limits import KIB, MIB
+from cluster.local import create
+from cluster.log import quiet
+from cluster.tasks import open_tasks
+from cluster.work_folder import live_folder
+from metaraft.protocol.client import MetaClient
+
+RESTART_S = 1.0
+
+_KEY = "simulated", "simulated-secret"
+_TIMINGS = {"lifecycle_day_s": TIMINGS["lifecycle_day_s"], "scrub_interval_s": 30.0, "chunk_scrub_s": 30.0}
+_SLOW_RAFT = {
+    "heartbeat_s": 0.3,
+    "election_timeout_min_s": 1.0,
+    "election_timeout_max_s": 1.5,
+    "leader_fallback_s": 1.5,
+}
+"""Most seeds have these timings, because heartbeats are a large part of a seed's cost."""
+
+
+@dataclass(eq=False)
+class Server:
+    """A host with its drives. `memory` is its /run. A host `is_damaged` once a fault has destroyed some of its data."""
+
+    host: Host
+    drives: list[Drive]
+    memory: Drive
+    command: list[object] = field(default_factory=list)
+    is_damaged: bool = False
+
+    @property
+    def folder(self) -> Path:
+        return self.drives[0].folder
+
+    def processes(self) -> list[Process]:
+        return [one for one in WORLD.processes.values() if one.host is self.host and one.code is None]
+
+    def type(self, *words: object, **options: Any) -> Program:
+        """Start `trilith WORDS`."""
+        return Program([sys.executable, "-m", "api.cli.main", *words], host=self.host, **options)
+
+    def run(self, *words: object) -> tuple[int, bytes]:
+        """Run `trilith WORDS`, and return its exit code and output."""
+        program = self.type(*words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        return program.wait(), program.communicate()[0]
+
+    def keep_running(self) -> None:
+        """As a container engine does, this ends all processes with the main one."""
+        names = ("MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD") if self.command[0] == "server" else ROOT_VARIABLES
+        while self.command:
+            if self.host.is_on:
+                self.type(*self.command, env=dict(zip(names, _KEY, strict=True))).wait()
+                for left in self.processes():
+                    WORLD.end(left)
+            WORLD.sleep(RESTART_S)
+
+    def cut_power(self) -> None:
+        programs.cut_power(self.host)
+        self.memory.erase()
+
+
+class Cluster:
+    """A `ClientSite`. The seed chooses the speed of drives and links, and some settings."""
+
+    def __init__(self, seed: int, layout: str, transcript: Transcript) -> None:
+        self.seed, self.layout, self.transcript = seed, layout, transcript
+        rng = Random(f"{seed} cluster")
+        NETWORK.delay_s, NETWORK.window_bytes = rng.choice((1e-4, 5e-4, 3e-3)), rng.choice((128 * KIB, MIB))
+        self._sync_s = rng.choice((3e-4, 2e-3, 1e-2))
+        self._limits = {"part_bytes_min": PART_BYTES}
+        if rng.random() < 0.5:  # a member that was away then needs a snapshot
+            self._limits |= {"journal_segment_bytes": 64 * KIB, "journal_tail_bytes": 16 * KIB}
+        self._timings = _TIMINGS | (_SLOW_RAFT if rng.random() < 0.7 and layout != ONE_FOLDER else {})
+        self._timings |= {"horizon_s": 4.0, "renew_s": 1.0}
+        self._timings |= dict.fromkeys(("trash_s", "compacted_pack_s") if rng.random() < 0.7 else (), 0.0)
+        self._timings["absent_after_s"] = rng.choice((5.0, 900.0))
+        hosts, drives = {ONE_FOLDER: (1, 1), FOUR_DRIVES: (1, 4), THREE_HOSTS: (3, rng.choice((1, 1, 2)))}[layout]
+        self.servers = [self._new_server(number, drives) for number in range(1, hosts + 1)]
+        self.directory = self.servers[0].folder
+        self.meta: Any = _Metadata(self.servers[0])
+
+    def _new_server(self, number: int, drives: int) -> Server:
+        host = NETWORK.hosts[f"192.0.2.{number}"] = Host(f"host-{number}", f"192.0.2.{number}")
+        return Server(host, [self.new_drive(host, name) for name in "abcd"[:drives]], self.new_drive(host, "run"))
+
+    def new_drive(self, host: Host, name: str) -> Drive:
+        folder, attic = Path(host.name, name).absolute(), Path("attic", host.name, name).absolute()
+        return mount(Drive(folder, attic, host, 1e-6 if name == "run" else self._sync_s))
+
+    def start(self) -> None:
+        replace(create, dump=self._with_settings)
+        (secret := Path("tmp", "secret").absolute()).write_text(32 * "s")
+        hosts = ",".join(server.host.address for server in self.servers)
+        for server in self.servers:
+            folders = [drive.folder for drive in server.drives]
+            server.command = ["server", *folders, "--console-address=:9001"]
+            if len(self.servers) > 1:
+                server.command = ["autojoin", server.folder, f"--hosts={hosts}", f"--secret-file={secret}"]
+                server.command += ["--s3-listen=0.0.0.0", "--admin-listen=0.0.0.0", "--insecure-listen"]
+                server.command += [f"--disk={folder}/disk" for folder in folders]
+            WORLD.start_thread(server.keep_running)
+        WORLD.on_end.append(self._check_exit)
+        NETWORK.probe()
+
+    def _with_settings(self, config: Config) -> str:
+        limits, timings = changed(config.limits, **self._limits), changed(config.timings, **self._timings)
+        return dump(changed(config, limits=limits, timings=timings))
+
+    def _check_exit(self, process: Process) -> None:
+        """A role may fail only because of its drive."""
+        if process.code and process.host.is_on:
+            self.transcript.note(f"ends with {process.code}", process)
+        is_excused = process.had_drive_error or any(one.is_damaged for one in self.servers if one.host is process.host)
+        if "--node" in process.name and process.code in (RoleExit.INTERNAL, RoleExit.DISK) and not is_excused:
+            self.transcript.end(f"exit: {name_of(process)} has ended with code {process.code}")
+
+    async def status(self, api: int = 0) -> dict[str, Any]:
+        """The status that an API process reports. Without a response its state is `silent`."""
+        connection = Connection(self.access(operator=True, api=api), timeout_s=10)
+        try:
+            if (response := await connection.request("GET", "/status")).status == 200:
+                return msgspec.json.decode(response.body, type=dict[str, Any])
+            return {"state": "silent", "reasons": [response.body.decode()]}
+        except ConnectionFailed as error:
+            return {"state": "silent", "reasons": [str(error)]}
+        finally:
+            connection.close_nowait()
+
+    # ---- for clients
+
+    def access(self, *, operator: bool = False, api: int = 0) -> Access:
+        return Access(f"http://{self.servers[api % len(self.servers)].host.address}:{9000 + operator}", *_KEY)
+
+    def disks(self) -> list[Path]:
+        drives = (drive for server in self.servers for drive in server.drives)
+        return sorted(file.parent for drive in drives for file in drive.folder.glob("*/format"))
+
+    def count(self, what: str) -> None:
+        self.transcript.counts[what] += 1
+
+    def violation(self, text: str) -> NoReturn:
+        self.transcript.end(f"client: {text}")
+
+    async def run_command(self, *arguments: object) -> tuple[int, bytes]:
+        return await trio.to_thread.run_sync(self.servers[0].run, *arguments, abandon_on_cancel=True)
+
+
+class _Metadata:
+    """Makes each call in a process on a server, because only there are the sockets and keys."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self.commit, self.read = partial(self._call, "commit"), partial(self._call, "read")
+
+    async def _call(self, method: str, argument: object, *, deadline: float) -> Any:
+        async def call(seconds: float) -> Any:
+            quiet()
+            config = load(live_folder(self._server.folder) / FILE_NAME)
+            async with open_tasks() as nursery:
+                await nursery.start((meta := MetaClient(config, operator_identity(config))).run)
+                result = await getattr(meta, method)(argument, deadline=trio.current_time() + seconds)
+                nursery.cancel_scope.cancel()
+            return result
+
+        main = partial(trio.run, call, deadline - trio.current_time())
+        try:
+            return await trio.to_thread.run_sync(call_in_process, method, self._server.host, main)
+        except ChildProcessError as error:
+            raise OutcomeUnknown("ConnectionLost", str(error)) from error

@@ -1,0 +1,89 @@
+"""The last act of some seeds: a healthy cluster is lost, and an operator follows the manual on its first host."""
+
+import os
+import re
+import shutil
+from pathlib import Path
+
+from chaos.sim.machine.programs import boot
+from chaos.sim.machine.scheduler import WORLD
+from chaos.sim.whole.cluster import Cluster
+from cluster.exit_codes import CommandExit
+
+MIRROR_S = 2.0
+"""Twice the time by which a mirror may be behind."""
+
+START_S = 5.0
+"""The time that a server gets to mend itself and to elect its leader (chosen)."""
+
+
+def backup(cluster: Cluster) -> None:
+    """The power fails as soon as a full backup is called good, and only the drive of that backup is left."""
+    server = cluster.servers[0]
+    drive, key = cluster.new_drive(server.host, "usb"), _save_key(cluster)
+    _type(cluster, "backup", "add", drive.folder / "saved", "--full", "--dir", server.folder)
+    _stop_all(cluster)
+    for lost in server.drives:
+        lost.erase()
+    _type(cluster, "backup", "restore", drive.folder / "saved", server.folder, key)
+
+
+def recovery(cluster: Cluster) -> None:
+    """Two of three hosts are lost. A single host loses the folders of all members, so that its mirrors are left."""
+    server = cluster.servers[0]
+    WORLD.sleep(MIRROR_S)
+    members = [one for drive in server.drives for one in drive.folder.glob("meta-*/") if len(cluster.servers) == 1]
+    _stop_all(cluster)
+    for folder in members:
+        shutil.rmtree(folder)
+    _type(cluster, "recover", server.folder, "--yes")
+
+
+def mending(cluster: Cluster) -> None:
+    """A bit flips in the database or in the journal of the only member, and the server is started again."""
+    command = cluster.servers[0].command
+    _damage_spare_object(cluster, WORLD.random.choice(("meta-1/store/*", "meta-1/journal/*")))
+    cluster.servers[0].type(*command)
+    WORLD.sleep(START_S)
+
+
+def salvage(cluster: Cluster) -> None:
+    """A bit of one object flips in all copies of the metadata. No other bucket may suffer."""
+    _damage_spare_object(cluster, "**/*")
+    _type(cluster, "recover", cluster.directory, "--yes", expected=CommandExit.INCOMPLETE)
+
+
+def _damage_spare_object(cluster: Cluster, pattern: str) -> None:
+    """Store an object in the metadata, cut the power, and flip a bit of the object in the files of this pattern."""
+    _type(cluster, "bucket", "add", "spare", "--dir", cluster.directory)
+    for key in "abc":
+        (file := Path("tmp", key)).write_text(f"the spare object {key}")
+        _type(cluster, "put", file, f"spare/{key}", "--dir", cluster.directory)
+    WORLD.sleep(MIRROR_S)
+    _stop_all(cluster)
+    for file in sorted(filter(Path.is_file, cluster.directory.glob(pattern))):
+        with file.open("r+b") as opened:
+            for found in re.finditer(b"the spare object b", opened.read()):
+                os.pwrite(opened.fileno(), b"T", found.start())
+
+
+def _save_key(cluster: Cluster) -> str:
+    (key := Path("tmp", "cluster.key").absolute()).touch(0o600)
+    key.write_bytes((cluster.directory / key.name).read_bytes())
+    return f"--cluster-key-file={key}"
+
+
+def _stop_all(cluster: Cluster) -> None:
+    cluster.transcript.note("the cluster is lost")
+    for server in cluster.servers:
+        server.command = []
+        server.cut_power()
+    del cluster.servers[1:]
+    WORLD.sleep(1)
+    boot(cluster.servers[0].host)
+
+
+def _type(cluster: Cluster, *words: object, expected: int = CommandExit.OK) -> None:
+    code, output = cluster.servers[0].run(*words)
+    if code != expected:
+        cluster.transcript.end(f"disaster: `trilith {words[0]}` has ended with {code}: {output.decode()[-600:]}")

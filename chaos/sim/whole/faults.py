@@ -1,0 +1,245 @@
+"""The faults of a seed. Each kind repeats in a thread of its own, so faults of different kinds overlap.
+
+Any number of hosts may be down, but only one failure zone loses synced data: the **weak** drive or host. So no fault
+excuses the loss of an acknowledged write.
+"""
+
+import posix
+import signal
+import threading
+from collections.abc import Callable, Sequence
+from itertools import permutations
+from math import inf
+from random import Random
+
+from chaos.sim.campaign import FAULT
+from chaos.sim.machine.drives import TOTAL_BYTES, Drive
+from chaos.sim.machine.network import NETWORK
+from chaos.sim.machine.programs import boot
+from chaos.sim.machine.scheduler import WORLD, Process, replace
+from chaos.sim.whole.cluster import Cluster, Server
+from chaos.sim.whole.kept_objects import KeptObjects
+from chaos.sim.whole.transcript import name_of
+from chaos.sim.whole.votes import Votes
+from chunkd.store.contents import replicas
+from chunkd.store.seen_revisions import Name
+from chunkd.store.store import Store
+from cluster.limits import KIB, MIB
+
+
+class Faults:
+    """Each method with the name of a kind injects one fault, and returns when the fault is over."""
+
+    def __init__(self, cluster: Cluster, kinds: Sequence[str], kept: KeptObjects) -> None:
+        self._cluster, self._servers = cluster, cluster.servers
+        self._rng = rng = Random(f"{cluster.seed} faults")
+        self._weak = rng.choice(self._servers)
+        self._weak_drives = self._weak.drives if len(self._servers) > 1 else [rng.choice(self._weak.drives)]
+        self._kinds = [getattr(self, kind.replace("-", "_")) for kind in kinds if kind != "cut-first-start"]
+        self._kept, self._votes = kept, Votes(cluster.transcript)
+
+    def inject(self, seconds: float) -> None:
+        """Begin faults for this long, and wait for the end of all."""
+        threads = [threading.Thread(target=self._repeat, args=(kind, WORLD.now + seconds)) for kind in self._kinds]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+
+    def _repeat(self, inject: Callable[[], None], until: float) -> None:
+        while WORLD.now + (pause_s := self._rng.uniform(0, 2 + len(self._kinds) / 2)) < until:
+            WORLD.sleep(pause_s)
+            inject()
+
+    def _note(self, kind: str, what: object) -> None:
+        self._cluster.count(FAULT + kind)
+        self._cluster.transcript.note(f"{FAULT}{kind}: {what}")
+
+    def _seconds(self) -> float:
+        """Below an election timeout, below the deadline of a commit, or beyond the steward's lease."""
+        return round(self._rng.uniform(0, self._rng.choice((0.5, 0.5, 3, 3, 3, 14))), 3)
+
+    def _busy_server(self) -> Server:
+        """Choose a server, and mostly wait until a drive of it is in the middle of some work."""
+        server = self._rng.choice(self._servers)
+        _wait_for_work(self._rng.choice(server.drives), self._rng.choice((0, 1, 3)))
+        return server
+
+    def _drives(self, server: Server) -> list[Drive]:
+        return server.drives if self._rng.random() < 0.2 else [self._rng.choice(server.drives)]
+
+    # ---- processes
+
+    def kill(self) -> None:
+        if processes := self._busy_server().processes():
+            self._note("kill", _place(victim := self._rng.choice(processes)))
+            WORLD.end(victim)
+
+    def pause(self) -> None:
+        if processes := self._busy_server().processes():
+            victims, seconds = processes if self._rng.random() < 0.2 else [self._rng.choice(processes)], self._seconds()
+            self._note("pause", f"{', '.join(map(_place, victims))} for {seconds} s")
+            for victim in victims:
+                WORLD.send_signal(victim, signal.SIGSTOP)
+            WORLD.sleep(seconds)
+            for victim in victims:
+                WORLD.send_signal(victim, signal.SIGCONT)
+
+    def restart(self, server: Server | None = None) -> None:
+        """Stop a server in order."""
+        server = server or self._busy_server()
+        for supervisor in (one for one in server.processes() if name_of(one) in ("server", "up")):
+            self._note("restart", server.host.name)
+            WORLD.send_signal(supervisor, signal.SIGTERM)
+            WORLD.join(supervisor)
+
+    def late_deletion(self) -> None:
+        """Hold up the threads that delete chunks, while a client stores some of those chunks again."""
+        delete = Store.delete
+
+        def late(store: Store, names: Sequence[Name], horizon: int) -> list[bool]:
+            if names:
+                self._note("late deletion", f"{len(names)} chunks")
+                self._kept.store_again([chunk_id for _, chunk_id in names])
+                WORLD.sleep(self._rng.uniform(0, 2))
+            return delete(store, names, horizon)
+
+        replace(Store, delete=late)
+        WORLD.sleep(5)
+        replace(Store, delete=delete)
+
+    # ---- hosts
+
+    def power_cut(self) -> None:
+        self._without_power("power cut", [self._busy_server()])
+
+    def cut_first_start(self) -> None:
+        """Cut the power while the cluster is created, or while hosts join. The caller does this once, at that time."""
+        WORLD.sleep(self._rng.uniform(0, 6) * (len(self._servers) > 1))
+        server = self._rng.choice(self._servers)
+        for _ in range(self._rng.randint(1, 15)):
+            _wait_for_work(server.drives[0], 0.5)
+        self._without_power("power cut at the first start", [server])
+
+    def cut_after_removal(self) -> None:
+        """Cut the power soon after the removal of a pack or of a segment of a journal."""
+        drive, removed = self._rng.choice((server := self._rng.choice(self._servers)).drives), threading.Event()
+        suffixes = self._rng.choice((".pack", (".pack", ".segment")))
+        drive.on_removal = lambda path: removed.set() if path.endswith(suffixes) else None
+        if removed.wait(12):
+            WORLD.sleep(self._rng.uniform(0, 3 * drive.sync_s))
+            self._without_power("power cut after a removal", [server])
+
+    def cut_after_vote(self) -> None:
+        """Cause an election, and cut the power of the first member that sends a vote."""
+        members = [one for server in self._servers for one in server.processes() if name_of(one).startswith("meta-")]
+        for victim in self._rng.sample(members, min(2, len(members))):
+            self._note("kill", _place(victim))
+            WORLD.end(victim)
+        host = self._votes.next_voter(5)
+        self._without_power("power cut after a vote", [server for server in self._servers if server.host is host])
+
+    def blackout(self) -> None:
+        self._busy_server()
+        self._without_power("power cut of all hosts", self._servers)
+
+    def _without_power(self, kind: str, servers: Sequence[Server], erased: Sequence[Drive] = ()) -> None:
+        if servers := [server for server in servers if server.host.is_on]:
+            self._note(kind, _names(erased) or ", ".join(server.host.name for server in servers))
+        for server in servers:
+            server.cut_power()
+        for drive in erased:
+            drive.erase()
+        for server in self._rng.sample(servers, len(servers)):
+            WORLD.sleep(self._seconds() if len(servers) < len(self._servers) else self._rng.random())
+            boot(server.host)
+
+    def wrong_clock(self) -> None:
+        """The error stays below the 15 minutes that S3 allows a signature."""
+        host, seconds = self._rng.choice(self._servers).host, self._seconds()
+        host.offset_s = round(self._rng.uniform(-1, 1) * self._rng.choice((2, 60, 800)), 3)
+        self._note("wrong clock", f"{host.name} by {host.offset_s} s for {seconds} s")
+        WORLD.sleep(seconds)
+        host.offset_s = 0.0
+
+    # ---- drives
+
+    def failed_sync(self) -> None:
+        """A role may stay down after this, so the operator then restarts the server, or its host."""
+        drive = self._rng.choice((server := self._busy_server()).drives)
+        self._note("failed sync", drive.folder)
+        drive.failing_syncs = self._rng.choice((1, 1, 3))
+        WORLD.sleep(1 + self._seconds())
+        drive.failing_syncs = 0
+        if self._rng.random() < 0.5:
+            self.restart(server)
+        else:
+            self._without_power("power cut", [server])
+
+    def full_drive(self) -> None:
+        drives, seconds = self._drives(self._busy_server()), self._seconds()
+        left = self._rng.choice((0, 0, 50 * KIB, 100 * MIB))
+        self._note("full drive", f"{_names(drives)} with {left} bytes for {seconds} s")
+        for drive in drives:
+            drive.free_bytes = left
+        WORLD.sleep(seconds)
+        for drive in drives:
+            drive.free_bytes = TOTAL_BYTES // 2
+
+    def frozen_drive(self) -> None:
+        drives, seconds = self._drives(self._busy_server()), self._seconds()
+        self._note("frozen drive", f"{_names(drives)} for {seconds} s")
+        for drive in drives:
+            drive.frozen_until = WORLD.now + seconds
+        WORLD.sleep(seconds)
+
+    def flipped_bits(self) -> None:
+        drive = self._rng.choice(self._weak_drives)
+        disks = (disk for disk in self._cluster.disks() if disk.is_relative_to(drive.folder))
+        live = [one for disk in disks for one in replicas(disk) if one.state == "live" and one.length]
+        for replica in self._rng.sample(live, min(len(live), 5)):
+            at, fd = (
+                self._rng.randrange(replica.start, replica.offset + replica.length),
+                drive.inode(str(replica.path)).fd,
+            )
+            self._note("flipped bit", f"{replica.path} at {at}")
+            posix.pwrite(fd, bytes(byte ^ 1 << at % 8 for byte in posix.pread(fd, 1, at)), at)
+
+    def emptied(self) -> None:
+        """The weak drive or host returns empty, once. The other hosts may start at the same time."""
+        if self._weak.host.is_on and not self._weak.is_damaged:
+            self._weak.is_damaged = True
+            self._without_power("emptied", self._rng.choice(([self._weak], self._servers)), self._weak_drives)
+
+    # ---- links
+
+    def cut_links(self) -> None:
+        self._delay_links("cut links", inf)
+
+    def slow_links(self) -> None:
+        self._delay_links("slow links", self._rng.choice((0.02, 0.2, 1.0)))
+
+    def _delay_links(self, kind: str, delay_s: float) -> None:
+        """Either all links of a host, or some directions of any links. Clients still reach each host."""
+        links, seconds = [*permutations((server.host for server in self._servers), 2)], self._seconds()
+        host = self._busy_server().host
+        some = self._rng.sample(links, self._rng.randint(1, 3))
+        links = some if self._rng.random() < 0.4 else [link for link in links if host in link]
+        self._note(kind, f"{', '.join(f'{one.name} to {other.name}' for one, other in links)} for {seconds} s")
+        NETWORK.delays_s |= dict.fromkeys(links, delay_s)
+        WORLD.sleep(seconds)
+        NETWORK.delays_s = {link: other for link, other in NETWORK.delays_s.items() if other != delay_s}
+
+
+def _wait_for_work(drive: Drive, timeout_s: float) -> None:
+    drive.watchers.append(WORLD.thread)
+    WORLD.wait(WORLD.now + timeout_s)
+    drive.watchers.remove(WORLD.thread)
+
+
+def _place(process: Process) -> str:
+    return f"{name_of(process)} on {process.host.name}"
+
+
+def _names(drives: Sequence[Drive]) -> str:
+    return ", ".join(str(drive.folder) for drive in drives)

@@ -1,0 +1,96 @@
+"""Objects that are written once and stay. The other clients overwrite their keys, which would hide a lost chunk.
+
+Other objects are deleted at once, so that packs need compaction.
+"""
+
+import itertools
+import os
+from collections import defaultdict
+from random import Random
+
+import trio
+
+from chaos.harness.http_client import Connection, ConnectionFailed, Response
+from chaos.sim.whole.cluster import Cluster
+from chunkd.protocol.chunk_format import name_chunk
+from chunkd.store.contents import replicas
+from chunkd.store.pack_format import PACKED_BYTES_MAX
+
+BUCKET = "kept"
+
+SIZES = (100, 5000, 5000, 5000, 5000, 20_000, 20_000, 70_000, PACKED_BYTES_MAX + 1)
+"""Inline, in a pack, and in a file. None has two chunks."""
+
+GARBAGE_BYTES = 100_000
+
+_INLINE_BYTES = 4096
+
+
+class KeptObjects:
+    """`bodies` has the acknowledged objects by their path, oldest first."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.bodies: dict[str, bytes] = {}
+        self._cluster = cluster
+        self._deleted: dict[bytes, bytes] = {}  # bodies by the id of their chunk
+        self._again: list[bytes] = []
+        self._rng = Random(f"{cluster.seed} kept")
+
+    async def run(self, interval_s: float) -> None:
+        """Write an object and read an earlier one, through any host, until cancelled."""
+        for number in itertools.count():
+            path, is_garbage = f"/{BUCKET}/{number}", not self._again and self._rng.random() < 0.4
+            size = GARBAGE_BYTES if is_garbage else self._rng.choice(SIZES)
+            body = self._again.pop() if self._again else self._rng.randbytes(size)
+            is_stored = (await self._send("PUT", path, body)).status == 200
+            if is_stored and not is_garbage:
+                self.bodies[path] = body
+            elif is_stored and (await self._send("DELETE", path)).status == 204:
+                self._deleted[name_chunk(body)[0]] = body
+            if self.bodies and not is_garbage:
+                await self._is_read(self._rng.choice([*self.bodies]))
+            await trio.sleep(self._rng.uniform(0, 2 * interval_s))
+
+    def store_again(self, chunk_ids: list[bytes]) -> None:
+        """Write objects next that have the content of deleted ones."""
+        self._again += [self._deleted.pop(one) for one in chunk_ids if one in self._deleted]
+
+    async def check(self) -> None:
+        """Read all objects from a cluster that has no fault."""
+        for path in self.bodies:
+            if not await self._is_read(path):
+                self._cluster.transcript.end(f"durability: {path} cannot be read")
+
+    def look_at_drives(self) -> tuple[str, str]:
+        """Returns a sentence about an object that lacks a replica in a failure zone of its own, and one about a replica
+        that is corrupt or garbage. Each is empty if there is none."""
+        wanted = {name_chunk(body)[0]: path for path, body in self.bodies.items() if len(body) > _INLINE_BYTES}
+        zones, disks, unwanted = defaultdict[str, set[str]](set), self._cluster.disks(), ""
+        for disk, replica in ((each, one) for each in disks for one in replicas(each) if one.state == "live"):
+            if replica.name[1] in self._deleted:
+                unwanted = f"{disk} still has the chunk {replica.name[1].hex()} of a deleted object"
+            elif path := wanted.get(replica.name[1]):
+                zones[path].add(disk.parents[len(self._cluster.servers) > 1].name)
+                with replica.path.open("rb") as file:
+                    if os.pread(file.fileno(), replica.length, replica.offset) != self.bodies[path]:
+                        unwanted = f"{path} is corrupt in {replica.path}"
+        if lost := [path for path in wanted.values() if not zones[path]]:
+            self._cluster.transcript.end(f"durability: no drive has {lost[0]}")
+        short = (path for path in wanted.values() if len(zones[path]) < min(3, len(disks)))
+        return next((f"{path} is only in {sorted(zones[path])}" for path in short), ""), unwanted
+
+    async def _is_read(self, path: str) -> bool:
+        response = await self._send("GET", path)
+        if response.status not in (0, 503) and response.body != self.bodies[path]:
+            self._cluster.transcript.end(f"durability: GET {path} returned {response.status} {response.body[:300]!r}")
+        return response.status == 200
+
+    async def _send(self, method: str, path: str, body: bytes = b"") -> Response:
+        """The status is 0 if there was no response."""
+        connection = Connection(self._cluster.access(api=self._rng.randrange(3)), timeout_s=3, s3=True)
+        try:
+            return await connection.request(method, path, body=body)
+        except ConnectionFailed:
+            return Response()
+        finally:
+            connection.close_nowait()

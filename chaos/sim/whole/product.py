@@ -1,0 +1,189 @@
+"""Fits the product into one real process. This is the complete list of its parts that the simulator replaces."""
+
+import copy
+import datetime
+import hashlib
+import importlib
+import itertools
+import math
+import os
+import pkgutil
+import re
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import cache, partial
+from pathlib import Path
+from types import ModuleType, SimpleNamespace
+from typing import Any
+
+import msgspec
+
+from chaos.sim.machine import files
+from chaos.sim.machine.programs import call_in_process
+from chaos.sim.machine.scheduler import WORLD, ignore, replace, wall_time
+
+PACKAGES = ("cluster", "chunkd", "metaraft", "api")
+
+_UNUSED = re.compile(r"\.(edge|senders|ldap|importing|tracing|windows)\b")
+"""Modules that need optional libraries or another system, or that no seed uses."""
+
+_LIBRARIES = (
+    "cryptography.x509",
+    "pyeclib.ec_iface",
+    "tomlkit",
+    "zstandard",
+    "_strptime",
+    "encodings.idna",
+    "encodings.ascii",
+)
+
+
+def import_libraries() -> None:
+    """Import what the product imports on first use, so that no seed pays for it."""
+    for name in _LIBRARIES:
+        importlib.import_module(name)
+
+
+def install() -> None:
+    for package in PACKAGES:
+        for found in pkgutil.walk_packages(importlib.import_module(package).__path__, f"{package}."):
+            if not _UNUSED.search(found.name):
+                importlib.import_module(found.name)
+    _replace_system_calls()
+    _replace_forks()
+    _separate_variables()
+    _seed_keys_and_dates()
+    _seed_hashes()
+    _cache_pure_functions()
+
+
+def replace_everywhere(old: object, new: object) -> None:
+    """Replace a function or a class in all modules that have imported it."""
+    for module in _modules():
+        vars(module).update({name: new for name, value in vars(module).items() if value is old})
+
+
+def _modules() -> Iterator[ModuleType]:
+    return (module for name, module in [*sys.modules.items()] if name.partition(".")[0] in PACKAGES)
+
+
+def _replace_system_calls() -> None:
+    """The product makes these calls through the C library, or on things that all hosts would share."""
+    from cluster import disk, installed, process, work_folder
+    from cluster.rpc.shared_memory import SharedMemory
+    from metaraft.rows import lock_table
+    from metaraft.server import state_clock
+
+    replace_everywhere(disk.allocate, files.allocate)
+    replace(disk.Disk, sync_filesystem=staticmethod(files.sync_drive), bypass_cache=ignore)
+    replace(SharedMemory, use_huge_pages=ignore)
+    replace_everywhere(process.release_memory, ignore)
+    replace_everywhere(installed.guard_imports, ignore)
+    replace_everywhere(state_clock.is_synchronized, lambda: not WORLD.process.host.offset_s)
+    roots = work_folder.roots
+    replace_everywhere(roots, lambda uid: [Path.cwd() / WORLD.process.host.name / "run" / roots(uid)[0].name])
+    replace(lock_table, _IN_MEMORY="tmp")
+
+
+def _replace_forks() -> None:
+
+    from cluster.errors import Unavailable
+    from cluster.local import forks
+    from metaraft.mending import isolation
+    from metaraft.recovery import sources
+
+    def in_fork(function: Callable[[], bytes], timeout_s: float | None) -> bytes:
+        try:
+            return call_in_process("fork", WORLD.process.host, function, timeout_s or math.inf)
+        except (ChildProcessError, Unavailable) as error:
+            raise Unavailable("NotChecked", str(error)) from error
+
+    replace_everywhere(forks.prepare_forks, lambda: False)
+    replace(isolation, _in_fork=in_fork)
+    replace(sources, ProcessPoolExecutor=lambda *_: ThreadPoolExecutor(1))
+
+
+def _separate_variables() -> None:
+    """Modules keep these for their process."""
+    from structlog import _config
+
+    from api.client import failover
+    from api.host_sync import restarts
+    from chunkd.protocol import host_ceiling
+    from cluster import idle
+    from cluster.node_keys import peer_check
+
+    WORLD.keep_apart(idle, "_process", idle._Process)
+    WORLD.keep_apart(restarts, "_STARTED", wall_time)
+    WORLD.keep_apart(failover, "_failed_at", dict)
+    WORLD.keep_apart(_config, "_CONFIG", partial(copy.copy, _config._CONFIG))
+    for cached in (peer_check.peer_check_in, host_ceiling._open):
+        replace_everywhere(cached, _cached_by_process(cached.__wrapped__))
+
+
+def _cached_by_process(function: Callable[..., object]) -> Callable[..., object]:
+    cached = cache(lambda _pid, *arguments: function(*arguments))
+    return lambda *arguments: cached(os.getpid(), *arguments)
+
+
+class _Datetime(datetime.datetime):
+    @classmethod
+    def now(cls, tz: datetime.tzinfo | None = None) -> Any:
+        return datetime.datetime.fromtimestamp(wall_time(), tz)
+
+
+def _seed_keys_and_dates() -> None:
+    """OpenSSL has a random source of its own, and `datetime` a clock. Nothing depends on the keys of TLS sessions."""
+    from cryptography.hazmat.primitives.asymmetric import ec, x25519
+    from structlog import processors
+
+    from api.backup import destination
+    from cluster import identity
+    from cluster.local import public
+
+    replace(ec, generate_private_key=lambda curve: ec.derive_private_key(1 + WORLD.random.getrandbits(250), curve))
+    replace(ec.ECDSA, deterministic_signing=True)
+    replace(x25519.X25519PrivateKey, generate=lambda: x25519.X25519PrivateKey.from_private_bytes(os.urandom(32)))
+    for module in (destination, identity, public):
+        replace(module, datetime=_Datetime)
+    replace(processors, datetime=SimpleNamespace(datetime=_Datetime, timezone=datetime.timezone, UTC=datetime.UTC))
+
+
+def _cache_pure_functions() -> None:
+    """These functions of libraries are a large part of each start of a process."""
+    from werkzeug.routing import Rule
+
+    compile_builder = Rule._compile_builder
+
+    def build_url(rule: Rule, how: bool, *given: Any, **named: Any) -> Any:
+        return compile_builder(rule, how)(*given, **named)
+
+    replace(Rule, _compile_builder=lambda rule, how: lambda *given, **named: build_url(rule, how, *given, **named))
+    replace(hashlib, scrypt=cache(hashlib.scrypt))
+    replace(msgspec.structs, fields=partial(_fields, cache(msgspec.structs.fields)))
+
+
+def _fields(of_class: Callable[[Any], object], struct: object) -> object:
+    return of_class(type(struct) if isinstance(struct, msgspec.Struct) else struct)
+
+
+def _hashes_address(kind: Any) -> bool:
+    return kind.__hash__ is object.__hash__
+
+
+def _seed_hashes() -> None:
+    """The default hash of an object is its address, which would decide the order of sets."""
+    numbers = itertools.count()
+    kept: dict[int, tuple[int, object]] = {}
+
+    def in_own_fields(one: Any) -> int:
+        return int(vars(one).get("_hash") or vars(one).setdefault("_hash", 1 + next(numbers)))
+
+    def in_table(one: object) -> int:
+        return (kept.get(id(one)) or kept.setdefault(id(one), (next(numbers), one)))[0]
+
+    for module in _modules():
+        for kind in vars(module).values():
+            if isinstance(kind, type) and kind.__module__ == module.__name__ and _hashes_address(kind):
+                replace(kind, __hash__=in_own_fields if kind.__dictoffset__ else in_table)

@@ -1,0 +1,45 @@
+"""Checks that a member remembers each vote that it has sent. A client would hardly ever see that rule broken."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from chaos.sim.machine.scheduler import WORLD, Host, Thread, replace
+from chaos.sim.whole.transcript import Transcript, name_of
+from metaraft.journal.journal import Journal
+from metaraft.raft.messages import Message, VoteResponse
+from metaraft.server.ready_loop import ReadyLoop
+
+
+class Votes:
+    """Watches all members that start from now on."""
+
+    def __init__(self, transcript: Transcript) -> None:
+        self._transcript = transcript
+        self._last: dict[str, tuple[int, int]] = {}  # term and candidate, by the voter's incarnation
+        self._voters: list[Host] = []
+        self._waiters: list[Thread] = []
+        start = ReadyLoop.__init__
+
+        def watched(loop: ReadyLoop, core: Any, journal: Journal, *more: Any, send: Any, **named: Any) -> None:
+            self._compare(journal)
+            start(loop, core, journal, *more, send=partial(self._send, journal.incarnation, send), **named)
+
+        replace(ReadyLoop, __init__=watched)
+
+    def next_voter(self, timeout_s: float) -> Host | None:
+        """Wait until a member sends a vote, and return its host."""
+        before = len(self._voters)
+        return self._voters[-1] if WORLD.wait_for(lambda: self._voters[before:], self._waiters, timeout_s) else None
+
+    def _send(self, incarnation: str, send: Callable[[int, Message], None], slot: int, message: Message) -> None:
+        send(slot, message)
+        if type(message) is VoteResponse and message.granted:
+            self._last[incarnation] = message.term, slot
+            self._voters.append(WORLD.process.host)
+            WORLD.wake_all(self._waiters)
+
+    def _compare(self, journal: Journal) -> None:
+        term, slot = self._last.get(journal.incarnation, (-1, 0))
+        if journal.term <= term and (journal.term, journal.voted_for) != (term, slot):
+            self._transcript.end(f"votes: {name_of(WORLD.process)} has forgotten its vote for {slot} in term {term}")

@@ -1,0 +1,74 @@
+"""The whole product under a seed. Each change of the product changes what a seed does, so no test relies on that."""
+
+import os
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from chaos.__main__ import main
+from chaos.sim import line_coverage
+from chaos.sim.simulate_whole import CHOICES, FOUR_DRIVES, ONE_FOLDER, Request, simulate
+from tests.conftest import SIM_SEED
+
+
+@pytest.mark.slow
+def test_the_simulated_machine_keeps_its_rules(tmp_path):
+    command = [sys.executable, "-m", "tests.chaos.sim.machine_rules", tmp_path.resolve()]
+    subprocess.run(command, cwd=Path(__file__).parents[3], check=True, timeout=300)
+
+
+@pytest.mark.slow
+def test_a_server_survives_power_cuts_and_a_seed_repeats_exactly():
+    request = Request(1000, seconds=4, choices=(ONE_FOLDER, "power-cut"))
+    (_, first), (_, again) = simulate([request, request])
+    assert not first.broken, first.describe(request)
+    assert first.counts["fault: power cut"]
+    assert first.counts["acknowledged writes"]
+    assert first.digest == again.digest
+
+
+@pytest.mark.exhaustive
+def test_fresh_seeds_of_all_layouts_pass_and_repeat_in_another_process():
+    requests = [Request(int(os.environ[SIM_SEED]) + number) for number in range(3)]
+    first, again = dict(simulate(requests)), dict(simulate(reversed(requests)))
+    for request, result in first.items():
+        assert not result.broken, result.describe(request)
+        assert result.digest == again[request].digest, request.command
+
+
+@pytest.mark.exhaustive
+def test_a_violation_prints_the_command_that_repeats_it():
+    words = ["whole", "--seeds=1", "--seconds=1", f"--with={ONE_FOLDER}", "--with=recovery"]
+    first = CliRunner().invoke(main, [*words, "--mutant", "lets a mirror fall behind"])
+    again = CliRunner().invoke(main, shlex.split(first.stderr.partition("To repeat it: trilith chaos ")[2]))
+    assert (first.exit_code, again.exit_code) == (1, 1)
+    assert first.stderr == again.stderr
+
+
+def test_seeds_make_each_choice_in_each_of_its_layouts():
+    plans = [Request(seed).plan() for seed in range(600)]
+    made = {(name, plan.layout) for plan in plans for name in str(plan).split()}
+    assert made == {(name, layout) for name, layouts in CHOICES.items() for layout in layouts}
+
+
+def test_given_choices_replace_those_of_the_seed():
+    assert str(Request(1, choices=("kill", "coded")).plan()) == f"{FOUR_DRIVES} kill coded"
+    assert Request(1, choices=(ONE_FOLDER,)).plan().faults
+
+
+@pytest.mark.parametrize(
+    "words", ["--with=one-folder --with=cut-links", "--seeds=0", "--seed=1 --seeds=2", "--mutant=x"]
+)
+def test_impossible_options_are_refused(words):
+    assert CliRunner().invoke(main, ["whole", *words.split()]).exit_code == 2
+
+
+@pytest.mark.exhaustive
+def test_coverage_counts_the_lines_of_each_part():
+    packs = Path(__file__).parents[3].glob("chunkd/store/pack*.py")
+    rows = line_coverage.table({f"chunkd/store/{file.name}": set(range(2000)) for file in packs}).splitlines()[2:]
+    assert [row.split(" | ")[-1] for row in rows] == [f"{100 * (one == 'packs')} % |" for one in line_coverage.PARTS]
