@@ -90,7 +90,9 @@ class MemoryBudget:
         if self.limit is not None:
             announced = [one for one in os.environ.get(ROLES_VARIABLE, "").split() if one in _ROLES]
             self.roles = announced if role in announced else [role]
-            self.host_bytes = max(0, self.limit - rest_bytes(self.roles) - _COMMAND_BYTES)
+            left = max(0, self.limit - rest_bytes(self.roles) - _COMMAND_BYTES)
+            # The margin is for `autojoin`, for TLS between hosts, and for restarted processes, which share no modules.
+            self.host_bytes = left - min(96 * MIB, max(0, left - 128 * MIB) // 2)
             self.own_bytes = self.host_bytes * _weight([role]) // _weight(self.roles)
 
     def size(self, share: float, most: int, least: int = 0) -> int:
