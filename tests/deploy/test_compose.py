@@ -170,8 +170,7 @@ def test_the_second_host_is_needed_and_two_empty_hosts_wait_for_a_recovery(engin
     block_until(lambda: "cannot join while" in hosts.container(3).logs() or time.sleep(1), timeout_s=WAIT_S)
     assert [probe(host, READY) for host in PORTS] == [503] * 3
     hosts.container(3).stop()
-    with pytest.raises(Failed, match="exit code 8"):  # two disks are missing
-        hosts.project("run", "--rm", "-T", "trilith-3", "recover", "/data", "--yes")
+    hosts.project("run", "--rm", "-T", "trilith-3", "recover", "/data", "--yes")
     hosts.project.up()
     wait_for("ready")
     for disk in json.loads(hosts.container(3).run("sh", "-c", "trilith status --json || true"))["chunkds"]:
