@@ -170,7 +170,8 @@ def test_the_second_host_is_needed_and_two_empty_hosts_wait_for_a_recovery(engin
     block_until(lambda: "cannot join while" in hosts.container(3).logs() or time.sleep(1), timeout_s=WAIT_S)
     assert [probe(host, READY) for host in PORTS] == [503] * 3
     hosts.container(3).stop()
-    hosts.project("run", "--rm", "-T", "trilith-3", "recover", "/data", "--yes")
+    script = "trilith recover /data --yes; echo exit code $?"  # two disks are missing
+    assert "exit code 8" in hosts.project("run", "--rm", "-T", "--entrypoint=sh", "trilith-3", "-c", script)
     hosts.project.up()
     wait_for("ready")
     for disk in json.loads(hosts.container(3).run("sh", "-c", "trilith status --json || true"))["chunkds"]:

@@ -17,7 +17,7 @@ WHICH_CLUSTER = (
     "AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or the endpoint_url of the profile AWS_PROFILE, with the keys as for "
     "--endpoint",
     "the default profile of trilith login",
-    "the cluster that you have started on this host, if there is only one",
+    "the cluster that you have started on this host or that a service runs, if there is only one",
 )
 """The ways to select a cluster, in order of precedence (`api.client.endpoint`)."""
 

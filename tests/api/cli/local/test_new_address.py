@@ -21,7 +21,7 @@ def addresses(monkeypatch):
         return False
 
     own = {NEW, NEWER}
-    monkeypatch.setattr("cluster.local.hosts._is_own", lambda _family, host: host in own)
+    monkeypatch.setattr("cluster.local.hosts._is_own", own.__contains__)
     monkeypatch.setattr("api.cli.local.new_address._responds", responds)
     monkeypatch.setattr("api.cli.local.new_address.likely_address", lambda _: NEW)
     return own
