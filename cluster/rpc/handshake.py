@@ -15,7 +15,7 @@ import trio
 from cluster.config import Address
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity, peer_role
-from cluster.limits import MIB
+from cluster.limits import MIB, Timings
 from cluster.node_keys.peer_check import PeerCheck, decode_registry, encode_registry, peer_check_of
 from cluster.node_keys.registry import NodeKey, key_in, may_replace
 from cluster.rpc.frames import (
@@ -78,6 +78,12 @@ def refusal(hello: Hello, service: str, me: NodeIdentity, certified: str | None)
     if not hello.name:
         return Refused("WrongName", "the peer has no name")
     return None
+
+
+def handshake_s(timings: Timings) -> float:
+    """How long a connection for a transfer may take to open: as long as an open one may be silent. A burst of requests
+    opens dozens at once, while both hosts are at their busiest."""
+    return max(timings.connect_s, timings.transfer_idle_s)
 
 
 async def connect(

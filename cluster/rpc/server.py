@@ -32,7 +32,7 @@ from cluster.rpc.frames import (
     encode_error,
     trace_text,
 )
-from cluster.rpc.handshake import server_handshake
+from cluster.rpc.handshake import handshake_s, server_handshake
 from cluster.rpc.send_queue import SendQueue
 from cluster.rpc.sockets import Listener, open_listener
 from cluster.rpc.streams import Connection
@@ -194,7 +194,7 @@ class _Server:
         """Serve one connection from handshake to end. Raises only for defects of this program."""
         connection: Connection | None = None
         try:
-            with trio.move_on_after(self.timings.connect_s) as scope:
+            with trio.move_on_after(handshake_s(self.timings)) as scope:
                 connection = await self.listener.authenticate(sock)
                 hello = await server_handshake(connection, self.service.name, self.me)
             if scope.cancelled_caught or connection is None or hello is None:

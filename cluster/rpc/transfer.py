@@ -35,7 +35,7 @@ from cluster.rpc.frames import (
     remaining_ms,
     trace_bytes,
 )
-from cluster.rpc.handshake import connect, connection_lost
+from cluster.rpc.handshake import connect, connection_lost, handshake_s
 from cluster.rpc.streams import Connection
 
 _SCRATCH_BYTES = 256 * KIB
@@ -362,7 +362,7 @@ class TransferPool:
         try:
             stream = self._reuse()
             if stream is None:
-                timeout_s = self._timings.connect_s
+                timeout_s = handshake_s(self._timings)
                 connection = await connect(self._dial, self._service, "transfer", self._peer, self._me, timeout_s)
                 stream = TransferStream(connection, self._peer, self._limits, self._timings)
             yield stream
