@@ -169,7 +169,7 @@ async def test_a_socket_that_is_never_empty_does_not_keep_other_tasks_from_runni
             far._tls.write(b"x")
         arrived = io.BytesIO(far._outgoing.read())
         with monkeypatch.context() as patch:
-            patch.setattr(near, "socket", SimpleNamespace(recv_into=arrived.readinto))
+            patch.setattr(near, "socket", SimpleNamespace(recv_into=lambda into, size: arrived.readinto(into[:size])))
             size = near.receive_nowait(view)
             assert 0 < size < len(view)
             near.receive_nowait(view[size:])
