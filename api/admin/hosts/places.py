@@ -8,7 +8,7 @@ import trio
 
 from api.data.nodes import NodeState
 from api.data.space import disks_in_use, disks_of_node, host_of_disk
-from cluster.config import Address, Config, TcpAddress, address
+from cluster.config import MEMBER, Address, Config, TcpAddress, address
 from cluster.errors import Refused, Unavailable
 from cluster.node_keys.registry import Registry
 from cluster.ports import host_of
@@ -87,6 +87,14 @@ def member_to_move(members: Collection[MemberPlace], moving: Mapping[str, str], 
     if count == 1 or not there:
         return None
     return wanted if wanted in there else max(there)
+
+
+def promised_members(registry: Registry, members: Collection[MemberPlace], own_host: str) -> dict[str, str]:
+    """The members that any invitation has given to other hosts, with those hosts. Such a host has the key of a member,
+    but runs no member yet."""
+    settled = {own_host, *(member.host for member in members), *(member.name for member in members)}
+    newest = {entry.host: entry.key.name for entry in registry.active if entry.key.role == MEMBER}
+    return {name: host for host, name in newest.items() if host not in settled}
 
 
 def hosts_of_disks(info: SpaceInfo) -> dict[str, str]:

@@ -18,7 +18,15 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.admin.hosts.places import LostHost, MemberPlace, hosts_of_disks, member_to_move, read_members, weakened_by
+from api.admin.hosts.places import (
+    LostHost,
+    MemberPlace,
+    hosts_of_disks,
+    member_to_move,
+    promised_members,
+    read_members,
+    weakened_by,
+)
 from api.cli.hosts.protocol import (
     PORTS,
     ROLES,
@@ -215,8 +223,10 @@ class Invitation:
         if self.lost is not None and self.lost.members:
             return place(self.lost.members)
         reserved = {name: host for host, place in self._places.items() for name in place.members}
-        if found := member_to_move(members, reserved, f"meta-{number}"):
-            return place((found,))
+        earlier = promised_members(own_gate(self._config).current(), members, join.address)
+        for moving in (earlier | reserved, reserved):  # the host of an earlier invitation may never finish
+            if found := member_to_move(members, moving, f"meta-{number}"):
+                return place((found,))
         promised = {place.new_member for place in self._places.values() if place.new_member}
         if len(promised | {member.name for member in members}) < self._members:
             return place((), new_member=next_name(self._config, remembered(self._config), promised))

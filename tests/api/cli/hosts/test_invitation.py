@@ -14,12 +14,14 @@ from api.cli.hosts import invitation as module
 from api.cli.hosts import join as joining
 from api.cli.hosts.invitation import Invitation
 from api.cli.hosts.protocol import PORTS, ROLES, Grant, Join, Joined, Noted
-from cluster.config import FILE_NAME, Config, TcpAddress, dump, load
+from api.host_sync.registration import own_gate
+from cluster.config import FILE_NAME, MEMBER, Config, TcpAddress, dump, load
 from cluster.errors import Refused
 from cluster.identity import load_identity, make_ca, make_cluster_key, make_credentials, make_key, peer_role
 from cluster.limits import Limits
 from cluster.local import public
 from cluster.local.create import Shape, _plan
+from cluster.node_keys.registry import KeyEntry, NodeKey, Registry
 from cluster.ports import host_ports
 from metaraft.protocol.model import Coded, Disk, Replicated, SpaceInfo
 from tests.ports import own_address
@@ -141,6 +143,17 @@ async def test_an_invitation_is_for_so_many_hosts(config: Config, monkeypatch: p
             assert await world.invitation.respond(Joined(request.address)) == Noted()
     assert world.invitation.complete.is_set()
     assert world.reports[-1] == f"{SECOND} has joined"
+
+
+@pytest.mark.parametrize(
+    ("promised", "given"),
+    [({"meta-2": SECOND}, "meta-3"), ({"meta-2": HOST}, "meta-2"), ({"meta-2": SECOND, "meta-3": THIRD}, "meta-2")],
+)
+async def test_a_member_that_another_invitation_has_promised_is_given_last(config, monkeypatch, promised, given):
+    entries = tuple(KeyEntry(NodeKey(name, MEMBER, b""), to, 1, b"", b"") for name, to in promised.items())
+    await own_gate(config).adopt(Registry(config.cluster_id, 1, entries=entries))
+    async with host() as (_, request):
+        assert (await World(config, monkeypatch).invitation.respond(request)).members == (given,)
 
 
 async def test_a_host_with_nodes_of_the_cluster_only_returns_in_place_of_itself(
