@@ -33,10 +33,11 @@ def recovery(cluster: Cluster) -> None:
     server = cluster.servers[0]
     WORLD.sleep(MIRROR_S)
     members = [one for drive in server.drives for one in drive.folder.glob("meta-*/") if len(cluster.servers) == 1]
+    expected = CommandExit.OK if members else CommandExit.INCOMPLETE  # the disks of the other hosts are missing
     _stop_all(cluster)
     for folder in members:
         shutil.rmtree(folder)
-    _type(cluster, "recover", server.folder, "--yes")
+    _type(cluster, "recover", server.folder, "--yes", expected=expected)
 
 
 def mending(cluster: Cluster) -> None:
