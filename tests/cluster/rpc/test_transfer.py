@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
-from cluster.limits import MIB, Limits
+from cluster.limits import MIB, Limits, Timings
 from cluster.rpc.frames import HEADER_BYTES, Kind, encode, encode_header
 from cluster.rpc.handshake import client_handshake, receive_exactly, receive_frame
 from cluster.rpc.server import Request, Service, TransferPool, TransferStream
@@ -67,6 +67,16 @@ async def test_raw_bytes_arrive_whatever_the_sizes_of_pieces(transport: Transpor
             assert disk.stored == DATA[:size]
             assert await get(pool) == DATA[:size]
         assert idle(pool) == 1
+
+
+async def test_a_busy_process_may_need_longer_than_connect_s_to_open_a_transfer(monkeypatch) -> None:
+    async def late(*arguments) -> None:
+        await trio.sleep(0.05)
+        await client_handshake(*arguments)
+
+    monkeypatch.setattr("cluster.rpc.handshake.client_handshake", late)
+    async with running(Disk().service, timings=Timings(connect_s=0.01)) as pair, pair.pool() as pool:
+        assert await put(pool, b"data") == b"stored"
 
 
 async def test_a_connection_that_stays_unused_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
