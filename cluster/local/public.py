@@ -198,8 +198,11 @@ def limits_of(folder: Path) -> list[str] | None:
 
 
 def names_of(folder: Path) -> list[str]:
-    """The names and addresses in a certificate that the cluster has issued."""
-    return [str(name.value) for name in _names(folder)]
+    """The names and addresses in the certificate for clients."""
+    try:
+        return [str(name.value) for name in _names(folder)]
+    except x509.ExtensionNotFound:
+        return []
 
 
 def read_public(folder: Path) -> dict[str, bytes]:

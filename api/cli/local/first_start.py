@@ -4,6 +4,7 @@ import os
 import re
 import socket
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -15,7 +16,7 @@ from api.client.endpoint import require_endpoint
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.identity import Credentials
-from cluster.local.public import AUTHORITY_PATH, PublicAccess, has_authority, key_pin
+from cluster.local.public import AUTHORITY_PATH, CERTIFICATE, PublicAccess, has_authority, key_pin, names_of
 from cluster.ports import join_listen, listens_on_all_addresses, parse_listen
 from cluster.text import decode_json
 
@@ -136,11 +137,20 @@ def stale_url_advice(config: Config, gone: Collection[str], host: str) -> str:
     )
 
 
+def _certified_name(folder: Path) -> str:
+    """This host's name, unless the certificate has only other names, as in a container."""
+    own, names = socket.gethostname(), []
+    if os.path.exists(folder / CERTIFICATE):
+        with suppress(Refused, OSError, ValueError):
+            names = [name for name in names_of(folder) if not name.startswith("*")]
+    return own if own in names or not names else names[0]
+
+
 def advice_for_clients(config: Config, host: str) -> str:
     """Where clients connect, and how they get the cluster's authority. Empty if other machines are not served. `host`
     is this host's address, if it has one."""
     url, folder = config.s3.public_url, config.path(config.identity.tls)
-    if not (direct := public_endpoint(config, host or urlsplit(url).hostname or socket.gethostname())):
+    if not (direct := public_endpoint(config, host or urlsplit(url).hostname or _certified_name(folder))):
         return ""
     lines = [f"Clients connect to {url}{f', or to {direct}' if url != direct else ''}" if url else f"Clients: {direct}"]
     if has_authority(folder):

@@ -127,6 +127,8 @@ def _change(config: Config, values: dict[str, Any]) -> None:
         prepare_folder(Path(config.home), Path(config.home, values["audit.directory"]))
     sharing.publish({SETTING + key: msgspec.json.encode(value) for key, value in values.items()})
     click.echo(f"changed {_names(values)}; the API processes restart one after another")
+    if len(config.api) == 1 and not sharing.is_shared:
+        say("this host has one API process, so it responds to no client for a few seconds")
     if (wanted.limits, wanted.timings) != (config.limits, config.timings):
         say("members and disks use limits and timings from their next start on: restart one host at a time")
     sharing.report()

@@ -37,6 +37,8 @@ def test_init_takes_disks_a_root_key_and_a_public_url(tmp_path: Path) -> None:
     assert (config.api[0].object_listen, config.s3.public_listen) == ("127.0.0.1:9000", "0.0.0.0")
     assert names_of(folder / "tls") == ["s3.example.com", "10.1.1.1"]
     assert f"--pinnedpubkey {key_pin(folder / 'tls')} https://s3.example.com:9000/" in advice_for_clients(config, "")
+    without_url = replace(config, s3=replace(config.s3, public_url=""))
+    assert advice_for_clients(without_url, "").startswith("Clients: https://s3.example.com:9000\n")
 
     _check_first_start(config, {"disks": disks, "public_url": "https://s3.example.com:9000"})
     with pytest.raises(Refused) as refused:
