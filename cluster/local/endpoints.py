@@ -11,6 +11,7 @@ import msgspec
 from cluster.disk import write_file
 from cluster.errors import Refused, Unavailable
 from cluster.local.hints import start
+from cluster.local.waiting import describe_wait
 from cluster.work_folder import identity_of, is_supervised, live_folder
 
 ENDPOINTS_FILE = "endpoints.json"
@@ -65,7 +66,8 @@ def read_endpoints(directory: Path, *, needs_api: bool = True) -> Endpoints:
     except FileNotFoundError:
         raise Unavailable(
             "NotRunning",
-            f"no cluster is ready in {directory}; {start(directory)} starts one, "
+            describe_wait(directory)
+            or f"no cluster is ready in {directory}; {start(directory)} starts one, "
             "--dir FOLDER names one in another folder, and --endpoint URL one on another host "
             "(`trilith login URL` remembers it)",
         ) from None

@@ -8,7 +8,7 @@ cluster (`api.cli.hosts.newcomer`), and then lets others join (`api.cli.hosts.ad
 import os
 import signal
 import sys
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -34,7 +34,8 @@ from api.cli.output import say, unwrap_interrupt
 from api.client.endpoint import directory_of
 from cluster import log
 from cluster.config import FILE_NAME, load
-from cluster.errors import TrilithError, suppress_refused
+from cluster.errors import Refused, TrilithError, suppress_refused
+from cluster.identity import speaks_tcp
 from cluster.installed import restarting_if_replaced
 from cluster.linux import require_linux
 from cluster.local.create import Shape, refuse_minio_data
@@ -42,6 +43,7 @@ from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.hosts import is_named, is_this_host
 from cluster.local.restored import JOINING_FILE
 from cluster.local.supervisor import PID_FILE, RUN_NAME
+from cluster.local.waiting import marked_as_waiting
 from cluster.ports import join_listen
 from cluster.process import read_pid
 from cluster.tasks import open_tasks
@@ -122,6 +124,7 @@ def host(
         "insecure_listen": insecure_listen,
     }
     refuse_minio_data([folder, *first_start["disks"]])
+    _refuse_cluster_of_one_machine(folder, hosts)
     log.quiet()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job starts with SIGINT ignored
     signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # so that threads can lock the folder
@@ -129,6 +132,17 @@ def host(
         signal.signal(number, _interrupt)
     with suppress(KeyboardInterrupt), unwrap_interrupt():  # a signal is the normal way to end this command
         sys.exit(trio.run(_run_host, folder.resolve(), hosts, secret_file, first_start, shape, settings, apply_file))
+
+
+def _refuse_cluster_of_one_machine(folder: Path, hosts: str) -> None:
+    """Such a cluster would serve other objects than the other hosts do. Raises Refused (ClusterExists)."""
+    with suppress_refused("BadConfig"):  # the supervisor reports that
+        if len(read_hosts(hosts)) > 1 and (folder / FILE_NAME).is_file() and not speaks_tcp(load(folder / FILE_NAME)):
+            raise Refused(
+                "ClusterExists",
+                f"{folder} has a cluster of its own, which no other host can reach. To join the others, use an empty "
+                "folder. To grow this cluster, start it with `trilith up`, and run `trilith host add`",
+            )
 
 
 def _interrupt(*_: object) -> None:
@@ -148,7 +162,9 @@ async def _run_host(
     """Returns the supervisor's exit code. On cancellation, terminates the supervisor and waits for it to exit."""
     port, joined = WaitingPort(), trio.Event()
     async with open_tasks() as nursery:
-        async with open_tasks() as waiting:
+        async with open_tasks() as waiting, AsyncExitStack() as marked:
+            if not (folder / FILE_NAME).exists():
+                port.on_reason = marked.enter_context(marked_as_waiting(folder))
             waiting.start_soon(port.run, join_listen(shape["listen"] or Shape.listen, Shape.port))
             peers = Peers(hosts, await _own_name(hosts, port), secret_file)
             arrival = Arrival(folder, peers, first_start, port.report)

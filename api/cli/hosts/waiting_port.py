@@ -1,5 +1,6 @@
 """The object port of a host that has no cluster yet: the host is live, and all other requests get 503."""
 
+from collections.abc import Callable
 from contextlib import suppress
 from html import escape
 
@@ -20,10 +21,12 @@ class WaitingPort:
 
     def __init__(self) -> None:
         self._reason = "this host is starting"
+        self.on_reason: Callable[[str], None] = lambda _reason: None
 
     def report(self, reason: str) -> None:
         """Set the reason, and print it if it is new."""
         if reason != self._reason:
+            self.on_reason(reason)
             say(reason)
         self._reason = reason
 

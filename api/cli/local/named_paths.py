@@ -7,15 +7,17 @@ from typing import Any
 from cluster.config import FILE_NAME
 from cluster.local.accounts import was_root
 from cluster.local.owner import act_as_owner
+from cluster.local.waiting import refuse_waiting_host
 
 
 def start_as_owner(folder: Path, options: dict[str, Any], *, serves: bool = False) -> dict[str, Any]:
     """Act as the owner of a folder, and return the options with files that the owner can read. The owner also gets the
     new folders in `disks` and `member_dir`. A process that `serves` keeps none of root's rights.
 
-    Raises Refused (WrongOwner, BadFolder), OSError.
+    Raises Refused (WrongOwner, BadFolder, AlreadyRunning), OSError.
     """
     act_as_owner(folder, starts=True)
+    refuse_waiting_host(folder)
     is_repeated = serves and os.path.exists(folder / FILE_NAME)  # a host starts also without some of its drives
     for named in (*(() if is_repeated else options.get("disks", ())), *options.get("member_dir", ())):
         prepare_folder(folder, Path(named))

@@ -64,6 +64,7 @@ from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery
 from cluster.local.shown_log import DETACHED_VARIABLE, unblock_stderr
 from cluster.local.supervisor import PID_FILE, RUN_NAME, Supervisor, already_running, locked
 from cluster.local.systemd import unit
+from cluster.local.waiting import refuse_waiting_host
 from cluster.machine import memory_limit
 from cluster.memory import STARTED_SHARE, rest_bytes, shortage
 from cluster.ports import is_loopback, join_listen, parse_listen, require_reachable_name, reserved_ports
@@ -539,6 +540,7 @@ def down(directory: str | None, yes: bool) -> None:
     """
     folder = directory_of(directory)
     act_as_owner(folder)
+    refuse_waiting_host(folder)
     if _is_for_hosts(folder) and (warning := _warning_before_stop(folder)):
         say(f"warning: {warning}")
         if not yes and os.isatty(0) and os.isatty(2):

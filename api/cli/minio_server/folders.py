@@ -21,6 +21,7 @@ from cluster.local.hosts import is_open_to_hosts, refuse_copy
 from cluster.local.owner import other_owner, refuse_files_of_root
 from cluster.local.restored import ASIDE, refuse_unfinished_recovery
 from cluster.local.supervisor import RUN_NAME
+from cluster.local.waiting import refuse_waiting_host
 
 _IN_EVERY_IMAGE = (*range(100), 65534)  # the user ids of accounts such as `www-data` and `nobody`
 _RANGE = re.compile(r"\{([0-9]{1,9})\.\.\.([0-9]{1,9})\}")
@@ -85,8 +86,9 @@ def serve_as_owner(folders: Sequence[Path]) -> None:
 
 
 def check_usable(folder: Path) -> None:
-    """Raises Refused (FolderNotEmpty, RecoveryUnderWay, BadFolder, WrongOwner) if no server may start on a folder."""
+    """Raises Refused if no server may start on a folder."""
     refuse_files_of_root(folder)
+    refuse_waiting_host(folder)
     refuse_minio_data([folder])
     refuse_unfinished_recovery(folder)
     with suppress_refused("BadConfig"):

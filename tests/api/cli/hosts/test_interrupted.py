@@ -17,6 +17,7 @@ from cluster.config import FILE_NAME
 from cluster.exit_codes import CommandExit
 from cluster.local.restored import JOINING_FILE
 from cluster.process import start_time
+from tests.ports import own_address
 
 pytestmark = pytest.mark.probe
 
@@ -74,3 +75,21 @@ def test_a_signal_ends_host_and_its_supervisor_without_an_error(tmp_path: Path, 
         supervisor = child_of(host)
         assert exit_code_after(host, number) == CommandExit.OK
         assert start_time(supervisor) is None
+
+
+def test_no_command_makes_a_second_cluster_on_a_host_that_waits(tmp_path: Path) -> None:
+    def refusal(*words: str) -> str:
+        with started(*words) as command:
+            text = command.communicate(timeout=TIMEOUT_S)[1].decode()
+            assert command.returncode, text
+            return text
+
+    (tmp_path / "secret").write_text("0123456789abcdef" * 2)
+    folder, options = str(tmp_path / "c"), ("--hosts=192.0.2.77,192.0.2.78", f"--secret-file={tmp_path}/secret")
+    with started("autojoin", folder, *options, f"--s3-listen={own_address(1)}") as host:
+        assert b"none of 192.0.2.77" in host.stderr.readline()
+        for verb in ("status", "up", "init", "server", "down"):
+            assert "not part of a cluster yet: none of 192.0.2.77" in refusal(verb, folder)
+    with started("init", folder, "--members=1") as init:
+        assert init.wait(TIMEOUT_S) == 0
+    assert "has a cluster of its own" in refusal("autojoin", folder, *options)
