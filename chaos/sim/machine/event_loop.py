@@ -12,7 +12,7 @@ from trio._core import _run, _thread_cache
 from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_rescheduled
 
 from chaos.sim.machine.network import NETWORK, End, os_error
-from chaos.sim.machine.scheduler import WORLD, replace
+from chaos.sim.machine.scheduler import WORLD, numbered, replace
 
 PASS_S = 5e-6
 """The virtual time of one pass through an event loop. So the clock also advances while a loop never waits."""
@@ -103,6 +103,11 @@ def _open_signal_receiver(*numbers: int) -> Iterator[trio.MemoryReceiveChannel[i
 
 def install() -> None:
     replace(_run, TheIOManager=Poller, _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=WORLD.random)
+    # Otherwise addresses in memory decide the order in which tasks are cancelled, and equal deadlines expire.
+    replace(_run.Task, __hash__=lambda task: task._counter)
+    replace(_run.CancelStatus, __hash__=numbered)
+    replace(_run.CancelScope, __hash__=numbered)
+    vars(_run)["id"] = numbered
     replace(_thread_cache, set_os_thread_name=None, IDLE_TIMEOUT=-1)
     WORLD.keep_apart(_thread_cache, "THREAD_CACHE", _thread_cache.ThreadCache)
     replace(trio, open_signal_receiver=_open_signal_receiver)

@@ -230,6 +230,14 @@ def monotonic_time() -> float:
     return WORLD.now - WORLD.process.host.booted_at
 
 
+_numbered: dict[int, tuple[int, object]] = {}
+
+
+def numbered(one: object) -> int:
+    """As `id`, but equal in each run. The object is kept, so that no other object gets its address."""
+    return (_numbered.get(id(one)) or _numbered.setdefault(id(one), (len(_numbered), one)))[0]
+
+
 def replace(owner: object, **attributes: object) -> None:
     """Replace attributes of a module or a class. Raises AttributeError if an attribute has been renamed."""
     for name, value in attributes.items():

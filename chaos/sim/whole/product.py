@@ -21,7 +21,7 @@ import msgspec
 
 from chaos.sim.machine import files
 from chaos.sim.machine.programs import call_in_process
-from chaos.sim.machine.scheduler import WORLD, ignore, replace, wall_time
+from chaos.sim.machine.scheduler import WORLD, ignore, numbered, replace, wall_time
 
 PACKAGES = ("cluster", "chunkd", "metaraft", "api")
 
@@ -173,17 +173,17 @@ def _hashes_address(kind: Any) -> bool:
 
 
 def _seed_hashes() -> None:
-    """The default hash of an object is its address, which would decide the order of sets."""
+    """The default hash has the address of the object, or of a struct's class. That would decide the order of sets."""
     numbers = itertools.count()
-    kept: dict[int, tuple[int, object]] = {}
 
     def in_own_fields(one: Any) -> int:
         return int(vars(one).get("_hash") or vars(one).setdefault("_hash", 1 + next(numbers)))
 
-    def in_table(one: object) -> int:
-        return (kept.get(id(one)) or kept.setdefault(id(one), (next(numbers), one)))[0]
-
     for module in _modules():
         for kind in vars(module).values():
-            if isinstance(kind, type) and kind.__module__ == module.__name__ and _hashes_address(kind):
-                replace(kind, __hash__=in_own_fields if kind.__dictoffset__ else in_table)
+            if not isinstance(kind, type) or kind.__module__ != module.__name__:
+                continue
+            if _hashes_address(kind):
+                replace(kind, __hash__=in_own_fields if kind.__dictoffset__ else numbered)
+            elif issubclass(kind, msgspec.Struct) and kind.__struct_config__.frozen:
+                replace(kind, __hash__=lambda one: hash(msgspec.structs.astuple(one)))
