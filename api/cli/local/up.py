@@ -293,6 +293,8 @@ def _change_address(folder: Path, new: str | None, peers: tuple[str, ...], *, de
     if new is None and not peers:
         return False
     config, pid_file = load(folder / FILE_NAME), folder / RUN_NAME / PID_FILE
+    if read_pid(pid_file) == os.getpid():  # it has executed a new version, with the options of its own start
+        return False
     if not peers and new == (own_servers(config)[0] or own_host(config)) and read_change(config) is None:
         return False
     from api.cli.local.new_address import record_change  # the supervisor would keep megabytes of modules
