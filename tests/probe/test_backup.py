@@ -261,7 +261,9 @@ def test_check_names_the_objects_that_lost_all_replicas(restored: Restored) -> N
     ]
     text = site.trilith(*check, code=CommandExit.INCOMPLETE)
     assert "default/one-chunk version null: 1 chunk missing" in text
+    site.trilith("process", "stop", "steward-1", "--dir", site.folder)  # it would repair the chunk before the check
     files[0].write_bytes(data)
     found = json.loads(site.trilith(*check, "--json", code=CommandExit.INCOMPLETE))
+    site.trilith("process", "start", "steward-1", "--dir", site.folder)
     assert (found["missing"], found["thin"], found["objects_thin"]) == (0, 1, 1)
     assert digest(site.http("GET", "/objects/one-chunk").body) == restored.content.objects["/objects/one-chunk"]
