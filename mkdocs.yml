@@ -40,6 +40,7 @@ nav:
           - console.md
           - python.md
           - migration.md
+          - import.md
       - Control access:
           - policies.md
           - sharing.md

@@ -85,6 +85,7 @@ class Import:
     deletes: bool = False
     tags: bool = False
     opaque_etags: bool = False
+    prepare_bucket: Callable[[str], None] | None = None
 
     def __post_init__(self) -> None:
         self._settings = Settings(self.source, self.target, self.record)
@@ -118,6 +119,9 @@ class Import:
         if present is None:
             self.record.forget(name)
             self.target.call("PUT", path_of(name)).body()
+        if self.prepare_bucket is not None:
+            self.prepare_bucket(name)
+        self.report.failed.extend(inventory.damaged)
         kept = self._settings.versioning_to_keep(name, state, present or "")
         switch = partial(self._settings.switch_versioning, name, is_copy=kept == state)
         if kept != (present or ""):

@@ -26,6 +26,7 @@ from api.cli.importing.listing import (
     oldest_first,
     versions_of,
 )
+from api.cli.importing.report import Names
 from api.cli.importing.settings import Versioning, versioning
 from api.client.http import status_of
 from api.client.s3 import S3Client
@@ -46,6 +47,7 @@ class Inventory:
 
     `state` is the versioning to copy. `versioned` means that its versions are read by their ids. `notes` names what
     the source did not show. `hides_versions` means that the bucket may have versions that are not in the inventory.
+    `damaged` names the keys with versions that the source cannot read.
     """
 
     def __init__(self, client: S3Client, bucket: str) -> None:
@@ -53,6 +55,7 @@ class Inventory:
         self.bucket = bucket
         self.notes: list[str] = []
         self.hides_versions = False
+        self.damaged = Names()
         self._count = 0
         self._is_ordered = True
         self._has_ids = False
@@ -95,7 +98,7 @@ class Inventory:
         HEAD confirms each version, except for those that cannot change and whose marks are in `copied`. Raises
         Corrupt (BadListing) for a version that HEAD does not find although the source goes on listing it.
         """
-        listed = versions_of(client, self.bucket, key, self._list) or seen
+        listed = tuple(one for one in versions_of(client, self.bucket, key, self._list) if not one.damage) or seen
         if not self.versioned:
             listed = listed[-1:] or (Version(key, NULL, ""),)
         found, gone = [], set()
@@ -127,7 +130,7 @@ class Inventory:
         except TrilithError as error:
             is_refused = self.is_empty and status_of(error) in ("403", *_NOT_SUPPORTED)
             is_dispensable = state == "" and not self._has_ids and _is_answer(error)
-            if not (is_refused or is_dispensable):
+            if isinstance(client, listing.ListsItself) or not (is_refused or is_dispensable):
                 raise
             self._list = list_objects
             self.hides_versions = bool(state) or (state is None and status_of(error) == "403")
@@ -139,6 +142,8 @@ class Inventory:
             state = ""
         self.state: Versioning = state or ("Enabled" if self._has_ids else "")
         self.versioned = bool(self.state) and self._list is list_versions
+        if isinstance(client, listing.ListsItself):
+            return
         has_pages = self._count >= listing.PAGE_KEYS
         current = list_objects(client, self.bucket)
         if self.versioned:
@@ -186,6 +191,9 @@ class Inventory:
         def rows() -> Iterator[tuple[str, str]]:
             last = ""
             for version in versions:
+                if version.damage:
+                    self.damaged.add(f"{self.bucket}/{version.key}", version.damage)
+                    continue
                 self._count += 1
                 self._is_ordered, last = self._is_ordered and last <= version.key, version.key
                 self._has_ids |= version.version_id != NULL

@@ -2,6 +2,7 @@
 
 import heapq
 import math
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import compress, groupby, takewhile
@@ -25,7 +26,7 @@ class Version:
     """A version of an object, or a delete marker, which has neither size nor ETag.
 
     `listed_etag` is the ETag of the listing, and is set when HEAD has replaced `etag`. Only `list_copies` finds
-    that a version is `unreadable`.
+    that a version is `unreadable`. `damage` says why the source cannot read the version.
     """
 
     key: str
@@ -36,6 +37,7 @@ class Version:
     marker: bool = False
     listed_etag: str | None = None
     unreadable: bool = False
+    damage: str = ""
 
     @property
     def modified_s(self) -> float:
@@ -47,8 +49,50 @@ type Versions = tuple[Version, ...]
 """The versions of one key, the oldest first."""
 
 
+class ListsItself(ABC):
+    """A client that lists without requests. Its listings are complete, so the import trusts them."""
+
+    @abstractmethod
+    def buckets(self) -> Iterator[str]:
+        """The names of all buckets."""
+
+    @abstractmethod
+    def versions(self, bucket: str, prefix: str) -> Iterator[Version]:
+        """The versions of the key `prefix`, or of all keys if `prefix` is empty. Keys may have any order. The newest
+        version of a key comes first."""
+
+
+def list_buckets(client: S3Client) -> Iterator[str]:
+    """The names of all buckets. Raises Corrupt (BadListing) and the errors of the source."""
+    if isinstance(client, ListsItself):
+        yield from client.buckets()
+        return
+    query: dict[str, str] = {}
+    while True:
+        try:
+            page = client.document("/", query)
+        except Refused as error:
+            if status_of(error) == "403" and error.code == "AccessDenied":
+                message = "the key of the source may not list the buckets; name them after the URL"
+                raise Refused(error.code, message, detail=error.detail) from error
+            raise
+        if not page.name.startswith("ListAllMyBuckets"):
+            message = f"the source answers with {page.name!r} instead of its buckets"
+            raise Corrupt("BadListing", f"{message}; the URL must be its S3 endpoint, without the name of a bucket")
+        found = page.find("Buckets")
+        for bucket in () if found is None else found.children:
+            yield bucket.value("Name") or ""
+        if not (token := page.value("ContinuationToken")):
+            return
+        if token == query.get("continuation-token"):
+            raise Corrupt("BadListing", "the listing of the source's buckets does not continue")
+        query = {"continuation-token": token}
+
+
 def list_versions(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Version]:
     """ListObjectVersions, in the store's order. Raises Corrupt (BadListing) and the errors of the store."""
+    if isinstance(client, ListsItself):
+        return client.versions(bucket, prefix)
     return _pages(client, bucket, {"versions": ""}, prefix)
 
 

@@ -47,10 +47,11 @@ class CopiedSetting:
 class Record:
     """The open file, locked for this process. Thread-safe."""
 
-    def __init__(self, source: str, target: str) -> None:
-        """Raises Refused (ImportRunning, CannotRecord)."""
+    def __init__(self, source: str, target: str, place: Path | None = None) -> None:
+        """`place` is a folder that belongs to the target, whose endpoint may then change. Raises
+        Refused (ImportRunning, CannotRecord)."""
         name = hashlib.sha256(f"{source}\n{target}".encode()).hexdigest()[:32]
-        path = folder() / f"{name}.db"
+        self._path = path = folder() / f"{name}.db" if place is None else place / "import.db"
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         try:
             self._lock_descriptor = lock_file(path.with_suffix(".lock"))
@@ -159,7 +160,7 @@ class Record:
             try:
                 yield self._database
             except sqlite3.Error as error:
-                raise Refused("CannotRecord", f"{folder()} cannot be written: {error}") from error
+                raise Refused("CannotRecord", f"{self._path.parent} cannot be written: {error}") from error
 
 
 def folder() -> Path:

@@ -1,11 +1,10 @@
 """The report of an import (counters, and the names of objects that were not copied), and its progress line.
 
-The progress line goes to standard error, and shows the rate and the remaining time. To estimate that time, another
+The progress line shows the rate and the remaining time. To estimate that time, another
 thread lists the source and counts all objects. No time is shown until that thread has finished.
 """
 
 import contextlib
-import sys
 import threading
 import time
 from collections import Counter
@@ -13,7 +12,6 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from api.cli.importing.listing import list_objects, list_versions
-from api.cli.output import say
 from api.client.s3 import S3Client
 from cluster.errors import Refused, TrilithError
 from cluster.text import human_bytes, human_seconds
@@ -21,8 +19,6 @@ from cluster.text import human_bytes, human_seconds
 NAMES_MAX = 1000
 """The most object names that a report lists. The count includes the rest."""
 
-_TERMINAL_S = 1.0
-_LOG_S = 60.0
 _RATE_S = 30.0
 """The rate is averaged over about this many seconds."""
 
@@ -40,6 +36,12 @@ class Names:
             self.count += 1
             if len(self.first) < NAMES_MAX:
                 self.first[name] = reason
+
+    def extend(self, other: "Names") -> None:
+        """Add the objects of another list."""
+        for name, reason in other.first.items():
+            self.add(name, reason)
+        self.count += other.count - len(other.first)
 
 
 @dataclass(slots=True)
@@ -135,6 +137,11 @@ class Report:
             self.conflicts.add(name, reason)
 
     @property
+    def not_copied(self) -> list[str]:
+        """A line for each setting, and for each feature of objects, that was not copied."""
+        return self.settings + [f"{what} ({count:,} objects)" for what, count in sorted(self.lost.items())]
+
+    @property
     def is_complete(self) -> bool:
         """Whether all objects were copied."""
         return not self.failed.count and not self.conflicts.count and self.count.present == self.count.source
@@ -154,13 +161,13 @@ class Report:
         return "equal to the source"
 
 
+@dataclass(slots=True)
 class Total:
     """Objects and bytes at the source."""
 
-    def __init__(self) -> None:
-        self.objects = 0
-        self.bytes = 0
-        self.is_known = False
+    objects: int = 0
+    bytes: int = 0
+    is_known: bool = False
 
     def count(self, client: S3Client, buckets: Sequence[str]) -> None:
         """Count the objects and bytes in the buckets. An error silently ends the count, because the import reports
@@ -210,23 +217,16 @@ def line(report: Report, total: Total, rates: tuple[float, float]) -> str:
 
 
 @contextlib.contextmanager
-def progress(report: Report, client: Callable[[], S3Client], buckets: Sequence[str]) -> Iterator[None]:
-    """Print progress while the block runs: each second on a terminal, otherwise one line per minute."""
-    total, rate, ended = Total(), Rate(), threading.Event()
-    is_terminal = sys.stderr is not None and sys.stderr.isatty()
+def progress(report: Report, total: Total, show: Callable[[str], None], every_s: float) -> Iterator[None]:
+    """Pass a line of progress to `show` at regular times while the block runs."""
+    rate, ended = Rate(), threading.Event()
 
     def run() -> None:
-        while not ended.wait(_TERMINAL_S if is_terminal else _LOG_S):
+        while not ended.wait(every_s):
             rates = rate.add(time.monotonic(), report.equal + report.copied, report.transferred_bytes)
-            text = line(report, total, rates)
-            if is_terminal:
-                sys.stderr.write(f"\r\x1b[K{text}")
-                sys.stderr.flush()
-            else:
-                say(text)
+            show(line(report, total, rates))
 
     rate.add(time.monotonic(), 0, 0)
-    threading.Thread(target=total.count, args=(client(), buckets), daemon=True).start()
     printer = threading.Thread(target=run, daemon=True)
     printer.start()
     try:
@@ -234,6 +234,3 @@ def progress(report: Report, client: Callable[[], S3Client], buckets: Sequence[s
     finally:
         ended.set()
         printer.join()
-        if is_terminal:
-            sys.stderr.write("\r\x1b[K")
-            sys.stderr.flush()

@@ -3,40 +3,30 @@
 import contextlib
 import os
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from datetime import datetime
-from typing import Any
 
 import click
 
-from api.cli.importing.buckets import Import, compared, ends_import
-from api.cli.importing.inventory import Inventory
-from api.cli.importing.listing import keys
-from api.cli.importing.record import Record
-from api.cli.importing.report import Names, Report, progress
-from api.cli.importing.settings import Settings, versioning
-from api.cli.importing.source import Place, SourceClient
-from api.cli.importing.workers import Workers
+from api.cli.importing.buckets import Import
+from api.cli.importing.listing import list_buckets
+from api.cli.importing.printing import end_with, import_and_print, printed_progress
+from api.cli.importing.report import Report
+from api.cli.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, opened_import
+from api.cli.importing.source import Place, Source, SourceClient
 from api.cli.options import BUCKET, reaches_cluster
-from api.cli.output import print_json, say
+from api.cli.output import say
 from api.client.endpoint import Access, find, require_endpoint
-from api.client.http import status_of
 from api.client.progress import shown
-from api.client.s3 import S3Client
 from api.s3.auth.signer import DEFAULT_REGION
-from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
-from cluster.exit_codes import CommandExit
-from cluster.text import human_bytes
+from cluster.errors import Refused, Unavailable
 from cluster.typed_files import read_text
 
-JOBS_DEFAULT = 8
-JOBS_MAX = 64
 _FOLLOW_S = 1.0
 """Pause between two passes of `--follow`."""
 _LINE_S = 5.0
 _AWAY_S = 10.0
 """Pause before the next pass of `--follow` if a store is unavailable."""
-_DIFFERENCES = "check these before you switch the applications:"
 _KEYS_BYTES_MAX = 32 * 1024
 
 
@@ -86,35 +76,18 @@ def s3(
         raise Refused("SameStore", f"{url} is this cluster itself")
     region = os.environ.get("SOURCE_REGION") or DEFAULT_REGION
     places: dict[str, Place] = {}
-
-    def source() -> S3Client:
-        return SourceClient(origin, region, places)
-
-    with source() as reader, S3Client(access) as writer, Record(origin.endpoint, access.endpoint) as record:
-        names = buckets or tuple(_buckets(reader))
-        if len(buckets) == 1:
-            _require_bucket(reader, buckets[0])
-        if plan:
-            planned = [_planned(reader, writer, record, name) for name in names]
-            _print_plan(planned, as_json=as_json)
-            if any("error" in each for each in planned):
-                raise SystemExit(CommandExit.INCOMPLETE)
-            return
-        workers, report = Workers(jobs, source, lambda: S3Client(access)), Report()
-        with progress(report, source, names):
-            passes = Import(
-                reader, writer, workers, record, report, deletes=follow, tags=tags, opaque_etags=opaque_etags
-            )
-            if follow:
-                with contextlib.suppress(KeyboardInterrupt):
-                    _follow(passes, lambda: buckets or tuple(_buckets(reader)), report)
-                if not passes.finished:
-                    report.add_failed(origin.endpoint, "the import was stopped before the end of its first pass")
-            else:
-                passes.run(names)
-    _print_report(report, as_json=as_json)
-    if not report.is_complete:
-        raise SystemExit(CommandExit.INCOMPLETE)
+    source = Source(origin.endpoint, lambda: SourceClient(origin, region, places))
+    options = Options(jobs=jobs, deletes=follow, tags=tags, opaque_etags=opaque_etags)
+    if plan or not follow:
+        import_and_print(source, access, buckets, options, plan=plan, as_json=as_json)
+        return
+    report = Report()
+    with printed_progress(options) as printing, opened_import(source, access, buckets, printing, report) as passes:
+        with contextlib.suppress(KeyboardInterrupt):
+            _follow(passes, lambda: buckets or tuple(list_buckets(passes.source)), report)
+        if not passes.finished:
+            report.add_failed(origin.endpoint, "the import was stopped before the end of its first pass")
+    end_with(report, as_json=as_json)
 
 
 def source_access(url: str, keys_file: str | None) -> Access:
@@ -132,40 +105,6 @@ def source_access(url: str, keys_file: str | None) -> Access:
         raise Refused("NoKeys", f"the access key and the secret key of {endpoint} must be in {where}")
     ca_file = os.environ.get("SOURCE_CA_BUNDLE") or None
     return Access(endpoint, values[0], values[1], ca_file, session_token="".join(values[2:]))
-
-
-def _require_bucket(client: S3Client, name: str) -> None:
-    """Raises Refused (NoSuchBucket). The import itself reports all other errors."""
-    try:
-        state = versioning(client, name)
-    except TrilithError:
-        return
-    if state is None:
-        raise Refused("NoSuchBucket", f"the source has no bucket {name!r}")
-
-
-def _buckets(client: S3Client) -> Iterator[str]:
-    """The names of all buckets. Raises Corrupt (BadListing) and the errors of the source."""
-    query: dict[str, str] = {}
-    while True:
-        try:
-            page = client.document("/", query)
-        except Refused as error:
-            if status_of(error) == "403" and error.code == "AccessDenied":
-                message = "the key of the source may not list the buckets; name them after the URL"
-                raise Refused(error.code, message, detail=error.detail) from error
-            raise
-        if not page.name.startswith("ListAllMyBuckets"):
-            message = f"the source answers with {page.name!r} instead of its buckets"
-            raise Corrupt("BadListing", f"{message}; the URL must be its S3 endpoint, without the name of a bucket")
-        found = page.find("Buckets")
-        for bucket in () if found is None else found.children:
-            yield bucket.value("Name") or ""
-        if not (token := page.value("ContinuationToken")):
-            return
-        if token == query.get("continuation-token"):
-            raise Corrupt("BadListing", "the listing of the source's buckets does not continue")
-        query = {"continuation-token": token}
 
 
 def _follow(passes: Import, buckets: Callable[[], Sequence[str]], report: Report) -> None:
@@ -196,101 +135,3 @@ def _follow(passes: Import, buckets: Callable[[], Sequence[str]], report: Report
             say(f"{state} as of {began:%H:%M:%S} ({facts})")
             printed_s = ended_s
         time.sleep(_FOLLOW_S)
-
-
-# ---- the plan
-
-
-def _planned(source: S3Client, target: S3Client, record: Record, name: str) -> dict[str, Any]:
-    """What an import of a bucket would copy."""
-    planned: dict[str, Any] = {"name": name, "objects": 0, "bytes": 0, "equal": 0, "conflicts": 0, "not_supported": []}
-    try:
-        with Inventory(source, name) as inventory:
-            here = iter(()) if versioning(target, name) is None else keys(target, name)
-            for _, there, _, difference in compared(inventory, here, record):
-                planned["conflicts"] += difference.conflict
-                planned["objects"] += len(difference.missing)
-                planned["bytes"] += sum(version.size for version in difference.missing)
-                planned["equal"] += len(there) - len(difference.missing)
-        settings = Settings(source, target, record)
-        planned["not_supported"] = [*inventory.notes, *settings.unsupported(name)]
-        planned["differences"] = [*settings.differences]
-    except TrilithError as error:
-        if ends_import(error):
-            raise
-        planned["error"] = f"{error.code}: {error.message}"
-    return planned
-
-
-def _print_plan(planned: list[dict[str, Any]], *, as_json: bool) -> None:
-    if as_json:
-        print_json({"buckets": planned})
-        return
-    for each in planned:
-        if "error" in each:
-            click.echo(f"{shown(each['name'])}: cannot be copied: {shown(each['error'])}")
-            continue
-        there = f"; {each['equal']:,} are equal already" if each["equal"] else ""
-        there += f"; {each['conflicts']:,} keys have another object here" if each["conflicts"] else ""
-        click.echo(f"{shown(each['name'])}: {each['objects']:,} objects to copy, {human_bytes(each['bytes'])}{there}")
-    left_out = [text for each in planned for text in each["not_supported"]]
-    _print_list("not supported by this cluster, or not shown by the source:", left_out)
-    _print_list(_DIFFERENCES, [*{text: None for each in planned for text in each.get("differences", ())}])
-
-
-# ---- the report
-
-
-def _print_report(report: Report, *, as_json: bool) -> None:
-    not_copied = report.settings + [f"{what} ({count:,} objects)" for what, count in sorted(report.lost.items())]
-    if as_json:
-        document = {
-            "copied": report.copied,
-            "bytes": report.copied_bytes,
-            "read_twice": report.read_twice,
-            "equal": report.equal,
-            "at_source": report.count.source,
-            "present": report.count.present,
-            "only_here": report.count.surplus,
-            "retagged": report.retagged,
-            "deleted": report.deleted,
-            "deleted_at_source": report.outdated,
-            "failed": report.failed.count,
-            "conflicts": report.conflicts.count,
-            "errors": report.failed.first | report.conflicts.first,
-            "not_copied": not_copied,
-            "differences": report.differences,
-        }
-        print_json(document)
-        return
-    deleted = f", {report.deleted:,} deleted" if report.deleted else ""
-    retagged = f", {report.retagged:,} of them got other tags or locks" if report.retagged else ""
-    copied = f"{report.copied:,} objects copied ({human_bytes(report.copied_bytes)})"
-    click.echo(f"{copied}, {report.equal:,} equal already{retagged}{deleted}")
-    count = report.count
-    others = f", and {count.surplus:,} others" if count.surplus else ""
-    click.echo(f"this cluster has {count.present:,} of the {count.source:,} objects that the source lists{others}")
-    if report.read_twice:
-        click.echo(
-            f"{report.read_twice:,} copies were only compared with a second reading, because their ETags cannot be "
-            "computed; that does not find damage on the disks of the source"
-        )
-    if report.outdated:
-        click.echo(f"{report.outdated:,} copies are of objects deleted at the source since; --follow deletes them too")
-    _print_list("not copied with them:", not_copied)
-    _print_list(_DIFFERENCES, report.differences)
-    _print_names("failed:", report.failed)
-    _print_names("not replaced:", report.conflicts)
-
-
-def _print_names(title: str, names: Names) -> None:
-    more = names.count - len(names.first)
-    lines = [f"{name}: {reason}" for name, reason in names.first.items()]
-    _print_list(title, lines + ([f"and {more:,} more"] if more else []))
-
-
-def _print_list(title: str, lines: list[str]) -> None:
-    if lines:
-        click.echo(title)
-    for line in lines:
-        click.echo(f"  {shown(line)}")

@@ -97,9 +97,7 @@ class Settings:
 
     def unsupported(self, bucket: str) -> Iterator[str]:
         """What the bucket has at the source, and an import cannot copy."""
-        found = self._read(bucket)
-        yield from (f"{bucket}: {SETTINGS[name].title}" for name in found.documents if name in _UNSUPPORTED)
-        yield from _left_out(bucket, found)
+        return unsupported(bucket, self._read(bucket))
 
     def versioning_to_keep(self, bucket: str, source: Versioning, present: Versioning) -> Versioning:
         """The versioning state that the bucket must have after a pass. That is the source's state, unless somebody has
@@ -324,6 +322,12 @@ class Settings:
             self._target.send("PUT", path_of(bucket), document, {OWNERSHIP: ""}).body()
             self._record.set_setting(bucket, OWNERSHIP, CopiedSetting("", _value(OWNERSHIP, document)))
         return ""
+
+
+def unsupported(bucket: str, found: SourceSettings) -> Iterator[str]:
+    """A line for each of these settings that an import cannot copy."""
+    yield from (f"{bucket}: {SETTINGS[name].title}" for name in found.documents if name in _UNSUPPORTED)
+    yield from _left_out(bucket, found)
 
 
 def _left_out(bucket: str, found: SourceSettings) -> Iterator[str]:

@@ -2,7 +2,7 @@
 
 import contextlib
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
@@ -19,6 +19,13 @@ THROTTLED_ATTEMPTS = 30
 
 _MOVES_MAX = 3
 """A store may first correct the region of the signature, and then name another endpoint."""
+
+
+class Source(NamedTuple):
+    """A store to import. `name` identifies it in the record. `connect` makes a client for one thread."""
+
+    name: str
+    connect: Callable[[], S3Client]
 
 
 class Place(NamedTuple):

@@ -1,5 +1,6 @@
 """Threads that copy keys. They are daemon threads, so Ctrl-C ends the command at once, even within a large object."""
 
+import contextlib
 import queue
 import threading
 from collections.abc import Callable
@@ -17,8 +18,9 @@ class Workers:
     job runs until `reset` is called."""
 
     def __init__(self, count: int, source: Callable[[], S3Client], target: Callable[[], S3Client]) -> None:
-        self._jobs: queue.Queue[Job] = queue.Queue(count * _WAITING_PER_THREAD)
+        self._jobs: queue.Queue[Job | None] = queue.Queue(count * _WAITING_PER_THREAD)
         self._error: Exception | None = None
+        self._count = count
         for _ in range(count):
             stores = Stores(source(), source(), target())
             threading.Thread(target=self._run, args=(stores,), daemon=True).start()
@@ -38,13 +40,20 @@ class Workers:
         self._jobs.join()
         self._error = None
 
+    def close(self) -> None:
+        """Drop the waiting jobs. Each thread closes its clients and ends after its current job."""
+        with contextlib.suppress(queue.Empty):
+            while True:
+                self._jobs.get_nowait()
+        for _ in range(self._count):
+            self._jobs.put(None)
+
     def _check(self) -> None:
         if self._error is not None:
             raise self._error
 
     def _run(self, stores: Stores) -> None:
-        while True:
-            job = self._jobs.get()
+        while (job := self._jobs.get()) is not None:
             try:
                 if self._error is None:
                     job(stores)
@@ -52,3 +61,5 @@ class Workers:
                 self._error = error
             finally:
                 self._jobs.task_done()
+        for client in (stores.source, stores.extra, stores.target):
+            client.close()

@@ -1,0 +1,151 @@
+"""What the commands of an import print: the plan, the progress and the report."""
+
+import contextlib
+import sys
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+import click
+
+from api.cli.importing.report import Names, Report
+from api.cli.importing.run import BucketPlan, Options, Plan, plan_import, run_import
+from api.cli.importing.source import Source
+from api.cli.output import print_json, say
+from api.client.endpoint import Access
+from api.client.progress import shown
+from cluster.exit_codes import CommandExit
+from cluster.text import human_bytes
+
+_DIFFERENCES = "check these before you switch the applications:"
+
+
+def import_and_print(
+    source: Source, access: Access, buckets: Sequence[str], options: Options, *, plan: bool, as_json: bool
+) -> None:
+    """Plan or run an import, and print the result. Exits with INCOMPLETE if an object is not copied."""
+    if plan:
+        planned = plan_import(source, access, buckets, options)
+        print_plan(planned, as_json=as_json)
+        if not planned.is_possible:
+            raise SystemExit(CommandExit.INCOMPLETE)
+        return
+    with printed_progress(options) as printing:
+        report = run_import(source, access, buckets, printing)
+    end_with(report, as_json=as_json)
+
+
+def end_with(report: Report, *, as_json: bool) -> None:
+    """Print the report. Exits with INCOMPLETE if an object is not copied."""
+    print_report(report, as_json=as_json)
+    if not report.is_complete:
+        raise SystemExit(CommandExit.INCOMPLETE)
+
+
+@contextlib.contextmanager
+def printed_progress(options: Options) -> Iterator[Options]:
+    """Options that print progress to standard error: each second on a terminal, otherwise one line per minute."""
+    if sys.stderr is None or not sys.stderr.isatty():
+        yield replace(options, progress=say)
+        return
+    try:
+        yield replace(options, progress=_replace_line, progress_s=1.0)
+    finally:
+        _replace_line("")
+
+
+def _replace_line(text: str) -> None:
+    sys.stderr.write(f"\r\x1b[K{text}")
+    sys.stderr.flush()
+
+
+def print_plan(plan: Plan, *, as_json: bool = False) -> None:
+    """Print what an import would copy, and what it would leave out."""
+    if as_json:
+        lack = {"lack_of_space": plan.lack_of_space} if plan.lack_of_space else {}
+        print_json({"buckets": [_document_of(each) for each in plan.buckets], **lack})
+        return
+    damaged = Names()
+    for each in plan.buckets:
+        damaged.extend(each.damaged)
+        if each.error:
+            click.echo(f"{shown(each.name)}: cannot be copied: {shown(each.error)}")
+            continue
+        there = f"; {each.equal:,} are equal already" if each.equal else ""
+        there += f"; {each.conflicts:,} keys have another object here" if each.conflicts else ""
+        click.echo(f"{shown(each.name)}: {each.objects:,} objects to copy, {human_bytes(each.bytes)}{there}")
+    left_out = [text for each in plan.buckets for text in each.not_supported]
+    _print_list("not supported by this cluster, or not shown by the source:", left_out)
+    _print_list(_DIFFERENCES, [*{text: None for each in plan.buckets for text in each.differences}])
+    _print_names("cannot be read at the source:", damaged)
+    if plan.lack_of_space:
+        click.echo(plan.lack_of_space)
+
+
+def _document_of(plan: BucketPlan) -> dict[str, object]:
+    names = (
+        "name",
+        "objects",
+        "bytes",
+        "equal",
+        "conflicts",
+        "not_supported",
+        "error" if plan.error else "differences",
+    )
+    return {name: getattr(plan, name) for name in names} | (
+        {"errors": plan.damaged.first} if plan.damaged.count else {}
+    )
+
+
+def print_report(report: Report, *, as_json: bool = False) -> None:
+    """Print what an import has done, and what it has left out."""
+    if as_json:
+        document = {
+            "copied": report.copied,
+            "bytes": report.copied_bytes,
+            "read_twice": report.read_twice,
+            "equal": report.equal,
+            "at_source": report.count.source,
+            "present": report.count.present,
+            "only_here": report.count.surplus,
+            "retagged": report.retagged,
+            "deleted": report.deleted,
+            "deleted_at_source": report.outdated,
+            "failed": report.failed.count,
+            "conflicts": report.conflicts.count,
+            "errors": report.failed.first | report.conflicts.first,
+            "not_copied": report.not_copied,
+            "differences": report.differences,
+        }
+        print_json(document)
+        return
+    deleted = f", {report.deleted:,} deleted" if report.deleted else ""
+    retagged = f", {report.retagged:,} of them got other tags or locks" if report.retagged else ""
+    copied = f"{report.copied:,} objects copied ({human_bytes(report.copied_bytes)})"
+    click.echo(f"{copied}, {report.equal:,} equal already{retagged}{deleted}")
+    count = report.count
+    others = f", and {count.surplus:,} others" if count.surplus else ""
+    click.echo(f"this cluster has {count.present:,} of the {count.source:,} objects that the source lists{others}")
+    if report.read_twice:
+        click.echo(
+            f"{report.read_twice:,} copies were only compared with a second reading, because their ETags cannot be "
+            "computed; that does not find damage on the disks of the source"
+        )
+    if report.outdated:
+        click.echo(f"{report.outdated:,} copies are of objects deleted at the source since; --follow deletes them too")
+    _print_list("not copied with them:", report.not_copied)
+    _print_list(_DIFFERENCES, report.differences)
+    _print_names("failed:", report.failed)
+    _print_names("not replaced:", report.conflicts)
+
+
+def _print_names(title: str, names: Names) -> None:
+    more = names.count - len(names.first)
+    lines = [f"{name}: {reason}" for name, reason in names.first.items()]
+    _print_list(title, lines + ([f"and {more:,} more"] if more else []))
+
+
+def _print_list(title: str, lines: list[str]) -> None:
+    if lines:
+        click.echo(title)
+    for line in lines:
+        click.echo(f"  {shown(line)}")

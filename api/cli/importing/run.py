@@ -1,0 +1,198 @@
+"""Plans and runs an import from any source. Nothing here prints."""
+
+import contextlib
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from api.cli.importing.buckets import Import, compared, ends_import
+from api.cli.importing.inventory import Inventory
+from api.cli.importing.listing import keys, list_buckets
+from api.cli.importing.record import Record
+from api.cli.importing.report import Names, Report, Total, progress
+from api.cli.importing.settings import Settings, unsupported, versioning
+from api.cli.importing.source import Source
+from api.cli.importing.source_settings import read_settings
+from api.cli.importing.workers import Workers
+from api.client.endpoint import Access
+from api.client.s3 import S3Client
+from cluster.errors import Refused, TrilithError
+
+JOBS_DEFAULT = 8
+JOBS_MAX = 64
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """How to import.
+
+    `jobs` objects are copied at the same time. `Import` explains `deletes`, `tags` and `opaque_etags`. `record` is a
+    folder for the record, instead of the user's state folder. `progress` gets a line every `progress_s` seconds.
+    `prepare_bucket` is called in each pass, after a bucket exists and before its objects are copied.
+    """
+
+    jobs: int = JOBS_DEFAULT
+    deletes: bool = False
+    tags: bool = False
+    opaque_etags: bool = False
+    record: Path | None = None
+    progress: Callable[[str], None] | None = None
+    progress_s: float = 60.0
+    prepare_bucket: Callable[[str], None] | None = None
+
+
+_DEFAULTS = Options()
+
+
+@dataclass(slots=True)
+class BucketPlan:
+    """What an import of one bucket would do. `objects` and `bytes` are still to copy."""
+
+    name: str
+    objects: int = 0
+    bytes: int = 0
+    equal: int = 0
+    equal_bytes: int = 0
+    conflicts: int = 0
+    not_supported: list[str] = field(default_factory=list)
+    differences: list[str] = field(default_factory=list)
+    damaged: Names = field(default_factory=Names)
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What an import would do. `lack_of_space` is a sentence if the copies do not fit."""
+
+    buckets: list[BucketPlan]
+    lack_of_space: str = ""
+
+    @property
+    def objects(self) -> int:
+        """The versions and delete markers to copy."""
+        return sum(each.objects for each in self.buckets)
+
+    @property
+    def bytes(self) -> int:
+        """The size of the versions to copy."""
+        return sum(each.bytes for each in self.buckets)
+
+    @property
+    def is_possible(self) -> bool:
+        """Whether the plan has found nothing that would make the import fail."""
+        return not self.lack_of_space and not any(each.error or each.damaged.count for each in self.buckets)
+
+
+def plan_import(
+    source: Source, access: Access | None, buckets: Sequence[str] = (), options: Options = _DEFAULTS
+) -> Plan:
+    """Plan the import of `buckets`, by default of all. Without `access`, plan for a cluster that does not exist yet.
+
+    Raises the errors for which `ends_import` is true.
+    """
+    with source.connect() as reader:
+        names = _names(reader, buckets)
+        if access is None:
+            return Plan([_plan_bucket(reader, name, None) for name in names])
+        with S3Client(access) as writer, Record(source.name, access.endpoint, options.record) as record:
+            return Plan([_plan_bucket(reader, name, (writer, record)) for name in names])
+
+
+def run_import(
+    source: Source,
+    access: Access,
+    buckets: Sequence[str] = (),
+    options: Options = _DEFAULTS,
+    report: Report | None = None,
+    plan: Plan | None = None,
+) -> Report:
+    """Copy `buckets`, by default all, in one pass. A repeated call continues an interrupted one.
+
+    Another thread may read `report` meanwhile. A `plan` saves the listing that counts the source for the progress.
+    Raises the errors for which `ends_import` is true.
+    """
+    with opened_import(source, access, buckets, options, report or Report(), plan) as passes:
+        passes.run(buckets or tuple(list_buckets(passes.source)))
+    return passes.report
+
+
+@contextlib.contextmanager
+def opened_import(
+    source: Source, access: Access, buckets: Sequence[str], options: Options, report: Report, plan: Plan | None = None
+) -> Iterator[Import]:
+    """An import with its record, threads and progress, ready to run passes."""
+    with contextlib.ExitStack() as stack:
+        reader, writer = stack.enter_context(source.connect()), stack.enter_context(S3Client(access))
+        record = stack.enter_context(Record(source.name, access.endpoint, options.record))
+        names = _names(reader, buckets)
+        workers = Workers(options.jobs, source.connect, lambda: S3Client(access))
+        stack.callback(workers.close)
+        if options.progress is not None:
+            stack.enter_context(progress(report, _total(source, names, plan), options.progress, options.progress_s))
+        yield Import(
+            reader,
+            writer,
+            workers,
+            record,
+            report,
+            deletes=options.deletes,
+            tags=options.tags,
+            opaque_etags=options.opaque_etags,
+            prepare_bucket=options.prepare_bucket,
+        )
+
+
+def _total(source: Source, names: Sequence[str], plan: Plan | None) -> Total:
+    if plan is not None:
+        objects = plan.objects + sum(each.equal for each in plan.buckets)
+        return Total(objects, plan.bytes + sum(each.equal_bytes for each in plan.buckets), is_known=True)
+    total = Total()
+    threading.Thread(target=total.count, args=(source.connect(), names), daemon=True).start()
+    return total
+
+
+def _names(client: S3Client, buckets: Sequence[str]) -> Sequence[str]:
+    if len(buckets) == 1:
+        _require_bucket(client, buckets[0])
+    return buckets or tuple(list_buckets(client))
+
+
+def _require_bucket(client: S3Client, name: str) -> None:
+    """Raises Refused (NoSuchBucket). The import itself reports all other errors."""
+    try:
+        state = versioning(client, name)
+    except TrilithError:
+        return
+    if state is None:
+        raise Refused("NoSuchBucket", f"the source has no bucket {name!r}")
+
+
+def _plan_bucket(source: S3Client, name: str, cluster: tuple[S3Client, Record] | None) -> BucketPlan:
+    plan = BucketPlan(name)
+    try:
+        with Inventory(source, name) as inventory:
+            plan.damaged, plan.not_supported = inventory.damaged, [*inventory.notes]
+            if cluster is None or versioning(cluster[0], name) is None:
+                for _, there in inventory:
+                    plan.objects += len(there)
+                    plan.bytes += sum(version.size for version in there)
+            else:
+                for _, there, _, difference in compared(inventory, keys(cluster[0], name), cluster[1]):
+                    equal = there[: len(there) - len(difference.missing)]
+                    plan.conflicts += difference.conflict
+                    plan.objects += len(difference.missing)
+                    plan.bytes += sum(version.size for version in difference.missing)
+                    plan.equal += len(equal)
+                    plan.equal_bytes += sum(version.size for version in equal)
+        if cluster is None:
+            plan.not_supported += unsupported(name, read_settings(source, name))
+        else:
+            settings = Settings(source, *cluster)
+            plan.not_supported += settings.unsupported(name)
+            plan.differences = [*settings.differences]
+    except TrilithError as error:
+        if ends_import(error):
+            raise
+        plan.error = f"{error.code}: {error.message}"
+    return plan
