@@ -14,6 +14,7 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.feed import Origin
 from metaraft.protocol.model import Bucket
+from metaraft.protocol.originals import Original
 from metaraft.protocol.replication import VersionOrigin
 
 STEPS_S_MAX = 45.0
@@ -79,6 +80,10 @@ class Call(msgspec.Struct):
     """Whether the request is a copy that stores its bytes anew."""
     replica: VersionOrigin | None = None
     """The origin of the version that it writes, if the request comes from the replication of another cluster."""
+    original: Original | None = None
+    """What the version that it writes keeps of a version in another store."""
+    is_quiet: bool = False
+    """Whether its changes send no notifications."""
     administers: bool = False
     """Whether `api.access.administrators` has allowed the call."""
     is_conditional: bool = False
@@ -161,10 +166,10 @@ class Call(msgspec.Struct):
 
     def origin(self) -> Origin | None:
         """What a change feed records of the call; None if no feed records it."""
-        if self.recorded_client is None:
+        if self.recorded_client is None and not self.is_quiet:
             return None
         name = self.principal.display_name or self.principal.kind
-        return Origin(name, self.recorded_client, self.trace_id, self.post, self.copy)
+        return Origin(name, self.recorded_client or "", self.trace_id, self.post, self.copy, self.is_quiet)
 
     def owner_in(self, bucket: str) -> str:
         """Canonical id of the account that owns an object written by this call."""
@@ -179,5 +184,7 @@ class Call(msgspec.Struct):
         """
         if self.idempotency is None:
             return None
+        if self.original is not None:
+            content = (content, self.original)
         facts = (self.principal.name, operation, bucket, key, self.idempotency, content)
         return blake3(msgspec.msgpack.encode(facts), derive_key_context=_KEY_CONTEXT).digest(16)

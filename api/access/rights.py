@@ -10,6 +10,7 @@ A place is a bucket, or the keys of one that begin with a prefix: `photos`, `pho
 | list | to list keys, versions and uploads |
 | past | to do in snapshots and the history what `read` and `list` allow |
 | snapshot | to take snapshots of a whole bucket, but not to remove them |
+| import | to give new versions of a whole bucket their ids and dates, and to write without notifications |
 | all | all of S3, also to delete versions and, for a whole bucket, to change its settings and to delete it |
 """
 
@@ -19,10 +20,10 @@ from typing import Any, Literal
 
 import msgspec
 
-from api.access.policies.actions import CREATE_SNAPSHOTS, READ_SNAPSHOTS
+from api.access.policies.actions import CREATE_SNAPSHOTS, IMPORT_VERSIONS, READ_SNAPSHOTS
 from cluster.errors import UNDECODABLE, Refused
 
-type Right = Literal["read", "write", "delete", "list", "past", "snapshot", "all"]
+type Right = Literal["read", "write", "delete", "list", "past", "snapshot", "import", "all"]
 
 _ON_OBJECTS: dict[Right, tuple[str, ...]] = {
     "read": ("s3:GetObject*",),
@@ -31,6 +32,7 @@ _ON_OBJECTS: dict[Right, tuple[str, ...]] = {
     "list": ("s3:ListMultipartUploadParts",),
     "past": (),
     "snapshot": (),
+    "import": (),
     "all": ("s3:*",),
 }
 _LOCATION = "s3:GetBucketLocation"
@@ -78,12 +80,13 @@ def rights_of(*grants: Grant) -> Rights:
     """Rights without repetitions. Raises Refused (InvalidArgument) if something is missing."""
     if not grants or not all(grant.places and grant.rights for grant in grants):
         raise Refused(
-            "InvalidArgument", "rights need buckets, and any of read, write, delete, list, past, snapshot, all"
+            "InvalidArgument", "rights need buckets, and any of read, write, delete, list, past, snapshot, import, all"
         )
-    if any(set(grant.rights) <= {"past", "snapshot"} for grant in grants):
-        raise Refused("InvalidArgument", "the rights past and snapshot extend the other rights; give one of them too")
-    if any("snapshot" in grant.rights and place.partition("/")[2] for grant in grants for place in grant.places):
-        raise Refused("InvalidArgument", "the right snapshot is for whole buckets, not for a prefix")
+    if any(set(grant.rights) <= {"past", "snapshot", "import"} for grant in grants):
+        raise Refused("InvalidArgument", "past, snapshot and import extend the other rights; give one of them too")
+    for right in ("snapshot", "import"):
+        if any(right in grant.rights and place.partition("/")[2] for grant in grants for place in grant.places):
+            raise Refused("InvalidArgument", f"the right {right} is for whole buckets, not for a prefix")
     places: dict[tuple[Right, ...], dict[str, None]] = {}
     for grant in grants:
         named = (place[:-1] if place.find("/") == len(place) - 1 else place for place in grant.places)  # `photos/`
@@ -119,6 +122,8 @@ def _statements(grant: Grant) -> list[dict[str, Any]]:
         statements.append(_allow((READ_SNAPSHOTS,), dict.fromkeys([*whole, *prefixes])))
     if "snapshot" in rights:
         statements.append(_allow((CREATE_SNAPSHOTS,), whole))
+    if "import" in rights:
+        statements.append(_allow((IMPORT_VERSIONS,), whole))
     return statements
 
 

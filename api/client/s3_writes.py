@@ -8,9 +8,10 @@ from email.message import Message
 from urllib.parse import quote, urlencode
 
 from api.client.http import Response, status_of
-from api.client.s3 import S3Client
+from api.client.s3 import S3Client, path_of
 from api.http.timestamps import parse_iso_ms
 from api.s3.formats.locks import BYPASS, HOLD, MODE, UNTIL, write_hold, write_retention
+from api.s3.formats.originals import KEEPS_ORIGINALS, lack_in
 from api.s3.protocol import xml
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
@@ -22,6 +23,11 @@ LARGE_PART_BYTES = 512 * MIB
 
 _RETENTION_MS_MIN = 60_000
 """A retention that ends sooner is not copied, because a store refuses a date that has passed by its clock (chosen)."""
+
+
+def why_no_originals(client: S3Client, bucket: str) -> str:
+    """Why a Trilith would refuse or ignore `ORIGINAL` and `QUIET` from this client; empty if it accepts them."""
+    return lack_in(client.headers("HEAD", path_of(bucket), headers={KEEPS_ORIGINALS: "?"}).get(KEEPS_ORIGINALS))
 
 
 def begin_upload(client: S3Client, path: str, headers: dict[str, str]) -> str:

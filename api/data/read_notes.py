@@ -36,7 +36,7 @@ class ReadNotes:
 
     def is_due(self, version: Version) -> bool:
         """Whether reads of a version are noted. They also are if its time is far ahead of this host's clock."""
-        return abs(time.time() - version.created_ms / 1000) >= self._timings.verify_after_read_age_s
+        return abs(time.time() - version.written_ms / 1000) >= self._timings.verify_after_read_age_s
 
     def add(self, space: int, chunk_id: bytes, holders: tuple[bytes, ...]) -> None:
         """Note that a chunk is being read."""

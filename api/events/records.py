@@ -8,7 +8,6 @@ from typing import Any, NamedTuple
 from urllib.parse import quote_plus
 
 from api.http.timestamps import iso_time
-from api.http.version_ids import version_id
 from metaraft.protocol.feed import Change, ChangeKind
 from metaraft.protocol.model import Version
 
@@ -72,7 +71,7 @@ def event_record(change: Change, source: Source, configuration_id: str) -> dict[
     if change.kind not in REMOVING:
         changed |= {"size": change.size, "eTag": change.etag.strip('"')}
     if change.versioned:
-        changed["versionId"] = version_id(change.version, change.null)
+        changed["versionId"] = change.version_id
     changed["sequencer"] = f"{change.revision:016X}"  # of one width, so that sequencers compare as text
     return {
         "eventVersion": "2.1" if name.startswith(("ObjectCreated", "ObjectRemoved", "ObjectRestore")) else "2.3",

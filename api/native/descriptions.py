@@ -7,7 +7,7 @@ import msgspec
 
 from api.data.segments import parts_count
 from api.http.timestamps import iso_time
-from api.http.version_ids import version_id
+from api.http.version_ids import id_of
 from api.native.schema import (
     BucketCaching,
     BucketCompression,
@@ -132,7 +132,7 @@ def version_entry(listed: ListedVersion) -> VersionEntry:
     """A version or delete marker in a listing."""
     return VersionEntry(
         key=listed.key,
-        version_id=version_id(listed.revision, listed.null),
+        version_id=id_of(listed),
         latest=listed.latest,
         delete_marker=listed.delete_marker,
         size=listed.size,

@@ -17,7 +17,6 @@ from blake3 import blake3
 from api.access.authorizer import Authorizer
 from api.http.messages import Response
 from api.http.timestamps import iso_time, parse_iso_ms
-from api.http.version_ids import version_id
 from api.native.bodies import json_response
 from api.native.cursors import Cursors
 from api.native.request import NativeRequest
@@ -155,7 +154,7 @@ class FeedHandlers:
             time=iso_time(change.time_ms),
             kind=change.kind,
             key=change.key,
-            version_id=version_id(change.version, change.null) if change.versioned else None,
+            version_id=change.version_id if change.versioned else None,
             delete_marker=change.is_marker,
             size=change.size,
             etag=change.etag,

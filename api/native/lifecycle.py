@@ -6,7 +6,6 @@ from blake3 import blake3
 from api.access.authorizer import Authorizer
 from api.http.messages import Response
 from api.http.timestamps import iso_time
-from api.http.version_ids import version_id
 from api.native.bodies import json_response, read_whole
 from api.native.cursors import Cursors
 from api.native.headers import named_version
@@ -143,5 +142,5 @@ def _number(name: str, text: str, digits_max: int) -> int:
 
 def _planned(due: Due) -> Planned:
     expiry = due.expiry
-    name = upload_id(expiry.upload_id) if expiry.action == "upload" else version_id(expiry.revision, due.null)
+    name = upload_id(expiry.upload_id) if expiry.action == "upload" else due.version_id
     return Planned(expiry.action, expiry.key, name, due.size, due.rule_id, expiry.storage_class or None)

@@ -6,7 +6,7 @@ from urllib.parse import quote
 import msgspec
 
 from api.http.messages import Response
-from api.http.version_ids import version_id
+from api.http.version_ids import id_of
 from api.native.bodies import json_response, read_json, read_whole
 from api.native.request import NativeRequest
 from api.openapi.operations import described
@@ -95,7 +95,7 @@ class ReplicationHandlers:
     async def failures(self, request: NativeRequest) -> Response:
         """Some of the versions that could not be sent."""
         found = await self.replications.failures(request.bucket, request.call)
-        shown = [Failure(target, one.key, version_id(one.revision, one.null), one.error) for target, one in found]
+        shown = [Failure(target, one.key, id_of(one), one.error) for target, one in found]
         return json_response(200, Failures(shown))
 
     @described("check_replication")

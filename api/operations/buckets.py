@@ -306,6 +306,10 @@ class Buckets:
         if not await self.has_lock(name, call):
             raise Refused("NoObjectLock", f"the bucket {name!r} does not have object lock enabled")
 
+    async def level(self, call: Call) -> int:
+        """The feature level of the cluster, or 0 from the members of releases up to level 3."""
+        return (await read(self._meta, GetSpace(), call)).space.level
+
     async def disks(self, call: Call) -> int:
         """The number of disks that new chunks can be stored on."""
         found = await read(self._meta, GetSpace(), call)

@@ -18,6 +18,7 @@ from api.encryption.choice import Choice, chosen
 from api.encryption.cipher import Checksums, has_sealed
 from api.http.digests import ExpectedDigests
 from api.http.ranges import Span
+from api.http.version_ids import in_commit_key
 from api.kms.names import key_name
 from api.kms.object_keys import ObjectKeys
 from api.operations.buckets import Buckets
@@ -73,7 +74,16 @@ class Copies(Reads):
         new = replace(new, encryption=choice)
         metadata, tags, own = new.description.metadata, new.description.tags, new.description.headers
         requested = None if metadata is None else (metadata.content_type, metadata.headers, metadata.user_metadata)
-        content = (source, requested, tags, source_condition, condition, algorithm, own, *new.key_suffix())
+        content = (
+            in_commit_key(source),
+            requested,
+            tags,
+            source_condition,
+            condition,
+            algorithm,
+            own,
+            *new.key_suffix(),
+        )
         is_durable = True
         while True:
             renewed = self._commits.renewed(call)

@@ -5,6 +5,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from api.access.call import Call
+from api.http.version_ids import in_commit_key
 from api.operations.buckets import Buckets
 from api.operations.commits import commit, read
 from api.operations.lifecycle import stored
@@ -94,7 +95,7 @@ class Lifecycles:
         if not 0 < days <= RESTORE_DAYS_MAX:
             raise Refused("InvalidArgument", f"an object is restored for 1 to {RESTORE_DAYS_MAX} days, not {days}")
         command = RestoreObject(name.bucket, name.key, days, self._cache.day_ms, name.which)
-        commit_key = call.commit_key("RestoreObject", name.bucket, name.key, (days, name.which))
+        commit_key = call.commit_key("RestoreObject", name.bucket, name.key, (days, in_commit_key(name.which)))
         try:
             return await commit(self._meta, command, call, commit_key)
         except Refused as error:

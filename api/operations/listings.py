@@ -101,13 +101,14 @@ class Listing:
             after_key=after_key,
             after_revision=None if after is None else after.revision,
             after_null=after is not None and after.revision is None,
+            after_id="" if after is None else after.version_id,
             with_attributes=with_attributes,
         )
         versions, prefixes, last = await self._fill(
             query,
             limit,
             lambda found: found.versions,
-            lambda after: {"after_key": after[0], "after_revision": after[1], "after_null": False},
+            lambda after: {"after_key": after[0], "after_revision": after[1], "after_null": False, "after_id": ""},
             call,
         )
         if with_attributes:

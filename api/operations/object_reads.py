@@ -20,7 +20,7 @@ from api.http.digests import INLINE_BYTES, ContentDigests, Digester
 from api.http.messages import Buffer, Stream
 from api.http.ranges import Span
 from api.http.records import record
-from api.http.version_ids import version_id
+from api.http.version_ids import id_of
 from api.kms.object_keys import ObjectKeys
 from api.operations.commits import read
 from api.operations.values import Source, Unlocked
@@ -249,7 +249,7 @@ def opened(content: bytes | Stream) -> AbstractAsyncContextManager[AsyncIterator
 
 def _is_deleted(key: str, found: ObjectFound, *, named: bool) -> Refused:
     version = found.version
-    detail = {"delete_marker": "true", "version_id": version_id(version.revision, version.null)}
+    detail = {"delete_marker": "true", "version_id": id_of(version)}
     if not named:
         return Refused(
             "NoSuchKey", f"there is no {key[:200]!r} now: its newest version is a delete marker", detail=detail

@@ -1,8 +1,8 @@
 """Operations on objects: find, read, write, delete, and set tags, an ACL or a lock.
 
 A write reads the bucket's row, stores the body and then commits once. Only the commit decides conditions. A request
-that is certain to fail is refused before its body is read. A request with a client's idempotency key is the exception,
-because the log may hold the result of its first attempt.
+that is certain to fail is refused before its body is read. A request with a client's idempotency key or an original is
+the exception, because it may repeat a write that has succeeded.
 """
 
 from collections.abc import Sequence
@@ -17,7 +17,7 @@ from api.encryption.choice import Choice, chosen
 from api.http.conditions import NO_CONDITION, precondition_failed, with_header, write_must_fail
 from api.http.digests import ExpectedDigests
 from api.http.messages import RequestBody
-from api.http.version_ids import version_id, which_id
+from api.http.version_ids import id_of, in_commit_key, which_id
 from api.kms.object_keys import NewKey
 from api.operations.copies import Copies
 from api.operations.put_command import put_command, storing
@@ -80,7 +80,7 @@ class Objects(Copies):
 
     async def _admit(self, bucket: str, key: str, asked: Choice | None, condition: Condition, call: Call) -> Bucket:
         """Return the bucket's row, or refuse a write that is certain to fail before its body is read."""
-        if condition is NO_CONDITION or call.idempotency is not None:
+        if condition is NO_CONDITION or call.idempotency is not None or call.original is not None:
             return await self._buckets.for_writing(bucket, call, asked)
         current: Version | None = None
         try:
@@ -152,9 +152,9 @@ class Objects(Copies):
         """
         # A bucket without object lock needs no bypass, and its cluster may be below the level that has one.
         bypass = bypass and await self._buckets.has_lock(bucket, call)
-        content = (condition, version, bypass) if bypass else (condition, version)
+        content = (condition, in_commit_key(version), *[bypass] * bypass)
         done = await self._commits.commit(
-            DeleteObject(bucket, key, condition, version, call.principal.name, bypass, call.replica),
+            DeleteObject(bucket, key, condition, version, call.principal.name, bypass, call.replica, call.original),
             call,
             call.commit_key("DeleteObject", bucket, key, content),
         )
@@ -182,7 +182,7 @@ class Objects(Copies):
         for number, failed in done.refused.items():
             outcomes[number] = with_header(Refused(failed.code, failed.message))
         for number, one in done.done.items():
-            shown = None if done.versioning == "off" else version_id(one.revision, one.null)
+            shown = None if done.versioning == "off" else id_of(one)
             outcomes[number] = Deleted(shown, one.delete_marker, one.existed)
         return outcomes
 
@@ -198,12 +198,12 @@ class Objects(Copies):
         Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion; MethodNotAllowed for a delete marker).
         """
         command = SetTags(bucket=bucket, key=key, tags=tags, which=version, sender_version=_sender_version(call))
-        return await self._set(command, call, call.commit_key("SetTags", bucket, key, (tags, version)))
+        return await self._set(command, call, call.commit_key("SetTags", bucket, key, (tags, in_commit_key(version))))
 
     async def set_acl(self, bucket: str, key: str, acl: Acl, call: Call, *, version: Which | None = None) -> str | None:
         """Replace the ACL of the current version, or of the one named. Result and errors as `set_tags`."""
         command = SetAcl(bucket=bucket, key=key, acl=acl, which=version)
-        return await self._set(command, call, call.commit_key("SetAcl", bucket, key, (acl, version)))
+        return await self._set(command, call, call.commit_key("SetAcl", bucket, key, (acl, in_commit_key(version))))
 
     async def set_retention(
         self, name: ObjectName, retention: Retention | None, call: Call, *, bypass: bool
@@ -229,7 +229,9 @@ class Objects(Copies):
         key = await self._keys.open_version(version, place, None, call)
         new = await self._keys.new(Choice("kms", key_id, old.context, bucket_key), place, call, key)
         command = SetObjectKey(name.bucket, name.key, old.key, new.encryption.key, bucket_key, name.which)
-        commit_key = call.commit_key("SetObjectKey", name.bucket, name.key, (key_id, bucket_key, name.which))
+        commit_key = call.commit_key(
+            "SetObjectKey", name.bucket, name.key, (key_id, bucket_key, in_commit_key(name.which))
+        )
         return await self._set(command, call, commit_key)
 
     async def _set(
@@ -250,9 +252,10 @@ class Objects(Copies):
 
 
 def _sender_version(call: Call) -> str:
-    return "" if call.replica is None else version_id(call.replica.revision, null=False)
+    return "" if call.replica is None else f"{call.replica.revision:016x}"
 
 
 def _content(command: SetRetention | SetLegalHold) -> dict[str, object]:
     """The fields that a command has in all releases, so that these derive the same idempotency key."""
-    return {name: value for name, value in msgspec.to_builtins(command).items() if name != "sender_version"}
+    fields = msgspec.to_builtins(in_commit_key(command))
+    return {name: value for name, value in fields.items() if name != "sender_version"}

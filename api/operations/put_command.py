@@ -52,5 +52,6 @@ def put_command(
         lock=new.lock,
         storage_class=new.storage_class,
         origin=call.replica,
+        original=call.original,
         encryption=None if new_key is None else new_key.of_object(((1, stored.size),), stored.checksums),
     )

@@ -15,6 +15,7 @@ from api.access.authorizer import Authorizer
 from api.access.call import Call
 from api.access.check import Check
 from api.access.principal import Context
+from api.http.version_ids import id_of
 from api.operations.commits import read
 from cluster.errors import suppress_refused
 from metaraft.protocol.client import Metadata
@@ -85,7 +86,7 @@ async def _allowed(
     def check(one: Entry) -> Check:
         if isinstance(one, ListedObject):
             return Check(action, bucket, one.key, context)
-        return Check(_OF_VERSION[action], bucket, one.key, context, Which(None if one.null else one.revision))
+        return Check(_OF_VERSION[action], bucket, one.key, context, Which.of(id_of(one)))
 
     return await authorizer.allows_each(bucket, [(check(one), _attributes(one)) for one in entries], call)
 

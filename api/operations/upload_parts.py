@@ -17,6 +17,7 @@ from api.encryption.cipher import ObjectKey
 from api.http.digests import ExpectedDigests
 from api.http.messages import RequestBody
 from api.http.ranges import Span
+from api.http.version_ids import in_commit_key
 from api.kms.object_keys import ObjectKeys
 from api.operations.commits import Commits
 from api.operations.multipart_completion import check_number, part_algorithms
@@ -208,7 +209,7 @@ class UploadParts:
             stop=span.stop,
             source_which=source.version,
         )
-        facts = (target.upload.upload_id, number, source, span, digests.blake3)
+        facts = (target.upload.upload_id, number, in_commit_key(source), span, digests.blake3)
         commit_key = call.commit_key("CopyPart", target.bucket.name, target.upload.key, facts)
         try:
             done = await self._commits.commit(command, self._commits.renewed(call), commit_key)

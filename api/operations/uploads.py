@@ -54,7 +54,7 @@ class _Whole(NamedTuple):
     """With the tag and the sealed checksums of the object."""
     key: ObjectKey | None = None
 
-    def command(self, bucket: str, key: str, upload_id: bytes, condition: Condition) -> CompleteUpload:
+    def command(self, bucket: str, key: str, upload_id: bytes, condition: Condition, call: Call) -> CompleteUpload:
         return CompleteUpload(
             bucket=bucket,
             key=key,
@@ -66,6 +66,7 @@ class _Whole(NamedTuple):
             condition=condition,
             list_tag=b"" if self.encryption is None else self.encryption.list_tag,
             sealed_checksums=b"" if self.encryption is None else self.encryption.checksums,
+            original=call.original,
         )
 
 
@@ -157,7 +158,7 @@ class Uploads:
         while True:
             try:
                 whole = await self._whole(bucket, key, upload_id, parts, expected, encryption, call)
-                command = whole.command(bucket, key, upload_id, condition)
+                command = whole.command(bucket, key, upload_id, condition, call)
                 done = await self._commits.commit(command, self._commits.renewed(call), commit_key)
             except Unavailable as error:
                 if error.code != "UploadChanged" or self._commits.is_over(call):
@@ -178,7 +179,7 @@ class Uploads:
         if parts is not None:
             check_order(parts)
         whole = await self._whole(name.bucket, name.key, upload_id, parts, WholeExpected(None, None, None), None, call)
-        return whole.command(name.bucket, name.key, upload_id, condition)
+        return whole.command(name.bucket, name.key, upload_id, condition, call)
 
     async def _as_before(self, written: Written, which: Which, customer_key: bytes | None, call: Call) -> Written:
         """The result of an earlier attempt, with the encryption and the sealed checksums of its version."""
@@ -231,9 +232,13 @@ class Uploads:
             check_order(parts)
         encryption = page.upload.encryption
         is_locked = encryption is not None and object_key is None
-        least = self._limits.part_bytes_min
+        least = self._limits.part_bytes_min if call.original is None else 0  # a copy keeps the parts of its original
         checksums = object_checksums(page.upload, heads, parts, expected, part_bytes_min=least, is_locked=is_locked)
         sizes = [(part.number, heads[part.number].size) for part in parts]
+        given = "" if call.original is None else call.original.etag
+        if given and "-" not in given and sum(size for _, size in sizes) <= self._limits.inline_bytes:
+            # Listings tell by size and ETag which objects have chunks (`Readability.needs_disks`).
+            raise Refused("InvalidArgument", "an object this small needs an ETag with a dash, or else a single PUT")
         if encryption is not None and object_key is not None:
             encryption = NewKey(object_key, encryption).of_object(sizes, checksums)
         elif encryption is not None:

@@ -18,7 +18,7 @@ from api.access.check import Check
 from api.access.identities import identity_of
 from api.access.keyring import ACCESS_KEY, Keyring
 from api.access.new_policies import parse_new
-from api.access.policies.actions import CREATE_SNAPSHOTS, READ_SNAPSHOTS
+from api.access.policies.actions import CREATE_SNAPSHOTS, IMPORT_VERSIONS, PAST_ACTIONS, READ_SNAPSHOTS
 from api.access.principal import Context
 from api.access.rights import POLICY_NAME, Grant, Right, Rights, policy_of
 from api.operations.commits import commit, read
@@ -58,6 +58,7 @@ _MAIN_ACTIONS: dict[Right, str] = {
     "list": "s3:ListBucket",
     "past": READ_SNAPSHOTS,
     "snapshot": CREATE_SNAPSHOTS,
+    "import": IMPORT_VERSIONS,
 }
 
 
@@ -211,9 +212,11 @@ class Users:
         for place, rights in ((place, grant.rights) for grant in granted.grants for place in grant.places):
             bucket, _, prefix = place.partition("/")
             lacking: list[Right] = []
-            implied = [right for right in _MAIN_ACTIONS if right not in ("past", "snapshot") or right in rights]
+            implied = [
+                right for right, action in _MAIN_ACTIONS.items() if action not in PAST_ACTIONS or right in rights
+            ]
             for right in implied if "all" in rights else rights:
-                on_bucket = right in ("list", "past", "snapshot")
+                on_bucket = right in ("list", "past", "snapshot", "import")
                 key, facts = ("", {"s3:prefix": prefix}) if on_bucket else (f"{prefix}*", {})
                 check = Check(_MAIN_ACTIONS[right], bucket, key, context.with_facts(facts))
                 if not (await self._authorizer.explain(user, check, call)).allowed:

@@ -12,7 +12,7 @@ import msgspec
 from api.encryption.choice import Choice
 from api.encryption.cipher import ObjectKey
 from api.http.records import record
-from api.http.version_ids import version_id
+from api.http.version_ids import id_of
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
@@ -162,12 +162,12 @@ class Unlocked(msgspec.Struct, frozen=True):
 
 def shown_version(bucket: Bucket, version: Version) -> str | None:
     """The version id that responses show, or None if versioning was never enabled for the bucket."""
-    return None if bucket.versioning == "off" else version_id(version.revision, version.null)
+    return None if bucket.versioning == "off" else id_of(version)
 
 
 def done_version(done: ObjectDone) -> str | None:
     """Like `shown_version`, for a version that a command wrote or changed."""
-    return None if done.versioning == "off" else version_id(done.revision, done.null)
+    return None if done.versioning == "off" else id_of(done)
 
 
 def upload_id(raw: bytes) -> str:

@@ -21,7 +21,7 @@ from api.access.call import Call
 from api.access.check import Check
 from api.access.identities import identity_of
 from api.access.new_policies import parse_new
-from api.access.policies.actions import ACTIONS, SNAPSHOT_ACTIONS, action_of, matching_actions
+from api.access.policies.actions import ACTIONS, PAST_ACTIONS, action_of, matching_actions
 from api.access.policies.condition_keys import provider_of
 from api.access.policies.decision import Caller
 from api.access.policies.document import Policy, parse
@@ -192,7 +192,7 @@ def _check_of(action: str, resource: str, context: Context) -> Check:
     except PolicyFault as fault:
         raise Refused("InvalidArgument", f"action: {fault}") from None
     name = next(iter(actions), "")
-    if len(actions) != 1 or not (name.startswith("s3:") or name in SNAPSHOT_ACTIONS):
+    if len(actions) != 1 or not (name.startswith("s3:") or name in PAST_ACTIONS):
         raise Refused("InvalidArgument", f"action is {action[:80]!r}; it must be one of S3, such as s3:GetObject")
     bucket, _, key = resource.removeprefix("arn:aws:s3:::").removeprefix("s3://").partition("/")
     match ACTIONS[name]:

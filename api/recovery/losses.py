@@ -10,7 +10,6 @@ from pathlib import Path
 
 from api.access.principal import account_id
 from api.client.progress import shown
-from api.http.version_ids import version_id
 from api.recovery.remains import Remains
 from chunkd.store.contents import replicas
 from cluster.config import Config
@@ -18,6 +17,7 @@ from cluster.errors import Corrupt
 from cluster.local.hints import program
 from cluster.local.setup import unpack_setup
 from metaraft.protocol.model import Disk
+from metaraft.protocol.originals import version_id
 from metaraft.recovery.rebuild import rebuild
 from metaraft.recovery.salvage.findings import CLOSING_POLICY, Closed, Lost, Surroundings
 from metaraft.recovery.salvage.merge import salvage
@@ -91,7 +91,7 @@ def _lost(one: Lost) -> str:
 
 def _closed(one: Closed, folder: Path, root: str) -> str:
     if one.kind == "copy":
-        version = version_id(one.revision, null=False)
+        version = version_id(one.revision, null=False, stored_id="")
         command = _command(folder, "cp", f"s3://{one.name}", f"s3://{one.former}", "--version-id", version)
         return f"set aside: {one.name}, because {one.reason}. If it is right: {command}"
     policy = f". Its policy was: {one.former.translate({9: ' ', 10: ' ', 13: ' '})}" if one.former else ""
@@ -104,7 +104,7 @@ def _opening(one: Closed, folder: Path, root: str) -> str:
         case "bucket":
             words = ["policy", "set", one.name, "FILE"] if one.former else ["policy", "remove", one.name]
         case "object":
-            words = ["rm", one.name, "--version-id", version_id(one.revision, null=False)]
+            words = ["rm", one.name, "--version-id", version_id(one.revision, null=False, stored_id="")]
         case "clock":
             words = ["clock", "--confirm"]
         case "key":

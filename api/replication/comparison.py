@@ -10,7 +10,6 @@ from api.client.http import status_of
 from api.client.s3 import path_of
 from api.client.s3_writes import lasting_lock, lock_in
 from api.encryption.headers import ALGORITHMS, SSE
-from api.http.version_ids import NULL
 from api.replication.abilities import is_unsupported
 from api.replication.description import ORIGIN
 from api.replication.target import Remote
@@ -48,7 +47,7 @@ def changed_headers(version: Version, shown: Message) -> list[str]:
 
 async def tags_of(remote: Remote, key: str, which: str) -> dict[str, str] | None:
     """The tags of a replica, or None if the target's key may not read them."""
-    query = {"tagging": ""} | ({} if which == NULL else {"versionId": which})
+    query = {"tagging": ""} | remote.version_query(which)
     try:
         found = await remote.run(lambda client: client.document(path_of(remote.target.bucket, key), query))
     except Refused as error:

@@ -44,11 +44,11 @@ class Piece:
     checksums: dict[ChecksumAlgorithm, Checksum] = field(default_factory=dict)
 
 
-def pieces_of(version: Version, heads: Sequence[PartHead]) -> list[Piece]:
+def pieces_of(version: Version, heads: Sequence[PartHead], part_bytes_min: int = PART_BYTES_MIN) -> list[Piece]:
     """The parts of a version as they are, so that the ETag stays, unless S3 does not allow their sizes."""
     shows_md5 = version.encryption is None or version.encryption.mode == "s3"
     if not heads and version.size <= SINGLE_BYTES_MAX:
-        is_md5 = shows_md5 and _MD5.fullmatch(version.etag)
+        is_md5 = shows_md5 and not version.has_given_etag and _MD5.fullmatch(version.etag)
         return [Piece(0, Span(0, version.size), bytes.fromhex(version.etag) if is_md5 else None, version.checksums)]
     pieces, start = [], 0
     for head in heads:
@@ -57,7 +57,7 @@ def pieces_of(version: Version, heads: Sequence[PartHead]) -> list[Piece]:
         )
         start += head.size
     sizes = [head.size for head in heads]
-    if sizes and min(sizes[:-1], default=PART_BYTES_MIN) >= PART_BYTES_MIN and max(sizes) <= SINGLE_BYTES_MAX:
+    if sizes and min(sizes[:-1], default=part_bytes_min) >= part_bytes_min and max(sizes) <= SINGLE_BYTES_MAX:
         return pieces
     return _cut(version.size, LARGE_PART_BYTES)
 

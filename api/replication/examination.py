@@ -38,6 +38,8 @@ async def examine(
     with closing(Remote(target, destination)) as remote, trio.move_on_after(limit_s):
         await remote.probe()
         warnings += filter(None, [await _versioning_warning(remote)])
+        if remote.is_trilith and not remote.keeps_originals:
+            warnings.append(f"replicas get new version ids and dates there, because {remote.why_no_originals}")
         try:
             async with abilities.trial_upload(remote, key, {}):
                 found["write"] = Ability("write", True)

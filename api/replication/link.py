@@ -37,6 +37,7 @@ from metaraft.protocol.commands.replication import (
     RecheckKey,
 )
 from metaraft.protocol.model import Which
+from metaraft.protocol.originals import ORIGINALS_LEVEL
 from metaraft.protocol.queries.replication import GetReplication, ListBacklog
 from metaraft.protocol.queries.targets import GetTarget
 from metaraft.protocol.replication import VERIFYING_LEVEL, Delivery, Link, Route, Waiting, route_of
@@ -287,6 +288,8 @@ class LinkSender:
 
     async def _note_result(self, waiting: Waiting, delivery: Delivery, express: bool) -> None:
         """Waits for a batch only while more keys are in progress than can be sent, so that no connection is idle."""
+        if self._level < ORIGINALS_LEVEL:
+            delivery = replace(delivery, revision=0)
         if len(self._busy) > PARALLEL and not express and self._level >= NoteDeliveries.level_min:
             await self._notes.add(NoteDelivery(waiting.key, waiting.revision, waiting.turn, delivery))
         else:

@@ -14,13 +14,15 @@ from msgspec.structs import replace
 
 from api.client.http import status_of
 from api.client.s3 import path_of
-from api.http.version_ids import NULL, version_id
+from api.http.version_ids import NULL, id_of
 from api.replication.description import ORIGIN, has_room_for_origin
 from api.replication.source import Cluster
 from api.replication.target import Remote
+from api.s3.formats.originals import REVISION
 from api.s3.formats.replication import REPLICA, maybe_origin
 from cluster.errors import Refused
 from metaraft.protocol.model import DeleteMarker, Which
+from metaraft.protocol.originals import revision_in
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.replication import Delivery, VersionOrigin
 
@@ -51,21 +53,25 @@ class Replica:
         self._may_have_original = bool(own.source) and remote.is_trilith
         self.origin = found.version.origin if self._may_have_original else replace(own, source=self._source(writer))
 
-    async def head(self, which: str = NULL, headers: dict[str, str] | None = None) -> Message | None:
+    async def head(self, which: str = "", headers: dict[str, str] | None = None) -> Message | None:
         """The headers of a version at the target, or of the current one. None if there is none."""
         try:
-            return await self._remote.request("HEAD", self.path, version_query(which), headers)
+            return await self._remote.request("HEAD", self.path, self._remote.version_query(which), headers)
         except Refused as error:
             if status_of(error) in ("404", "405") or (
-                status_of(error) == "400" and which != NULL
+                status_of(error) == "400" and which not in ("", NULL)
             ):  # another store's id
                 return None
             raise
 
     async def find(self, headers: dict[str, str] | None = None) -> Message | None:
         """The headers of the replica. If its id is not known, it is found only while it is current."""
-        known = self.delivery.version_id or (self._original_id if self._may_have_original else NULL)
-        for which in dict.fromkeys((known, NULL)):
+        known = self.delivery.version_id
+        if not known and (shown := await self.original(headers)) is not None:
+            return shown
+        if not known and self._remote.is_trilith:
+            known = id_of(self.found.version)
+        for which in (known, "") if self._remote.version_query(known) else ("",):
             if (shown := await self.head(which, headers)) is not None and self.is_in(shown):
                 return shown
         return None
@@ -93,10 +99,12 @@ class Replica:
             query |= {"key-marker": decode(marker.text), "version-id-marker": page.value("NextVersionIdMarker") or ""}
         raise Refused("TooManyVersions", f"the target lists over {_PAGES_MAX} pages of versions for this key")
 
-    async def has_original(self) -> bool:
-        """Whether the version is itself a replica of one that the target has."""
-        shown = await self.head(self._original_id) if self._may_have_original else None
-        return shown is not None and self.is_in(shown)
+    async def original(self, headers: dict[str, str] | None = None) -> Message | None:
+        """The headers of the original, if the version is itself a replica of a version that the target has."""
+        if not self._may_have_original:
+            return None
+        shown = await self.head(f"{self.origin.revision:016x}", (headers or {}) | {REVISION: "true"})
+        return shown if shown is not None and self.is_in(shown) else None
 
     def has_origin(self, shown: Message) -> bool:
         """Whether an object at the target names this version. The source does not count, because a restore by a release
@@ -111,8 +119,11 @@ class Replica:
         version, which = self.found.version, id_in(shown)
         has_size = shown.get("content-length") == str(version.size)
         has_etag = shown.get("etag") == f'"{version.etag}"'
+        has_date = _date_ms(shown) // 1000 == version.created_ms // 1000
+        if self._remote.is_trilith and which == id_of(version) and has_size and has_etag and has_date:
+            return True  # also if both sites have imported the version
         if self._may_have_original:
-            has_own_etag = which == self._original_id and version.encryption is not None
+            has_own_etag = _revision(shown) == self.origin.revision and version.encryption is not None
             return has_size and (has_etag or has_own_etag) and _date_ms(shown) <= self.origin.order_ms
         lacks_origin = self._origin_header not in shown and not self._remote.is_trilith  # it may have had no room
         may_be_current = self.found.current and (has_etag or not has_room_for_origin(version))
@@ -161,7 +172,7 @@ class Replica:
     async def is_kept(self) -> bool:
         """Whether the target can have the replica. One without versioning has only the current versions."""
         return self.found.current or (
-            self.delivery.version_id != NULL
+            (self.delivery.version_id != NULL or (self.found.version.null and self._remote.keeps_originals))
             and await keeps_versions(self._remote, default=bool(self.delivery.version_id))
         )
 
@@ -173,13 +184,9 @@ class Replica:
         )
         return again is not None and (again.version, again.current) == (version, self.found.current)
 
-    @property
-    def _original_id(self) -> str:
-        return version_id(self.origin.revision, null=False)
-
     def _may_be_later(self, shown: Message) -> bool:
-        """For an object without an origin. Where the dates are too close, the id of an original decides."""
-        precedes_original = self._may_have_original and id_in(shown) < self._original_id
+        """For an object without an origin. Where the dates are too close, the revision of an original decides."""
+        precedes_original = self._may_have_original and 0 < _revision(shown) < self.origin.revision
         return _date_ms(shown) + (0 if precedes_original else _CLOCKS_MS) > self.origin.order_ms
 
     def _origin_in(self, shown: Message) -> VersionOrigin | None:
@@ -205,9 +212,14 @@ def id_in(shown: Message) -> str:
     return shown.get("x-amz-version-id", NULL)
 
 
-def version_query(which: str) -> dict[str, str]:
-    """A target without versions has only the current object."""
-    return {} if which == NULL else {"versionId": which}
+def stated_revision(shown: Message) -> int:
+    """The revision that a Trilith states for a version with an original, or 0."""
+    text = shown.get(REVISION, "")
+    return int(text) if text.isascii() and text.isdecimal() and len(text) < 20 else 0
+
+
+def _revision(shown: Message) -> int:
+    return stated_revision(shown) or revision_in(id_in(shown))
 
 
 def _date_ms(shown: Message) -> int:

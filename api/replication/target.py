@@ -20,7 +20,9 @@ from api.client.http import PIECE_BYTES, Response, status_of
 from api.client.s3 import S3Client, path_of
 from api.events.senders import Destination
 from api.http.messages import Buffer
+from api.http.version_ids import NULL
 from api.replication.client import TargetClient
+from api.s3.formats.originals import KEEPS_ORIGINALS, lack_in
 from api.s3.formats.replication import ACCEPTS_REPLICAS
 from api.workers.throttle import Pace
 from cluster.errors import Refused, TrilithError, Unavailable
@@ -120,7 +122,9 @@ class Trial:
 class Remote:
     """One target. Its methods raise the errors of `S3Client`.
 
-    `is_trilith` is known after `probe`. `lacks` has the optional features of S3 that the target has refused, and
+    `is_trilith` and `why_no_originals` are known after `probe`.
+
+    `lacks` has the optional features of S3 that the target has refused, and
     `confirmed` the descriptions of objects that it was seen to keep. `has_litter` tells that a trial could not clean
     up.
 
@@ -137,6 +141,7 @@ class Remote:
         self.slots = trio.Semaphore(PARALLEL)
         self.express_slots = trio.Semaphore(PARALLEL)  # for new writes during a first copy
         self.is_trilith = False
+        self.why_no_originals = lack_in(None)
         self.part_slots = trio.Semaphore(PARTS_PARALLEL)
         self.lacks: set[Hashable] = set()
         self.confirmed: set[Hashable] = set()
@@ -173,7 +178,7 @@ class Remote:
             return
         self._is_reached = False
         try:
-            response = await self.request("HEAD", path_of(self.target.bucket))
+            response = await self.request("HEAD", path_of(self.target.bucket), None, {KEEPS_ORIGINALS: "?"})
         except Refused as error:
             reason = _REASONS.get(status_of(error), error.message)
             if region := (error.detail or {}).get("region") if status_of(error) in ("301", "400") else None:
@@ -181,6 +186,17 @@ class Remote:
             message = f"the bucket {self.target.bucket!r} at {self.target.url} cannot be used: {reason}"
             raise Refused("BadTarget", message) from error
         self._is_reached, self.is_trilith = True, ACCEPTS_REPLICAS in response
+        self.why_no_originals = lack_in(response.get(KEEPS_ORIGINALS))
+
+    @property
+    def keeps_originals(self) -> bool:
+        """Whether replicas keep the ids, dates and ETags of their versions."""
+        return self.is_trilith and not self.why_no_originals
+
+    def version_query(self, which: str) -> dict[str, str]:
+        """The query for the replica with an id, or for the current object if the id is empty. Unless the target keeps
+        originals, `null` means that it has no versions, and so has only the current object."""
+        return {"versionId": which} if which and (which != NULL or self.keeps_originals) else {}
 
     async def request(
         self,

@@ -24,7 +24,7 @@ from api.operations.object_reads import Reads
 from api.replication.abilities import check_key, guards_new_keys, keeps, lack_of_lock, lack_of_tags, loss_refused
 from api.replication.comparison import changed_headers, covers, differences, tags_of
 from api.replication.description import ORIGIN, plain_description
-from api.replication.replica import Replica, id_in, version_query
+from api.replication.replica import Replica, id_in, stated_revision
 from api.replication.target import Remote
 from api.replication.writer import Writer
 from api.s3.formats.replication import REPLICA, origin_text
@@ -96,7 +96,7 @@ class Transfer:
         if asks and (settled := await self._settled(current)) is not None:
             return settled
         try:
-            written = await self._writer.write(self._replica.origin, current)
+            written = await self._writer.write(self._replica, current)
         except Refused as error:
             if error.code == "ReplicaSuperseded":
                 return await self._settled(await self._replica.head()) or await self._superseded()
@@ -137,7 +137,7 @@ class Transfer:
             return Delivery(self.delivery.link, "completed", NULL) if self._replica.is_marker else None
         if self._replica.has_origin(current):
             return await self._update(id_in(current), current)
-        if self._replica.is_followed_by(current) or await self._replica.has_original():
+        if self._replica.is_followed_by(current) or await self._replica.original() is not None:
             return await self._superseded()
         if await self._replica.would_destroy(current):
             message = "the target has the only copy of an object that is newer than this cluster's backup"
@@ -162,7 +162,7 @@ class Transfer:
         if not (self._remote.guards_new_keys and self._is_likely_new):
             return None
         try:
-            written = await self._writer.write(self._replica.origin, None)
+            written = await self._writer.write(self._replica, None)
         except Refused as error:
             if status_of(error) != "412":
                 raise
@@ -179,8 +179,8 @@ class Transfer:
         unless that store has kept an object with the same kind of description before."""
         remote, kind = self._remote, plain_description(self._key, self._version)
         if which is not None and (self._is_trilith or self._replica.is_marker or kind in remote.confirmed):
-            return Delivery(self.delivery.link, "completed", which)
-        shown = await self._replica.head(which or NULL)
+            return Delivery(self.delivery.link, "completed", which, revision=self._writer.revision)
+        shown = await self._replica.head(which or "")
         if self._is_trilith:
             return await self._settled(shown) or Delivery(self.delivery.link, "completed", NULL)
         if shown is None:
@@ -201,10 +201,12 @@ class Transfer:
         present, there = lock_in(shown), await tags_of(remote, key, which)
         if not covers(present, lock) and await keeps("lock", lack_of_lock, remote, key):
             await self._change(
-                lambda client, marks: raise_lock(client, self._replica.path, version_query(which), present, lock, marks)
+                lambda client, marks: raise_lock(
+                    client, self._replica.path, remote.version_query(which), present, lock, marks
+                )
             )
         if there != tags and await keeps("tags", lack_of_tags, remote, key):
-            query, document = {"tagging": "", **version_query(which)}, tagging_document(tags)
+            query, document = {"tagging": "", **remote.version_query(which)}, tagging_document(tags)
             # A key that may neither read nor write tags has left none.
             with nullcontext() if tags or there else suppress_refused("AccessDenied"):
                 await self._change(
@@ -236,4 +238,4 @@ class Transfer:
             case [loss, *_]:
                 what = ", ".join(changed_headers(self._version, shown))[:200] if loss == "headers" else f"its {loss}"
                 raise loss_refused(self._remote.target, loss, f"the replica differs in {what}")
-        return Delivery(self.delivery.link, "completed", which)
+        return Delivery(self.delivery.link, "completed", which, revision=stated_revision(shown))

@@ -16,11 +16,11 @@ import trio
 from api.client.s3 import S3Client, path_of
 from api.http.content_check import CHECK_CONTENT, UNREADABLE
 from api.http.ranges import Span
-from api.http.version_ids import version_id
+from api.http.version_ids import id_of
 from api.operations.replication.configuration import decode, encode
 from api.replication.abilities import check_key
 from api.replication.comparison import differences
-from api.replication.replica import Replica, id_in, version_query
+from api.replication.replica import Replica, id_in
 from api.replication.source import Cluster
 from api.replication.target import Remote
 from api.workers.throttle import Pace
@@ -107,7 +107,7 @@ class Verifier:
             checked=len(results),
             checked_bytes=sum(one.size for one, _ in results),
             differences=tuple(
-                Difference(kind, one.key, version_id(one.revision, one.null), detail[:_DETAIL_CHARACTERS_MAX])
+                Difference(kind, one.key, id_of(one), detail[:_DETAIL_CHARACTERS_MAX])
                 for one, (kind, detail, _) in found
             ),
             repairs=tuple(
@@ -201,7 +201,8 @@ class Verifier:
         names: list[str] = [*await differences(self._remote, replica.key, version, which, shown)]
         etag = shown.get("etag", "").strip('"')
         is_plain = version.encryption is None and "x-amz-server-side-encryption" not in shown
-        has_other_md5 = is_plain and etag != version.etag and all(map(_MD5.fullmatch, (etag, version.etag)))
+        is_comparable = is_plain and not version.has_given_etag
+        has_other_md5 = is_comparable and etag != version.etag and all(map(_MD5.fullmatch, (etag, version.etag)))
         if has_other_md5 or UNREADABLE in shown or (reads and not await self._has_content(replica, which)):
             names.append("content")
         return _Finding("differs", ", ".join(names), which if {*names} <= {"tags", "lock"} else "") if names else None
@@ -209,7 +210,7 @@ class Verifier:
     async def _has_content(self, replica: Replica, which: str) -> bool:
         def digest_there(client: S3Client) -> bytes:
             digest = hashlib.sha256()
-            for piece in client.call("GET", replica.path, query=version_query(which)).pieces():
+            for piece in client.call("GET", replica.path, query=self._remote.version_query(which)).pieces():
                 digest.update(piece)
             return digest.digest()
 

@@ -18,12 +18,13 @@ from msgspec.structs import replace
 
 from api.access.call import Call
 from api.client.http import status_of
+from api.client.parts import PART_BYTES_MIN
 from api.client.s3 import path_of
 from api.client.s3_writes import begin_upload, complete_upload, lasting_lock, md5_header, part_element, stored_parts
 from api.encryption.cipher import ObjectKey
 from api.http.digests import Digester
 from api.http.storage_classes import class_headers
-from api.http.version_ids import NULL
+from api.http.version_ids import NULL, id_of
 from api.operations.object_reads import Reads, opened
 from api.replication import abilities
 from api.replication.abilities import is_unsupported, keeps
@@ -36,8 +37,10 @@ from api.replication.description import (
     object_description,
     pieces_of,
 )
+from api.replication.replica import Replica, stated_revision
 from api.replication.target import Remote, checked_id
 from api.s3.formats.headers import REDIRECT
+from api.s3.formats.originals import ORIGINAL, original_header
 from api.s3.formats.replication import REPLICA, origin_text
 from api.s3.protocol.checksums import elements_of, headers_of
 from cluster.errors import Refused, TrilithError
@@ -45,8 +48,9 @@ from cluster.limits import UPLOAD_PARTS_MAX
 from metaraft.protocol.encryption import EncryptionMode
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, DeleteMarker, Version
+from metaraft.protocol.originals import Original
 from metaraft.protocol.queries.objects import ObjectFound
-from metaraft.protocol.replication import Route, VersionOrigin
+from metaraft.protocol.replication import Route
 
 _SIMPLE = "simple:"
 """Precedes the recorded id of an upload that has `equal_pieces` and no checksum."""
@@ -74,14 +78,21 @@ class Writer:
     has_written: bool = False
     has_lost_parts: bool = False
     aborted: int = 0
+    revision: int = 0
+    """The `stated_revision` of the replica that it has written."""
     _object_key: ObjectKey | None = None
 
-    async def write(self, origin: VersionOrigin, current: Message | None) -> str | None:
+    async def write(self, replica: Replica, current: Message | None) -> str | None:
         """Replace the object whose headers are `current`. Returns the replica's version id, or None if the caller must
         look at the replica. Raises Refused (TargetLacks), and the errors of the target and of reading the version."""
-        remote, version = self.remote, self.found.version
+        remote, version, origin = self.remote, self.found.version, replica.origin
         if remote.is_trilith:
             guard = marks = {REPLICA: origin_text(origin)}
+            if remote.keeps_originals:
+                is_sent_anew = replica.delivery.origin is not None
+                guard = marks | original_header(
+                    Original(id_of(version), version.created_ms, version.etag, is_sent_anew)
+                )
         else:
             guard = {"if-none-match": "*"} if current is None else {"if-match": current.get("etag", "*")}
             marks = {ORIGIN: origin_text(origin)} if has_room_for_origin(version) else {}
@@ -89,7 +100,7 @@ class Writer:
             response = await self._guarded("DELETE", partial(remote.request, "DELETE", self._path, None), guard)
             return response.get("x-amz-version-id", NULL)
         headers = object_description(await self._kept(), self.route, time.time() * 1000, raw=remote.is_trilith) | marks
-        pieces = await self._read_pieces()
+        pieces = await self._read_pieces(keeps_small_parts=ORIGINAL in guard)
         send = self._upload if pieces[0].number else self._put_whole
         own_class = dict(class_headers(version)).get(_CLASS)
         if own_class and _CLASS not in headers and (_CLASS, own_class) not in remote.lacks:
@@ -138,11 +149,13 @@ class Writer:
             version = replace(version, headers={name: one for name, one in version.headers.items() if name != REDIRECT})
         return version
 
-    async def _read_pieces(self) -> list[Piece]:
+    async def _read_pieces(self, *, keeps_small_parts: bool) -> list[Piece]:
         unlocked = await self.reads.unlock(self.found, self.key, None, self.new_call())
         self.found, self._object_key = unlocked.found, unlocked.key
         heads, _ = await self.reads.part_heads(self.found, 0, UPLOAD_PARTS_MAX, self.new_call(), self._object_key)
-        return pieces_of(self.found.version, heads)
+        if any(head.size < PART_BYTES_MIN for head in heads[:-1]) and self.remote.is_trilith:
+            await self.abort()  # an earlier attempt may have cut the content in the other way
+        return pieces_of(self.found.version, heads, 0 if keeps_small_parts else PART_BYTES_MIN)
 
     def _may_simplify(self, error: Refused) -> bool:
         return not self.remote.is_trilith and is_unsupported(error) and error.code != "InvalidStorageClass"
@@ -177,6 +190,7 @@ class Writer:
                 if not sent & lacks:
                     raise
             else:
+                self.revision = stated_revision(response)
                 return response.get("x-amz-version-id", NULL)
 
     async def _find_lacks(self, algorithm: ChecksumAlgorithm | None) -> None:
@@ -246,6 +260,7 @@ class Writer:
             return await self.remote.run(lambda one: complete_upload(one, self._path, upload, parts, sent)[0].headers)
 
         response, self.upload_id = await self._guarded("POST", complete, guard), ""
+        self.revision = stated_revision(response)
         # A continued upload has the tags and the lock of its beginning, and a slow completion names no version.
         return response.get("x-amz-version-id") if stored is None else None
 

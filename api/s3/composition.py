@@ -46,6 +46,7 @@ from api.s3.permissions.bucket_rules import BucketRuleHandlers
 from api.s3.permissions.new_buckets import NewBuckets
 from api.s3.permissions.new_objects import NewObjects
 from api.s3.permissions.object_acls import ObjectAclHandlers
+from api.s3.permissions.originals import Originals
 from api.s3.protocol.long_responses import LongResponses
 from api.s3.protocol.request import Handler, S3Request
 from cluster.config import Config
@@ -106,7 +107,9 @@ def s3_components(
         section.like_minio,
     )
     authentication = SignatureAuthentication(keyring, v2=section.sigv2, now=now)
+    originals = Originals(operations.meta, authorizer)
     return Components(
+        originals=originals,
         authentication=authentication,
         authorizer=authorizer,
         buckets=buckets,
@@ -114,7 +117,7 @@ def s3_components(
         posts=posts,
         listening=Listening(authentication, authorizer, operations, regions, now, with_metadata=section.like_minio),
         handlers={
-            **BucketHandlers(buckets, NewBuckets(acls), regions).table(),
+            **BucketHandlers(buckets, NewBuckets(acls), regions, originals).table(),
             **BucketRuleHandlers(acls).table(),
             **ListingHandlers(buckets, operations.listing, regions, authorizer).table(),
             **ConfigurationHandlers(buckets).table(),

@@ -29,6 +29,7 @@ from api.s3.control import ControlApi, is_control_call
 from api.s3.cross_origin import CorsHandlers
 from api.s3.formats.headers import without_empty
 from api.s3.formats.multipart_form import is_form
+from api.s3.formats.originals import ORIGINAL, QUIET, REVISION
 from api.s3.formats.owners import EXPECTED_OWNER, require_owner
 from api.s3.formats.regions import Regions
 from api.s3.formats.replication import REPLICA
@@ -36,6 +37,7 @@ from api.s3.minio.extension import Extension
 from api.s3.minio.spellings import as_in_minio
 from api.s3.objects.post import FormPosts
 from api.s3.permissions.condition_keys import request_facts
+from api.s3.permissions.originals import Originals
 from api.s3.permissions.replicas import admit_replica
 from api.s3.protocol.address import Address, resolve
 from api.s3.protocol.errors import error_response
@@ -71,6 +73,7 @@ class Components:
     cors: CorsHandlers
     posts: FormPosts
     listening: Listening
+    originals: Originals
     handlers: Mapping[str, Handler]
     domains: tuple[str, ...]
     host_id: str
@@ -128,7 +131,7 @@ class S3Dialect:
             operation = _operation(_target(address), request, query)
             request.notes.action = action_of(operation.name, version="versionId" in query)
 
-    async def _dispatch(self, request: Request, *, shows_missing: bool) -> Response:
+    async def _dispatch(self, request: Request, *, shows_missing: bool) -> Response:  # noqa: PLR0912 - the hot path
         address = self._address(request)
         target, bucket = _target(address), _bucket_name(address.bucket or b"")
         if request.method == "OPTIONS":
@@ -156,6 +159,11 @@ class S3Dialect:
         call = Call(
             sender.principal, request.deadline, request.request_id, invocation, notes=request.notes, context=context
         )
+        if "versionId" in query and REVISION in request.headers and _names_revision(operation, request):
+            query = {
+                **query,
+                "versionId": await self._components.originals.id_at(bucket, key, query["versionId"], call),
+            }
         try:
             await self._authorize(operation, query, bucket, key, call, context, request.headers)
         except Refused as error:
@@ -170,6 +178,8 @@ class S3Dialect:
         admitted = S3Request(request, operation, bucket, key, query, call, sender.payload, context, like_minio)
         if REPLICA in request.headers:
             await admit_replica(self._components.authorizer, admitted)
+        if ORIGINAL in request.headers or QUIET in request.headers:
+            await self._components.originals.admit(admitted)
         try:
             response = await handler(admitted)
         except Refused as error:
@@ -278,6 +288,11 @@ def _without_hoisted(query: Mapping[str, str], headers: Mapping[str, str]) -> di
     """The parameters without the conditions that are also among the headers, where they have their effect."""
     hoisted = headers.keys() & CONDITION_HEADERS
     return {name: value for name, value in query.items() if name.lower() not in hoisted}
+
+
+def _names_revision(operation: Operation, request: Request) -> bool:
+    """Whether `REVISION` counts. It must not lead a presigned URL or a cached response to another version."""
+    return operation.name == "HeadObject" and "authorization" in request.headers
 
 
 def _version_of(query: Mapping[str, str]) -> Which | None:

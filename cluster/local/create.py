@@ -63,7 +63,7 @@ from cluster.twin_files import FORMAT_NAME, disks_below, has_format, twins
 STEWARD_NAME = "steward-1"
 """The one steward of a new cluster."""
 
-FOUNDING_LEVEL = 4
+FOUNDING_LEVEL = 5
 """Feature level of a new cluster: the highest that this program knows."""
 
 DRAFT_NAME = f".{FILE_NAME}.draft"

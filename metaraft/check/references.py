@@ -24,6 +24,7 @@ from metaraft.check.named_keys import compare_key_uses
 from metaraft.check.replication import wrong_backlogs
 from metaraft.check.rewrites import wrong_rewrites
 from metaraft.check.slices import wrong_shares
+from metaraft.check.version_ids import wrong_id_rows
 from metaraft.protocol.check import ChunkCount, UsageCount, WrongCounters
 from metaraft.protocol.model import DEFAULT_SPACE, DeleteMarker, Part, Parts, Usage, Version
 from metaraft.rows.lookups import (
@@ -83,6 +84,7 @@ def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
     found.rewrites += wrong_rewrites(rows, space)
     found.backups += wrong_backups(rows, space)
     found.inventory += wrong_inventory_rows(rows, space)
+    found.version_ids += wrong_id_rows(rows, space)
     found.slices += wrong_shares(rows)
     found.past += wrong_snapshot_rows(rows, space)
     for groups in batched(wrong, max(1, _AT_ONCE_MAX * len(sums) // max(1, chunks)), strict=False):

@@ -15,6 +15,7 @@ class Keyless(msgspec.Struct, frozen=True):
     revision: int | None = None
     upload_id: str = ""
     ended: bool = False
+    stored_id: str = ""
 
 
 class KeyFindings(msgspec.Struct):
@@ -55,7 +56,8 @@ class WrongCounters(msgspec.Struct):
     wrong rows of change feeds, `replication` wrong backlogs, `rewrites` wrong rows of rewrites, `classes` wrong counts
     of storage classes, `past` wrong rows of snapshots and histories, and `lifecycle` buckets whose rows of lifecycle
     rules are missing or left over. `backups` describes wrong records of backups, and `savings` wrong counts of what
-    compression saves. `slices` describes overlapping shares of stewards, and `inventory` wrong rows of inventories."""
+    compression saves. `slices` describes overlapping shares of stewards, and `inventory` wrong rows of inventories.
+    `version_ids` describes wrong rows of given ids."""
 
     wrong_chunks: int = 0
     chunks: list[ChunkCount] = []
@@ -73,3 +75,4 @@ class WrongCounters(msgspec.Struct):
     savings: list[str] = []
     slices: list[str] = []
     inventory: list[str] = []
+    version_ids: list[str] = []

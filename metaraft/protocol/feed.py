@@ -5,11 +5,12 @@ whoever holds it has seen all changes up to that revision. A **subscription** is
 the notifications to one target. `metaraft.state.feed` has the rules.
 """
 
-from typing import Literal
+from typing import ClassVar, Literal
 
 import msgspec
 
 from cluster.limits import KIB
+from metaraft.protocol.originals import version_id
 
 SUBSCRIPTIONS_MAX = 100
 """Subscriptions of one bucket (S3 allows as many notification configurations)."""
@@ -47,7 +48,7 @@ class Origin(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The request that caused a change; empty for the cluster's own work.
 
     `principal` is the caller's name, and `address` the IP address of the client. `post` marks an upload by a browser
-    form, and `copy` a copy that stores its bytes anew.
+    form, and `copy` a copy that stores its bytes anew. The changes of a `quiet` request send no notifications.
     """
 
     principal: str = ""
@@ -55,6 +56,9 @@ class Origin(msgspec.Struct, frozen=True, array_like=True, gc=False):
     request_id: str = ""
     post: bool = False
     copy: bool = False
+    quiet: bool = False
+
+    added: ClassVar = {"quiet": 5}
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -86,6 +90,13 @@ class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
     restored_until_ms: int = 0
     transaction: int = 0
     more: bool = False
+    stored_id: str = ""
+
+    added: ClassVar = {"stored_id": 5}
+
+    @property
+    def version_id(self) -> str:
+        return version_id(self.version, self.null, self.stored_id)
 
 
 class Feed(msgspec.Struct, array_like=True):

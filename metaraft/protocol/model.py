@@ -16,6 +16,7 @@ from metaraft.protocol.encryption import BucketEncryption, Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.iam.rates import Rates
 from metaraft.protocol.locks import BucketLock, Lock
+from metaraft.protocol.originals import NULL, REVISION_DIGITS, revision_in, version_id
 from metaraft.protocol.replication import Delivery, Replicas, VersionOrigin
 
 DEFAULT_SPACE = 1
@@ -249,8 +250,8 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     (Content-Encoding, Cache-Control, ...), with lower-case names. The names in `user_metadata` have no `x-amz-meta-`
     prefix. With `acl` None only the owner has access.
 
-    `null` marks a version that was created while the bucket's versioning was not enabled. Its version id is `null`; the
-    id of any other version is the encoded revision.
+    `null` marks a version that was created while the bucket's versioning was not enabled. Its version id is `null`.
+    `metaraft.protocol.originals` describes the other ids, and the versions that keep the id and date of an original.
     """
 
     revision: int
@@ -274,6 +275,11 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     """The end of its latest restore from an archive, which may have passed."""
     ended: int = 0
     """In a PAST row, the revision at which it was replaced or deleted."""
+    stored_id: str = ""
+    arrived_ms: int = 0
+    """The date of the commit, if `created_ms` is the date of an original."""
+    has_given_etag: bool = False
+    """Whether the ETag is an original's and differs from the computed ETag. It then says nothing about the content."""
 
     added: ClassVar = {
         "acl": 2,
@@ -283,7 +289,15 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
         "storage_class": 3,
         "restored_until_ms": 3,
         "ended": 3,
+        "stored_id": 5,
+        "arrived_ms": 5,
+        "has_given_etag": 5,
     }
+
+    @property
+    def written_ms(self) -> int:
+        """The date at which this cluster stored the version."""
+        return self.arrived_ms or self.created_ms
 
     @property
     def saved_bytes(self) -> int:
@@ -301,7 +315,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     @property
     def origin(self) -> VersionOrigin:
         """What identifies the version in all clusters. The source is empty unless the version is a replica."""
-        return VersionOrigin("", self.revision, self.created_ms) if self.replicas is None else self.replicas.origin
+        return VersionOrigin("", self.revision, self.written_ms) if self.replicas is None else self.replicas.origin
 
     def delivery(self, link: int) -> Delivery | None:
         """Its state on a link of replication, if it is meant for that link."""
@@ -309,9 +323,23 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Which(msgspec.Struct, frozen=True, array_like=True):
-    """Names one version of a key by its revision. The revision None names the key's null version."""
+    """Names one version of a key by its `version_id`, or without an id by its revision. The revision None names the
+    key's null version."""
 
     revision: int | None = None
+    version_id: str = ""
+
+    # Below level 5 each id is a revision. So a program that drops the id finds the same version by `revision`.
+    added: ClassVar = {"version_id": 1}
+
+    @classmethod
+    def of(cls, text: str) -> Self:
+        """The version with an id. No version has the revision 0."""
+        return cls() if text == NULL else cls(revision_in(text) if len(text) == REVISION_DIGITS else 0, text)
+
+    def names(self, revision: int, null: bool, stored_id: str) -> bool:
+        """Whether a version at a possible revision is the named one. A null version cannot be named by its revision."""
+        return not null and self.version_id in ("", version_id(revision, null, stored_id))
 
 
 class Upload(msgspec.Struct, frozen=True, array_like=True):

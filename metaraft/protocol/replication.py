@@ -101,8 +101,10 @@ class Delivery(msgspec.Struct, frozen=True, array_like=True):
     upload_id: str = ""
     origin: VersionOrigin | None = None
     purpose: Literal["", "change", "overwrite"] = ""
+    revision: int = 0
+    """The revision of the replica in another Trilith, unless `version_id` begins with it."""
 
-    added: ClassVar = {"origin": 4, "purpose": 4}
+    added: ClassVar = {"origin": 4, "purpose": 4, "revision": 5}
 
 
 class Replicas(msgspec.Struct, frozen=True, array_like=True):
@@ -237,3 +239,6 @@ class Waiting(msgspec.Struct, frozen=True, array_like=True):
     turn: int
     error: str = ""
     failed: bool = False
+    stored_id: str = ""
+
+    added: ClassVar = {"stored_id": 5}

@@ -38,8 +38,9 @@ class ObjectDone(msgspec.Struct, frozen=True, tag="object_done"):
     versioning: Versioning = "off"
     lifecycle: int = 0
     tags: dict[str, str] = {}
+    stored_id: str = ""
 
-    added: ClassVar = {"lifecycle": 3, "tags": 3}
+    added: ClassVar = {"lifecycle": 3, "tags": 3, "stored_id": 5}
 
 
 class UploadDone(msgspec.Struct, frozen=True, tag="upload_done"):
@@ -171,6 +172,9 @@ class DeletionDone(msgspec.Struct, frozen=True, array_like=True):
     existed: bool
     null: bool
     delete_marker: bool
+    stored_id: str = ""
+
+    added: ClassVar = {"stored_id": 5}
 
 
 class ObjectsDeleted(msgspec.Struct, frozen=True, tag="objects_deleted"):

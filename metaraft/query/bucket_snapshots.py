@@ -9,7 +9,7 @@ from itertools import islice
 
 from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
 from metaraft.protocol.bucket_snapshots import Point
-from metaraft.protocol.model import Bucket, Version, Which
+from metaraft.protocol.model import Bucket, Version
 from metaraft.protocol.queries.bucket_snapshots import (
     DiffBucket,
     Difference,
@@ -32,7 +32,7 @@ from metaraft.protocol.queries.objects import (
 from metaraft.protocol.results import Failed
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, Span, after_key, group_of, span_after
 from metaraft.query.list_objects import attributes_of, decode_head, entry_bytes, listed_object
-from metaraft.query.list_versions import listed_version
+from metaraft.query.list_versions import listed_version, marker_revision
 from metaraft.rows.bucket_snapshots.differences import differences
 from metaraft.rows.bucket_snapshots.snapshots import snapshots_of
 from metaraft.rows.bucket_snapshots.timeline import (
@@ -144,10 +144,7 @@ def list_view_versions(view: View, query: ListVersions, rows_max: int) -> Versio
     """As `list_versions`, in a view."""
     prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
     marker, nul, _ = query.after_key.encode().partition(_NUL)
-    revision = query.after_revision
-    if query.after_null:
-        null = view.named(marker, Which()) if len(marker) <= KEY_BYTES_MAX else None
-        revision = REVISION_MAX if null is None else revision_of(null[0])
+    revision = marker_revision(view, marker, query)
     span = _span(view, prefix, b"" if nul else delimiter, marker, revision)
     limit = min(query.limit, LIST_LIMIT_MAX)
     if span is None or limit < 1:

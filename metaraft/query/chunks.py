@@ -307,7 +307,15 @@ def _parts(rows: Reader, space: int, key: bytes, value: bytes, skip: int) -> tup
     version = decode_version(value)
     name = key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]
     head = Reference(
-        bucket.name, name.decode(), version.revision, version.null, b"", bucket.scheme, (), bool(version.ended)
+        bucket.name,
+        name.decode(),
+        version.revision,
+        version.null,
+        b"",
+        bucket.scheme,
+        (),
+        bool(version.ended),
+        version.stored_id,
     )
     match version.body:
         case Parts(parts):

@@ -56,6 +56,8 @@ class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
     replicas: msgspec.Raw = _NIL
     storage_class: StorageClass | None = None
     restored_until_ms: int = 0
+    ended: int = 0
+    stored_id: str = ""
 
     @property
     def class_name(self) -> str:

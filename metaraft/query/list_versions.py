@@ -5,12 +5,15 @@ Each row that is read is an entry or stands for a common prefix, so a page reads
 position in the listing order: the version that it names need not exist.
 """
 
-from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.model import Bucket
+from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
+from metaraft.protocol.model import Bucket, Which
+from metaraft.protocol.originals import NULL
 from metaraft.protocol.queries.objects import ListedVersion, ListVersions, VersionsFound
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, scan_groups, span_after
 from metaraft.query.list_objects import attributes_of, decode_head
-from metaraft.query.objects import newest_version, null_version
+from metaraft.query.objects import newest_version
+from metaraft.rows.bucket_snapshots.versions import revision_of
+from metaraft.rows.bucket_snapshots.view import View
 from metaraft.rows.lookups import decode_version
 from metaraft.rows.schema import (
     REVISION_MAX,
@@ -22,6 +25,7 @@ from metaraft.rows.schema import (
     versions_key,
     versions_stop,
 )
+from metaraft.rows.version_ids import former_revision
 
 
 def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: int) -> VersionsFound:
@@ -60,14 +64,19 @@ def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: i
 def _after_version(rows: Reader, bucket: Bucket, key: bytes, query: ListVersions) -> bytes:
     """The least row key after the version that `query` names as its marker."""
     versions = versions_key(bucket.space, bucket.bucket_id, key)
-    if query.after_null:
-        newest = newest_version(rows, bucket, key)
-        null = None if newest is None else null_version(rows, bucket, key, newest)
-        # If it was deleted since, start at the newest version: listing some twice is better than missing some.
-        return versions if null is None else null[0] + b"\x00"
-    if query.after_revision is None:
+    if (revision := marker_revision(View(rows, bucket, None), key, query)) is None:
         return versions_stop(versions)
-    return version_key(versions, min(max(query.after_revision, 0), REVISION_MAX)) + b"\x00"
+    return version_key(versions, min(max(revision, 0), REVISION_MAX)) + b"\x00"
+
+
+def marker_revision(view: View, key: bytes, query: ListVersions) -> int | None:
+    """The revision of `key` after which a page starts. None means after all versions of the key."""
+    named = NULL if query.after_null else query.after_id
+    if not named or len(key) > KEY_BYTES_MAX:
+        return query.after_revision
+    if (row := view.named(key, Which.of(named))) is not None:
+        return revision_of(row[0])
+    return former_revision(view.rows, view.bucket, versions_key(view.bucket.space, view.bucket.bucket_id, key), named)
 
 
 def listed_version(rows: Reader, key: str, value: bytes, query: ListVersions, *, latest: bool) -> ListedVersion:
@@ -77,6 +86,7 @@ def listed_version(rows: Reader, key: str, value: bytes, query: ListVersions, *,
         key=key,
         revision=head.revision,
         null=head.null,
+        stored_id=head.stored_id,
         latest=latest,
         delete_marker=head.delete_marker,
         created_ms=head.created_ms,

@@ -32,7 +32,6 @@ from metaraft.rows.lookups import (
 )
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
-    REVISION_MAX,
     UPLOAD_ID_BYTES,
     Kind,
     Reader,
@@ -46,6 +45,7 @@ from metaraft.rows.schema import (
     versions_key,
     versions_stop,
 )
+from metaraft.rows.version_ids import candidates
 
 REFERENCES_MAX = 256
 """Chunk references in one response with more than one part: 2 GiB of full chunks, read in about 2 ms."""
@@ -160,11 +160,14 @@ def newest_version(rows: Reader, bucket: Bucket, key: bytes) -> _Row | None:
 def named_version(rows: Reader, bucket: Bucket, key: bytes, which: Which, newest: _Row) -> _Row | None:
     """The row of the version that `which` names. Returns the `newest` object itself if that is the named version. A
     null version cannot be named by its revision."""
-    revision = which.revision
-    if revision is None:
+    if which.revision is None:
         return null_version(rows, bucket, key, newest)
-    found = _at(rows, bucket, key, revision, newest) if 0 <= revision <= REVISION_MAX else None
-    return None if found is None or decode_head(found[1]).null else found
+    for revision in candidates(rows, versions_key(bucket.space, bucket.bucket_id, key), which):
+        if (found := _at(rows, bucket, key, revision, newest)) is not None:
+            head = decode_head(found[1])
+            if which.names(revision, head.null, head.stored_id):
+                return found
+    return None
 
 
 def null_version(rows: Reader, bucket: Bucket, key: bytes, newest: _Row) -> _Row | None:

@@ -77,4 +77,6 @@ def object_in(rows: Reader, row_key: bytes, row: Version | Upload, named_key: st
     if isinstance(row, Upload):
         return Keyless(bucket, row.key, named_key, upload_id=row.upload_id.hex())
     key = row_key[VERSION_HEAD_BYTES:].partition(b"\x00")[0].decode()
-    return Keyless(bucket, key, named_key, None if row.null else row.revision, ended=bool(row.ended))
+    return Keyless(
+        bucket, key, named_key, None if row.null else row.revision, ended=bool(row.ended), stored_id=row.stored_id
+    )

@@ -39,6 +39,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | SIGN_OUT | hash of a key or of a role's user | `SignOuts` |
 | VERSION | space, bucket id, key, `0x00`, ~revision | `Version`; the newest of a key comes first |
 | NULL | space, bucket id, key, `0x00` | revision of the key's null version, if that is not the newest version |
+| GIVEN_ID | space, bucket id, key, `0x00`, hash of the id, ~revision | empty: see `metaraft.rows.version_ids` |
 | PAST to ENDED_JOB | space, bucket's or job's id, ... | see `metaraft.rows.bucket_snapshots` and `metaraft.rows.jobs` |
 | UPLOAD | space, bucket id, key, `0x00`, upload id | `Upload` |
 | PART | space, upload id, number | `PartHead` of an upload, or of the object completed from it |
@@ -93,7 +94,7 @@ from metaraft.protocol.model import Coded, Part, Replicated, Scheme, Versioning
 SCHEMA = 1
 """Version of the row formats. A store with another schema is refused."""
 
-LEVEL = 4
+LEVEL = 5
 """Highest feature level that this program knows."""
 
 REVISION_MAX = (1 << 64) - 1
@@ -144,6 +145,7 @@ class Kind(enum.IntEnum):
     PART_CHUNKS = 0x25
     ASSEMBLY = 0x26
     CONVERSION = 0x27
+    GIVEN_ID = 0x28
     LIFECYCLE_RULES = 0x2C
     LIFECYCLE_SCAN = 0x2D
     LIFECYCLE_TOTALS = 0x2E

@@ -4,7 +4,7 @@
   has not certainly come (`metaraft.protocol.clock`). `metaraft.state.versions` asks `protection` before each removal.
 * The API decides who may bypass the mode GOVERNANCE. A bypass lifts neither COMPLIANCE nor a hold.
 * Only a bucket with object lock has locked versions. Such a bucket keeps its object lock, and its versioning stays
-  enabled. So no write and no delete marker ever replaces one of its versions.
+  enabled. So only a write with a given id `null` replaces one of its versions, and that write asks `protection` too.
 * A delete marker is never locked.
 """
 

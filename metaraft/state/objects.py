@@ -4,7 +4,7 @@
 Rules:
 
 * A command checks everything before it writes the first row.
-* A version gets its revision and its creation time here.
+* A version gets its revision and its creation time here, unless it keeps the time of an original.
 * A replaced or deleted version leaves its bucket and the usage counters at once. Its references go to a trash row,
   unless a snapshot or the history preserves the version.
 """
@@ -28,6 +28,7 @@ from metaraft.protocol.conditions import unmet
 from metaraft.protocol.envelope import ObjectName, access_of
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Assembled, Body, Bucket, DeleteMarker, Inline, Part, Parts, Version
+from metaraft.protocol.originals import Original
 from metaraft.protocol.results import DeletionDone, Failed, ObjectDone, ObjectsDeleted, Result, refused
 from metaraft.protocol.rewrites import goal_of
 from metaraft.rows.encoding import encode_row
@@ -39,6 +40,7 @@ from metaraft.state.counters import Counters
 from metaraft.state.feed.changes import feed_full, record_changed
 from metaraft.state.key_uses import recount
 from metaraft.state.locks import invalid_lock, new_lock, weakening
+from metaraft.state.originals import admit_original
 from metaraft.state.references import ChunkChange, check_copy, check_new, check_shared, write_references
 from metaraft.state.replication_backlog import as_replica, note_changed, superseded
 from metaraft.state.trash import share_parts
@@ -76,7 +78,13 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
     if reason is not None:
         return refused("BadBody", reason)
     newest = newest_version(counters, place)
-    failed = unmet(command.condition, present(newest), command.key) or no_room(counters, place, newest, command.size)
+    if (original := command.original) is not None:
+        admitted = admit_original(counters, place, newest, original, command.origin, (command.size, command.etag))
+        if not isinstance(admitted, Original):
+            return admitted
+        original = admitted
+    failed = unmet(command.condition, present(newest), command.key)
+    failed = failed or no_room(counters, place, newest, command.size, original)
     failed = superseded(command.origin, newest and newest.version) or failed
     failed = failed or against_default(place.bucket, command.encryption)
     if failed is not None:
@@ -106,7 +114,7 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
         storage_class=storage_class,
     )
     write_references(counters, space, changes)
-    return add_version(counters, place, newest, version)
+    return add_version(counters, place, newest, version, original=original)
 
 
 def _invalid_body(body: Body, size: int) -> str | None:
@@ -184,6 +192,7 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
         created_ms=counters.state.date_ms,
         size=source.size,
         etag=source.etag,
+        has_given_etag=source.has_given_etag,
         content_type=replaced[0],
         body=source.body,
         headers=replaced[1],
@@ -235,10 +244,15 @@ def delete_object(
         return failed
     which = command.which
     place = place_of(bucket, command.key)
-    newest = found = None
+    newest = found = original = None
     if isinstance(place, Place):
         newest = newest_version(counters, place)
         found = newest if which is None else named_version(counters, place, which, newest)
+        if which is None and command.original is not None:
+            admitted = admit_original(counters, place, newest, command.original, command.origin, None)
+            if not isinstance(admitted, Original):
+                return admitted
+            original = admitted
     failed = superseded(command.origin, newest and newest.version) or unmet(
         command.condition, present(found), command.key
     )
@@ -246,7 +260,7 @@ def delete_object(
         return failed
     now = counters.state.date_ms
     if isinstance(place, Place) and which is None and bucket.versioning != "off":
-        return _add_marker(counters, place, newest, command, send=send)
+        return _add_marker(counters, place, newest, command, original, send=send)
     if newest is None or found is None or isinstance(place, Failed):
         null = which is None or which.revision is None
         return ObjectDone(
@@ -286,12 +300,20 @@ def delete_objects(counters: Counters, bucket: Bucket, command: DeleteObjects) -
         if isinstance(result, Failed):
             deleted.refused[number] = result
         else:
-            deleted.done[number] = DeletionDone(result.revision, result.existed, result.null, result.delete_marker)
+            deleted.done[number] = DeletionDone(
+                result.revision, result.existed, result.null, result.delete_marker, result.stored_id
+            )
     return deleted
 
 
 def _add_marker(
-    counters: Counters, place: Place, newest: Found | None, command: DeleteObject, *, send: bool
+    counters: Counters,
+    place: Place,
+    newest: Found | None,
+    command: DeleteObject,
+    original: Original | None,
+    *,
+    send: bool,
 ) -> ObjectDone:
     marker = Version(
         revision=counters.revise(place.bucket.space),
@@ -304,7 +326,7 @@ def _add_marker(
         null=makes_null(place.bucket),
         replicas=as_replica(command.origin),
     )
-    return add_version(counters, place, newest, marker, send=send)
+    return add_version(counters, place, newest, marker, send=send, original=original)
 
 
 def set_tags(counters: Counters, bucket: Bucket, command: SetTags) -> Result:

@@ -16,6 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from metaraft.protocol.model import Bucket, DeleteMarker, Version
+from metaraft.protocol.originals import ORIGINALS_LEVEL, REVISION_DIGITS
 from metaraft.protocol.replication import (
     VERIFYING_LEVEL,
     Delivery,
@@ -58,7 +59,7 @@ def note_added(
     """A new version as it is to be stored after `newest`. With `send`, it enters the backlogs that it is meant for."""
     if version.replicas is not None or not (bucket.replication or (newest and newest.replicas)):
         return version
-    order_ms = max(version.created_ms, 0 if newest is None else newest.origin.order_ms + 1)
+    order_ms = max(version.written_ms, 0 if newest is None else newest.origin.order_ms + 1)
     version = replace(version, replicas=Replicas(VersionOrigin("", version.revision, order_ms)))
     for link in stored.links_of(counters.rows, bucket) if send else ():
         if (route := route_for(counters, bucket, link, key, version)) is None:
@@ -79,7 +80,7 @@ def note_changed(
     counters: Counters, bucket: Bucket, key: str, old: Version, new: Version, sender_version: str = ""
 ) -> Version:
     """A changed version as it is to be stored. Its replicas are to get its new tags, lock or kind of encryption. If the
-    change comes from another site, `sender_version` is the version's id there."""
+    change comes from another site, `sender_version` is the version's revision there."""
     is_changed = (old.tags, old.lock) != (new.tags, new.lock)
     follows_all = counters.state.level >= VERIFYING_LEVEL
     if new.origin.source:
@@ -93,7 +94,7 @@ def note_changed(
     for delivery in new.replicas.deliveries:
         if (
             delivery.link in bucket.replication
-            and delivery.version_id not in senders
+            and _name_at_target(counters, delivery) not in senders
             and (
                 delivery.state == "completed"
                 or stored.find_waiting(counters.rows, bucket.space, delivery.link, key, new.revision)
@@ -108,6 +109,14 @@ def note_changed(
         if known is not None and known.version_id:
             let_go_first(counters, bucket, link, key)
     return new
+
+
+def _name_at_target(counters: Counters, delivery: Delivery) -> str:
+    """The `sender_version` of the changes that come from a replica. Its id does not serve, because the replicas at
+    several targets have the same id."""
+    if counters.state.level < ORIGINALS_LEVEL:
+        return delivery.version_id
+    return f"{delivery.revision:016x}" if delivery.revision else delivery.version_id[:REVISION_DIGITS]
 
 
 def note_removed(counters: Counters, bucket: Bucket, key: str, version: Version) -> None:
@@ -278,7 +287,15 @@ def enqueue(counters: Counters, bucket: Bucket, delivery: Delivery, key: str, ve
     if old is None:
         _settle(counters, bucket, delivery.link, version)
     since_ms = max(0, counters.state.date_ms) if old is None else old.since_ms
-    new = Waiting(key, version.revision, version.null, version.size, since_ms, counters.revision(bucket.space))
+    new = Waiting(
+        key,
+        version.revision,
+        version.null,
+        version.size,
+        since_ms,
+        counters.revision(bucket.space),
+        stored_id=version.stored_id,
+    )
     put_waiting(counters, bucket.space, delivery.link, old, new)
     return with_delivery(bucket, version, replace(delivery, state="pending"))
 

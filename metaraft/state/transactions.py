@@ -169,6 +169,7 @@ def add_shared(counters: Counters, origin: Bucket, source: Version, place: Place
         created_ms=counters.state.date_ms,
         size=source.size,
         etag=source.etag,
+        has_given_etag=source.has_given_etag,
         content_type=source.content_type,
         body=source.body,
         headers=source.headers,

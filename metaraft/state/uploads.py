@@ -19,6 +19,7 @@ from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, Crea
 from metaraft.protocol.conditions import unmet
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import Assembled, Bucket, Upload, Version
+from metaraft.protocol.originals import Original
 from metaraft.protocol.results import Failed, ObjectDone, Result, UploadDone, refused
 from metaraft.protocol.rewrites import goal_of
 from metaraft.rows.encoding import encode_row
@@ -27,6 +28,7 @@ from metaraft.state.classes import count_member, named_class
 from metaraft.state.counters import Counters
 from metaraft.state.key_uses import recount, unusable_key
 from metaraft.state.locks import new_lock
+from metaraft.state.originals import admit_original
 from metaraft.state.parts import OpenUpload, find_upload, part_heads
 from metaraft.state.replication_backlog import as_replica, superseded
 from metaraft.state.trash import add_trash, find_assembly
@@ -108,7 +110,15 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
     place = place_of(bucket, command.key)
     assert isinstance(place, Place), "create_upload checked the key"
     newest = newest_version(counters, place)
-    failed = unmet(command.condition, present(newest), command.key) or no_room(counters, place, newest, 0)
+    size = sum(heads[number].size for number in command.parts)
+    if (original := command.original) is not None:
+        admitted = admit_original(counters, place, newest, original, upload.origin, (size, command.etag))
+        if isinstance(admitted, ObjectDone):
+            end_upload(counters, found)
+        if not isinstance(admitted, Original):
+            return admitted
+        original = admitted
+    failed = unmet(command.condition, present(newest), command.key) or no_room(counters, place, newest, 0, original)
     failed = failed or unusable_key(counters, upload.encryption)
     failed = superseded(upload.origin, newest and newest.version) or failed
     if failed is not None:
@@ -116,7 +126,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
     version = Version(
         revision=counters.revise(bucket.space),
         created_ms=counters.state.date_ms,
-        size=sum(heads[number].size for number in command.parts),
+        size=size,
         etag=command.etag,
         content_type=upload.content_type,
         body=Assembled.of(upload.upload_id, [heads[number] for number in command.parts]),
@@ -141,7 +151,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
     unlisted = tuple(sorted(heads.keys() - command.parts))
     rows = (PartRows(upload.upload_id, unlisted),) if unlisted else ()
     converted = all(map(goal_of(bucket, version).has, (heads[number] for number in command.parts)))
-    return add_version(counters, place, newest, version, rows, converted=converted)
+    return add_version(counters, place, newest, version, rows, converted=converted, original=original)
 
 
 def _encryption_of(upload: Upload, command: CompleteUpload) -> Encryption | None:
@@ -161,7 +171,7 @@ def _completed_before(counters: Counters, bucket: Bucket, command: CompleteUploa
     if assembly is None:
         return None
     found = version_at(counters, place, assembly.revision)  # no other key has a version of that revision
-    if found is None or found.version.etag != command.etag:
+    if found is None or found.version.etag != ((command.original and command.original.etag) or command.etag):
         return None
     return version_added(bucket, found.version, assembly.versioning, existed=assembly.existed)
 

@@ -2,7 +2,8 @@
 
 Rules (S3 User Guide: 'Retaining multiple versions of objects with S3 Versioning', 'How S3 Versioning works'):
 * Each version of a key is one row, and the row of the newest version sorts first. A version is a null version if it was
-  created while the bucket's versioning was off or suspended. A key has at most one null version.
+  created while the bucket's versioning was off or suspended, or if its original is a null version. A key has at most
+  one null version.
 * **A key has a NULL row if and only if it has a null version that is not its newest version.** The NULL row names that
   version. So two reads find the null version, however many versions the key has, and each operation here touches O(1)
   rows.
@@ -26,6 +27,8 @@ from metaraft.protocol.conditions import Present
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import GRANTS_MAX, Acl
 from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Parts, Version, Versioning, Which
+from metaraft.protocol.new_ids import new_id
+from metaraft.protocol.originals import NULL, ORIGINALS_LEVEL, Original
 from metaraft.protocol.results import Failed, ObjectDone, refused
 from metaraft.protocol.rewrites import goal_of
 from metaraft.rows.bucket_snapshots.versions import Heads, is_covered, preserved_key
@@ -33,7 +36,6 @@ from metaraft.rows.bucket_snapshots.view import view_of_alias
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.quotas import frees_room, over_quota
 from metaraft.rows.schema import (
-    REVISION_MAX,
     PartRows,
     Trash,
     invalid_key,
@@ -42,6 +44,7 @@ from metaraft.rows.schema import (
     versions_key,
     versions_stop,
 )
+from metaraft.rows.version_ids import candidates, given_id_key
 from metaraft.state.bucket_snapshots.history import note_time
 from metaraft.state.bucket_snapshots.preserving import keep_heads, keep_version
 from metaraft.state.classes import count_member
@@ -151,8 +154,11 @@ def named_version(counters: Counters, place: Place, which: Which, newest: Found 
     """The version that `which` names. A null version cannot be named by its revision."""
     if which.revision is None:
         return _null_version(counters, place, newest)
-    found = version_at(counters, place, which.revision) if 0 <= which.revision <= REVISION_MAX else None
-    return None if found is None or found.version.null else found
+    for revision in candidates(counters.rows, place.versions, which):
+        found = version_at(counters, place, revision)
+        if found is not None and which.names(revision, found.version.null, found.version.stored_id):
+            return found
+    return None
 
 
 def _null_version(counters: Counters, place: Place, newest: Found | None) -> Found | None:
@@ -227,8 +233,10 @@ def present(found: Found | None) -> Present | None:
 # ---- adding and removing
 
 
-def makes_null(bucket: Bucket) -> bool:
+def makes_null(bucket: Bucket, original: Original | None = None) -> bool:
     """Whether a new version in this bucket is a null version."""
+    if original is not None and original.version_id:
+        return original.version_id == NULL
     return bucket.versioning != "enabled"
 
 
@@ -241,7 +249,9 @@ def prefix_busy(bucket: Bucket, key: str) -> Failed | None:
     )
 
 
-def no_room(counters: Counters, place: Place, newest: Found | None, size: int) -> Failed | None:
+def no_room(
+    counters: Counters, place: Place, newest: Found | None, size: int, original: Original | None = None
+) -> Failed | None:
     """The error QuotaExceeded, FeedFull or PrefixBusy if a new version cannot be added, or None. `size` is what its
     content adds."""
     if place.bucket.busy and (failed := prefix_busy(place.bucket, place.key)) is not None:
@@ -250,7 +260,7 @@ def no_room(counters: Counters, place: Place, newest: Found | None, size: int) -
         return failed
     if not place.bucket.limited:
         return None
-    null = _null_version(counters, place, newest) if makes_null(place.bucket) else None
+    null = _null_version(counters, place, newest) if makes_null(place.bucket, original) else None
     replaced = present(null) if null and frees_room(counters.rows, place.bucket, null.version.revision) else None
     change = (size, 1) if replaced is None else (size - replaced.size, 0)
     return over_quota(counters.rows, place.bucket, *change)
@@ -265,10 +275,11 @@ def add_version(
     *,
     converted: bool = True,
     send: bool = True,
+    original: Original | None = None,
 ) -> ObjectDone:
     """Add `version` as the newest version of its key, after `newest`. The replaced version and the `unlisted` parts go
     to the trash. `converted` says whether the part rows of `version` have the right schemes. Without
-    `send`, the version is not replicated.
+    `send`, the version is not replicated. The version gets its id here, and what it keeps of an admitted `original`.
 
     The caller must add the references of `version` first. Then a chunk that `version` shares with the replaced version
     keeps a count above 0.
@@ -276,20 +287,26 @@ def add_version(
     rows = counters.rows
     assert version.null == makes_null(place.bucket), "the bucket's versioning decides which versions are null"
     assert not version.ended, "a copy of an ended version has not ended"
+    row_key = version_key(place.versions, version.revision)
+    if original is not None:
+        version = _as_original(place.bucket, version, original)
+        if (id_row := given_id_key(row_key, version)) is not None:
+            rows.insert(id_row, b"")
+    if not (version.null or version.stored_id) and counters.state.level >= ORIGINALS_LEVEL:
+        version = msgspec.structs.replace(version, stored_id=new_id(place.bucket, version.revision))
     if place.bucket.history_ms:
         note_time(counters, place.bucket, version.revision)
     replaced = _null_version(counters, place, newest) if version.null else None
     _keep_heads(counters, place, newest, replaced, version.revision)
     released = Released()
     if replaced is not None:
-        assert replaced.version.lock is None, "a bucket with object lock makes no null versions"
+        assert replaced.version.lock is None or original, "with object lock, only an original makes a null version"
         released = _remove(counters, place, replaced, version.revision)
         if replaced is not newest:
             rows.delete(place.null_row)
     elif not version.null and newest is not None and newest.version.null:
         rows.insert(place.null_row, encode_row(newest.version.revision))
     version = note_added(counters, place.bucket, place.key, version, newest and newest.version, send=send)
-    row_key = version_key(place.versions, version.revision)
     rows.insert(row_key, encode_row(version))
     goal = goal_of(place.bucket, version)
     if not isinstance(version.body, Assembled):
@@ -305,6 +322,20 @@ def add_version(
     if place.bucket.feed:
         record_added(counters, place.bucket, place.key, version)
     return version_added(place.bucket, version, place.bucket.versioning, existed=present(newest) is not None)
+
+
+def _as_original(bucket: Bucket, version: Version, original: Original) -> Version:
+    null = makes_null(bucket, original)
+    etag = "" if isinstance(version.body, DeleteMarker) else original.etag or version.etag
+    return msgspec.structs.replace(
+        version,
+        null=null,
+        stored_id="" if null else original.version_id,
+        created_ms=original.created_ms,
+        arrived_ms=version.created_ms,
+        etag=etag,
+        has_given_etag=etag != version.etag,
+    )
 
 
 def remove_version(counters: Counters, place: Place, newest: Found, found: Found, *, bypass: bool) -> int | Failed:
@@ -366,6 +397,8 @@ def release_version(counters: Counters, bucket: Bucket, found: Found) -> Release
     later, from the trash."""
     recount(counters, found.version, None)
     release_twin(counters, bucket, found.version)
+    if (id_row := given_id_key(found.row_key, found.version)) is not None:
+        counters.rows.delete(id_row)
     count_member(counters, found.version, -1)
     parts, rows = release_body(counters, bucket.space, found.version.body)
     return Released(parts, rows + unqueue(counters, bucket, found.row_key))
@@ -385,6 +418,7 @@ def object_done(version: Version, versioning: Versioning, *, existed: bool) -> O
         etag=version.etag,
         existed=existed,
         null=version.null,
+        stored_id=version.stored_id,
         delete_marker=isinstance(version.body, DeleteMarker),
         size=version.size,
         checksums=version.checksums,

@@ -211,7 +211,7 @@ def test_a_restored_cluster_accepts_writes_with_far_higher_revisions_and_can_be_
     assert site.http("PUT", "/objects/new", data).status == 201
     assert site.http("GET", "/objects/new").body == data
     version = site.http("PUT", "/buckets/versions/objects/new", b"newer").headers["x-version-id"]
-    assert int(version, 16) > restored.revision + (1 << 40)
+    assert int(version[:16], 16) > restored.revision + (1 << 40)
     assert site.status()["state"] == "ok"
     saved = json.loads(site.trilith("snapshot", "save", site.folder / "file", "--dir", site.folder, "--json"))
     assert saved["revision"] > restored.revision

@@ -133,7 +133,7 @@ _TABLE: dict[tuple[str, ResourceType], str] = {
     ("sts", "other"): """
         AssumeRoot GetFederationToken SetContext
     """,
-    ("trilith", "bucket"): "CreateSnapshots ManageSnapshots ReadSnapshots",
+    ("trilith", "bucket"): "CreateSnapshots ImportVersions ManageSnapshots ReadSnapshots",
     ("trilith", "cluster"): """
         ManageDisks RunChecks
         ManageNamedKeys ManageQuotas ManageTargets ManageUsers ReadNamedKeys ReadStatus ReadTargets ReadUsers
@@ -153,9 +153,10 @@ neither `*` nor `NotAction` grants them. A Deny covers them like all others."""
 READ_SNAPSHOTS = "trilith:ReadSnapshots"
 CREATE_SNAPSHOTS = "trilith:CreateSnapshots"
 MANAGE_SNAPSHOTS = "trilith:ManageSnapshots"
+IMPORT_VERSIONS = "trilith:ImportVersions"
 
-SNAPSHOT_ACTIONS = frozenset({READ_SNAPSHOTS, CREATE_SNAPSHOTS, MANAGE_SNAPSHOTS})
-"""The actions on a bucket's snapshots and history. They are none of S3, so that policies which were written for the
+PAST_ACTIONS = frozenset({READ_SNAPSHOTS, CREATE_SNAPSHOTS, MANAGE_SNAPSHOTS, IMPORT_VERSIONS})
+"""The actions that read or write a bucket's past. They are none of S3, so that policies which were written for the
 present do not grant them: neither `s3:*` nor `NotAction` does. `*` does in an identity policy. A bucket policy grants
 only `READ_SNAPSHOTS`, and only by name, because `s3:*` allows replacing that policy."""
 

@@ -14,8 +14,8 @@ from api.access.policies.actions import (
     ACTIONS,
     CLUSTER_ACTIONS,
     OTHER_SERVICES,
+    PAST_ACTIONS,
     READ_SNAPSHOTS,
-    SNAPSHOT_ACTIONS,
     actions_of,
     cluster_actions_in,
     matching_actions,
@@ -138,9 +138,9 @@ class StatementReader:
         matched = frozenset(ACTIONS) - matched if except_actions else matched
         if allows:
             matched -= CLUSTER_ACTIONS if except_actions else CLUSTER_ACTIONS - cluster_actions_in(names)
-            matched -= SNAPSHOT_ACTIONS if except_actions else self._withheld(names)
+            matched -= PAST_ACTIONS if except_actions else self._withheld(names)
         elif not except_actions and "s3:*" in map(str.lower, names):  # reads are denied by their action of S3
-            matched |= SNAPSHOT_ACTIONS - {READ_SNAPSHOTS}
+            matched |= PAST_ACTIONS - {READ_SNAPSHOTS}
         plain, arns = self._compile(resources)
         conditions = self._conditions(given.get("Condition", Object()))
         variables = plain.variables | (arns.variables if arns else frozenset())
@@ -168,11 +168,11 @@ class StatementReader:
         )
 
     def _withheld(self, names: list[str]) -> frozenset[str]:
-        """The `SNAPSHOT_ACTIONS` that an Allow with these strings of `Action` lacks, although they may match."""
+        """The `PAST_ACTIONS` that an Allow with these strings of `Action` lacks, although they may match."""
         if self.kind == "identity":
             return frozenset()
         is_named = any(actions_of(name) == {READ_SNAPSHOTS} for name in names)
-        return SNAPSHOT_ACTIONS - {READ_SNAPSHOTS} if is_named else SNAPSHOT_ACTIONS
+        return PAST_ACTIONS - {READ_SNAPSHOTS} if is_named else PAST_ACTIONS
 
     def _principals(self, given: Object) -> tuple[frozenset[str], bool]:
         if self.kind == "identity":
@@ -197,8 +197,8 @@ class StatementReader:
             raise PolicyFault(f"Action: {shown(name)} is not an action of s3, which alone a bucket policy controls")
         if self.level < 3 and cluster_actions_in([name]):
             raise PolicyFault(f"Action: {shown(name)} is an action of administrators")
-        if self.level < 3 and name != "*" and found & SNAPSHOT_ACTIONS:
-            raise PolicyFault(f"Action: {shown(name)} is an action on snapshots")
+        if self.level < 3 and name != "*" and found & PAST_ACTIONS:
+            raise PolicyFault(f"Action: {shown(name)} is an action on a bucket's past")
         if self.kind == "trust" and not all(each.startswith("sts:") and ACTIONS[each] == "role" for each in found):
             raise PolicyFault(f"Action: {shown(name)} is not an action that a role's trust policy controls")
         return found

@@ -115,7 +115,7 @@ class Report(msgspec.Struct):
         of_jobs = counters.feeds or counters.replication or counters.rewrites or counters.classes or counters.past
         of_keys = counters.named_keys.any or (self.read and self.read.keys.failed)
         others = counters.backups or counters.savings or counters.slices or self.mirrors
-        others = counters.backups or counters.savings or counters.inventory or self.mirrors
+        others = counters.backups or counters.savings or counters.inventory or counters.version_ids or self.mirrors
         return not (of_chunks or wrong or of_jobs or of_keys or others)
 
 

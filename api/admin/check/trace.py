@@ -4,7 +4,7 @@ from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 
 from api.data.chunk_rows import Place
-from api.http.version_ids import version_id
+from api.http.version_ids import id_of
 from api.workers.throttle import throttled
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.chunks import ListReferences, Reference
@@ -38,7 +38,7 @@ async def trace(meta: MetaCalls, places: AbstractSet[Place], on_object: OnObject
 
 def version_of(reference: Reference) -> str:
     """The id of the version; empty for an upload."""
-    return "" if reference.upload_id else version_id(reference.revision, reference.null)
+    return "" if reference.upload_id else id_of(reference)
 
 
 def object_of(reference: Reference) -> tuple[str, str, int, bytes]:

@@ -265,6 +265,7 @@ def _summary(report: Report) -> str:
         (len(report.counters.savings), "wrong count of saved bytes", "wrong counts of saved bytes"),
         (len(report.counters.slices), "overlap between stewards", "overlaps between stewards"),
         (len(report.counters.inventory), "wrong row of inventories", "wrong rows of inventories"),
+        (len(report.counters.version_ids), "fault in the index of version ids", "faults in the index of version ids"),
         (len(report.counters.classes), "wrong count of a class", "wrong counts of classes"),
         (len(report.counters.past), "fault in snapshots", "faults in snapshots"),
         (len(report.mirrors), "faulty mirror", "faulty mirrors"),
@@ -297,7 +298,7 @@ def _objects(report: Report, objects: list[Affected]) -> Iterator[str]:
 
 def name_of(one: Affected | consistency.Affected | Keyless) -> str:
     """The name of a version or an upload in a report."""
-    version = which_id(Which(one.revision)) if isinstance(one, Keyless) else one.version_id
+    version = which_id(Which(one.revision, one.stored_id)) if isinstance(one, Keyless) else one.version_id
     what = f"upload {one.upload_id}" if one.upload_id else f"{'preserved ' * one.ended}version {version}"
     return f"{shown(one.bucket)}/{shown(one.key)} {what}"
 
@@ -351,6 +352,7 @@ def _counters(counters: WrongCounters) -> Iterator[str]:
     yield from counters.savings[:SHOWN_MAX]
     yield from counters.slices[:SHOWN_MAX]
     yield from counters.inventory[:SHOWN_MAX]
+    yield from counters.version_ids
     yield from counters.classes
     yield from counters.past[:SHOWN_MAX]
 

@@ -28,7 +28,7 @@ from cluster.identity import random_credentials
 from cluster.local.key_files import replace_root_secret
 from cluster.typed_files import name_of, read_secret, read_text
 
-RIGHTS = ("read", "write", "delete", "list", "past", "snapshot", "all")
+RIGHTS = ("read", "write", "delete", "list", "past", "snapshot", "import", "all")
 _HOW_TO_PAIR = "give one --rights for all buckets, or one after each --bucket"
 _SECRET_CHARS_MAX = 128
 _ROOT_SECRET = re.compile(r"[!-~]{8,128}")

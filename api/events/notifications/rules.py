@@ -113,7 +113,7 @@ class Selector:
 
     def rule_for(self, change: Change) -> str | None:
         """The id of the rule that selects a change, or None."""
-        for rule_id, kinds, matches in self._rules:
+        for rule_id, kinds, matches in () if change.origin.quiet else self._rules:
             if change.kind in kinds and matches(change.key):
                 return rule_id
         return None

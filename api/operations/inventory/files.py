@@ -16,7 +16,7 @@ import msgspec
 from api.access.policies.decision import Bucket as Rules
 from api.access.policies.public_access import effective_acl
 from api.http.timestamps import iso_second, iso_time
-from api.http.version_ids import version_id
+from api.http.version_ids import id_of
 from api.operations.inventory.configuration import FIELDS, InventoryConfiguration
 from api.operations.replication.states import replication_status
 from metaraft.protocol.classes import STANDARD
@@ -81,7 +81,7 @@ class Lines:
         is_marker, cells = isinstance(version.body, DeleteMarker), [self._bucket.name, quote(entry.key)]
         if isinstance(entry, ListedVersion):
             cells += [
-                "" if entry.null else version_id(entry.revision, null=False),
+                "" if entry.null else id_of(entry),
                 _flag(entry.latest),
                 _flag(is_marker),
             ]

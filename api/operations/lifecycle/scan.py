@@ -12,6 +12,7 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
+from api.http.version_ids import id_of
 from api.operations.lifecycle.rules import Ending, Rules, coldest_due
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.lifecycle import Action, Expiry
@@ -34,12 +35,12 @@ class Read(Protocol):
 
 
 class Due(NamedTuple):
-    """An expiry that is due by the rule `rule_id`, with the size and the kind of its version."""
+    """An expiry that is due by the rule `rule_id`, with the size and the id of its version."""
 
     expiry: Expiry
     rule_id: str
     size: int = 0
-    null: bool = False
+    version_id: str = ""
 
 
 class Step(NamedTuple):
@@ -60,6 +61,7 @@ class _Kept(msgspec.Struct, array_like=True):
     created_ms: int
     is_marker: bool
     null: bool
+    stored_id: str = ""
 
 
 class _Position(msgspec.Struct, array_like=True):
@@ -144,17 +146,20 @@ class _Scan:
         apply checks the next one."""
         kept, size = self._at.kept, None if version.delete_marker else version.size
         if kept is not None:
-            ending = self._rules.noncurrent(version.key, kept.created_ms, kept.count - 1, size, version.tags)
+            since_ms = max(kept.created_ms, version.created_ms)  # a successor may have the older date of its original
+            ending = self._rules.noncurrent(version.key, since_ms, kept.count - 1, size, version.tags)
             if self._propose("noncurrent", ending, version, kept.revision):
                 return
             if size is not None and self._rules.has_moves:
-                moves = self._rules.noncurrent_moves(version.key, kept.created_ms, kept.count - 1, size, version.tags)
+                moves = self._rules.noncurrent_moves(version.key, since_ms, kept.count - 1, size, version.tags)
                 move = coldest_due(moves, version.storage_class, self._passed_ms)
                 self._propose("noncurrent", move, version, kept.revision)
         elif size is not None:
             self._examine_current(version, versioning)
         count = 1 if kept is None else kept.count + 1
-        self._at.kept = _Kept(count, version.revision, version.created_ms, version.delete_marker, version.null)
+        self._at.kept = _Kept(
+            count, version.revision, version.created_ms, version.delete_marker, version.null, version.stored_id
+        )
 
     def _examine_current(self, version: ListedVersion, versioning: Versioning) -> None:
         facts = version.key, version.created_ms, version.size, version.tags
@@ -172,7 +177,7 @@ class _Scan:
             ending = self._rules.marker(at.key, kept.created_ms)
             if ending is not None and ending.due_ms <= self._passed_ms:
                 expiry = Expiry("marker", at.key, ending.due_ms, kept.revision)
-                self._due.append(Due(expiry, ending.rule_id, null=kept.null))
+                self._due.append(Due(expiry, ending.rule_id, version_id=id_of(kept)))
 
     def _propose(self, action: Action, ending: Ending | None, version: ListedVersion, successor: int = 0) -> bool:
         """Whether the version is due."""
@@ -184,7 +189,7 @@ class _Scan:
             return False
         facts = version.revision, ending.tags, successor, ending.newer
         expiry = Expiry(action, version.key, ending.due_ms, *facts, storage_class=ending.storage_class)
-        self._due.append(Due(expiry, ending.rule_id, version.size, version.null))
+        self._due.append(Due(expiry, ending.rule_id, version.size, id_of(version)))
         return True
 
 

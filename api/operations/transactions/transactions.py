@@ -14,6 +14,7 @@ from blake3 import blake3
 from api.access.call import Call
 from api.http.conditions import with_header
 from api.http.messages import Notes
+from api.http.version_ids import in_commit_key
 from api.operations.commits import commit
 from api.operations.operations import Operations
 from api.operations.transactions.plan import Plan
@@ -47,7 +48,9 @@ class Transactions:
         """
         request = ""
         if call.idempotency is not None:
-            asked = msgspec.msgpack.encode([(type(step).__name__, step) for step in steps], order="sorted")
+            asked = msgspec.msgpack.encode(
+                [(type(step).__name__, in_commit_key(step)) for step in steps], order="sorted"
+            )
             request = self.operations.keys.hidden(blake3(asked).digest()).hex()
         # Even a retry that is denied gets the first result. So the key names the user or role, not only the account.
         caller = call.principal.caller

@@ -16,11 +16,13 @@ from api.s3.formats.continuation_tokens import decode_token, encode_token
 from api.s3.formats.headers import KEEPS_PAST
 from api.s3.formats.listing_parameters import parse_integer, parse_text
 from api.s3.formats.locks import parse_flag
+from api.s3.formats.originals import KEEPS_ORIGINALS
 from api.s3.formats.owners import owner_element
 from api.s3.formats.regions import US_EAST_1, Regions
 from api.s3.formats.replication import ACCEPTS_REPLICAS
 from api.s3.formats.tagging import parse_tags
 from api.s3.permissions.new_buckets import NewBuckets
+from api.s3.permissions.originals import Originals
 from api.s3.protocol import xml
 from api.s3.protocol.documents import read_body, read_document
 from api.s3.protocol.request import Handler, S3Request
@@ -43,6 +45,7 @@ class BucketHandlers:
     buckets: Buckets
     new_buckets: NewBuckets
     regions: Regions
+    originals: Originals
 
     def table(self) -> dict[str, Handler]:
         return {
@@ -140,6 +143,8 @@ class BucketHandlers:
         headers = [("x-amz-access-point-alias", "false"), (ACCEPTS_REPLICAS, "true")]
         if (bucket.snapshot or bucket.history_ms) and request.bucket == bucket.name:  # an alias has no snapshots
             headers.append((KEEPS_PAST, "true"))
+        if KEEPS_ORIGINALS in request.headers:
+            headers.append((KEEPS_ORIGINALS, await self.originals.answer(request)))
         return empty_response(self.regions.header(bucket), *headers)
 
     async def delete(self, request: S3Request) -> Response:

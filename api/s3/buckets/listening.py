@@ -91,7 +91,7 @@ class Listening:
         source = Source(name, bucket.owner, self._regions.of(bucket))
 
         async def line(change: Change) -> bytes:
-            if change.kind not in kinds or not matches(change.key):
+            if change.origin.quiet or change.kind not in kinds or not matches(change.key):
                 return b""
             record = event_record(change if with_origin else replace(change, origin=Origin()), source, "")
             record["eventName"], record["s3"]["object"]["key"] = f"s3:{record['eventName']}", change.key
@@ -105,7 +105,7 @@ class Listening:
     async def _readable(self, name: str, change: Change, endless: Call, context: Context) -> Version | None:
         """The changed version, if the caller may read it. It takes a new call, because a call keeps its decisions."""
         call = self._operations.objects.renewed(Call(endless.principal, endless.deadline, endless.trace_id))
-        which = Which(None if change.null else change.version) if change.versioned else None
+        which = Which.of(change.version_id) if change.versioned else None
         action = "s3:GetObjectVersion" if change.versioned else "s3:GetObject"
         with suppress_refused("AccessDenied", *MISSING):
             if await self._authorizer.allows(action, ObjectName(name, change.key, which), call, context):

@@ -5,6 +5,7 @@ second case the page always has a next marker, even where S3 omits one, because 
 last key to continue from.
 """
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -13,7 +14,7 @@ from api.access.authorizer import Authorizer
 from api.access.call import Call
 from api.http.content_check import checks_content
 from api.http.messages import Response
-from api.http.version_ids import parse_version
+from api.http.version_ids import id_of, parse_version
 from api.operations.buckets import Buckets
 from api.operations.listings import Listing
 from api.operations.search import readable
@@ -28,8 +29,12 @@ from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.responses import xml_response
 from cluster.errors import Refused
 from metaraft.protocol.model import Which
+from metaraft.protocol.new_ids import new_id
+from metaraft.protocol.originals import ORIGINALS_LEVEL, revision_in
 from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ObjectsFound, VersionsFound
 from metaraft.protocol.queries.uploads import UploadsFound
+
+_POSITION = re.compile("@[0-9a-f]{16}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,8 +122,22 @@ class ListingHandlers:
             found, unreadable = await self.listing.checked_versions(request.bucket, found, call)
         found = _without_last_null(found)
         added = await self._metadata(request, found.versions) if wanted else ()
-        document = listing_xml.versions(request, parameters, key_marker, version_marker, found, unreadable, added)
-        return xml_response(document)
+        after = await self._next_version_marker(found, call)
+        return xml_response(
+            listing_xml.versions(request, parameters, key_marker, version_marker, found, after, unreadable, added)
+        )
+
+    async def _next_version_marker(self, found: VersionsFound, call: Call) -> str:
+        """The id of the version at which a page ends, or its position. A client may delete that version before it asks
+        for the next page, and a given id would then not tell where to continue."""
+        if found.next_after is None or (revision := found.next_after[1]) is None:
+            return ""
+        if found.versions and (last := found.versions[-1]).revision == revision:
+            if last.stored_id in ("", new_id(found.bucket, revision)):
+                return id_of(last)
+        elif await self.buckets.level(call) < ORIGINALS_LEVEL:  # an alias does not show that version
+            return f"{revision:016x}"
+        return f"@{revision:016x}"
 
     async def _metadata(
         self, request: S3Request, entries: Sequence[ListedObject] | Sequence[ListedVersion]
@@ -189,6 +208,8 @@ def _version_marker(key_marker: str, text: str) -> Which | None:
     if not key_marker:
         message = "A version-id marker cannot be specified without a key marker."
         raise invalid_argument("version-id-marker", text, message)
+    if _POSITION.fullmatch(text):
+        return Which(revision_in(text[1:]))
     try:
         return parse_version(text)
     except Refused:

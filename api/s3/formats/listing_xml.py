@@ -11,7 +11,7 @@ from itertools import repeat
 
 from api.access.principal import Principal
 from api.http.timestamps import iso_second, iso_time
-from api.http.version_ids import version_id
+from api.http.version_ids import id_of
 from api.operations.values import upload_id
 from api.s3.formats.continuation_tokens import encode_token
 from api.s3.formats.listing_parameters import ListParameters
@@ -71,6 +71,7 @@ def versions(
     key_marker: str,
     version_marker: str,
     found: VersionsFound,
+    next_marker: str,
     unreadable: set[int],
     added: Sequence[str],
 ) -> bytes:
@@ -79,11 +80,8 @@ def versions(
     restore = _restores(request)
     next_markers = ""
     if found.next_after is not None:
-        key, revision = found.next_after
-        next_markers = parameters.marker("NextKeyMarker", key)
-        if revision is not None:  # the page ends at a version, which an alias may not show
-            null = any(last.null and last.revision == revision for last in found.versions[-1:])
-            next_markers += xml.element("NextVersionIdMarker", version_id(revision, null))
+        next_markers = parameters.marker("NextKeyMarker", found.next_after[0])
+        next_markers += xml.element("NextVersionIdMarker", next_marker) if next_marker else ""
     inner = [
         xml.element("Name", request.bucket),
         parameters.element("Prefix", parameters.prefix),
@@ -210,7 +208,7 @@ def _version(
 ) -> str:
     """Its time has milliseconds: rclone names versions by it, and confuses those with the same."""
     common = (
-        f"<Key>{parameters.text(listed.key)}</Key><VersionId>{version_id(listed.revision, listed.null)}</VersionId>"
+        f"<Key>{parameters.text(listed.key)}</Key><VersionId>{id_of(listed)}</VersionId>"
         f"{xml.flag('IsLatest', listed.latest)}<LastModified>{iso_time(listed.created_ms)}</LastModified>"
     )
     if listed.delete_marker:

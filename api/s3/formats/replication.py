@@ -11,6 +11,7 @@ import msgspec
 
 from api.operations.replication.configuration import Configuration, parse
 from api.operations.replication.states import replication_status
+from api.s3.formats.originals import REVISION
 from api.s3.formats.structured import Shape
 from api.s3.protocol import xml
 from metaraft.protocol.model import Bucket, Version
@@ -63,4 +64,6 @@ def replication_headers(bucket: Bucket, version: Version) -> list[tuple[str, str
     """The headers that show how far a version is replicated, or that it is a replica."""
     status = replication_status(bucket, version)
     headers = [] if status is None else [("x-amz-replication-status", status)]
+    if status is not None and version.arrived_ms:
+        headers.append((REVISION, str(version.revision)))
     return [*headers, (REPLICA, origin_text(version.origin))] if status == "REPLICA" else headers

@@ -4,8 +4,7 @@ from collections.abc import Awaitable, Callable
 
 from api.http.conditions import CONDITION_HEADERS
 from api.http.messages import Response
-from api.s3.auth.claims import ClaimV4
-from api.s3.auth.signature import parse
+from api.s3.permissions.signed_headers import require_signed
 from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.unsupported_headers import not_implemented
 from cluster.errors import Refused
@@ -19,9 +18,6 @@ def admit_extension(request: S3Request, header: str) -> None:
     Whoever holds a presigned URL was given one key, and must not reach others."""
     if not request.like_minio:
         raise Refused("NotImplemented", f"The header {header} needs `trilith settings set s3.like_minio=true`.")
-    claim = parse(request.request, v2=True) if "authorization" in request.headers else None
-    if not isinstance(claim, ClaimV4) or header not in claim.signed_headers:
-        request.call.notes.refuse(f"{header} is not signed")
-        raise Refused("AccessDenied", f"{header} must be signed in the header Authorization, with Version 4.")
+    require_signed(request, header)
     if any(name in CONDITION_HEADERS or name.startswith("x-amz-if-") for name in request.headers):
         raise not_implemented(f"a condition together with {header}")

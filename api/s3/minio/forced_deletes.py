@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from api.access.authorizer import Authorizer
 from api.http.messages import Response
-from api.http.version_ids import version_id
+from api.http.version_ids import id_of
 from api.operations.operations import Operations
 from api.s3.formats.locks import parse_flag
 from api.s3.minio.extension import admit_extension
@@ -69,7 +69,7 @@ class ForcedDeletes:
             call = self.operations.objects.renewed(request.call)
             page = await self.operations.listing.versions(request.bucket, prefix, "", key, which, KEYS_MAX, call)
             entries = [
-                Entry(one.key, None if page.bucket.versioning == "off" else version_id(one.revision, one.null))
+                Entry(one.key, None if page.bucket.versioning == "off" else id_of(one))
                 for one in page.versions
                 if one.key == prefix or not is_key
             ]

@@ -58,7 +58,7 @@ _memory = DocumentMemory(2 * archives.ARCHIVE_BYTES_MAX)
 
 async def put_archive(handlers: ObjectHandlers, request: S3Request, ordinary: Handler) -> Response:
     """The extension of PutObject. The ETag in the response is the MD5 of the archive."""
-    if request.call.replica is not None or not parse_flag(request.headers, SNOWBALL):
+    if request.call.replica or request.call.original or not parse_flag(request.headers, SNOWBALL):
         return await ordinary(request)
     admit_extension(request, SNOWBALL)
     refuse_version_id(request.query)

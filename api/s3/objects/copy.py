@@ -164,5 +164,5 @@ def copy_result(name: str, created_ms: int, etag: str, checksum: str) -> bytes:
 
 def part_count(etag: str) -> int | None:
     """The number of parts in an ETag, None if the object was not uploaded in parts."""
-    _, dash, count = etag.partition("-")
-    return int(count) if dash else None
+    _, dash, count = etag.rpartition("-")
+    return int(count) if dash and count.isdecimal() else None

@@ -27,6 +27,7 @@ from api.s3.formats.headers import (
 )
 from api.s3.formats.lifecycle import expiration_headers
 from api.s3.formats.locks import BYPASS, parse_flag
+from api.s3.formats.originals import REVISION
 from api.s3.formats.tagging import parse_tagging_header
 from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol.checksums import DEFAULT, expected_digests, headers_of, is_checked
@@ -80,7 +81,8 @@ class ObjectHandlers:
         except Refused as error:
             raise no_such_key(error, request.key) from None
         expires = expiration_headers(await self.lifecycles.of_written(written, request.call))
-        return empty_response(*written_headers(written), *expires, *headers_of(written.checksums))
+        revision = () if request.call.original is None else [(REVISION, str(written.revision))]
+        return empty_response(*written_headers(written), *expires, *revision, *headers_of(written.checksums))
 
     async def delete(self, request: S3Request) -> Response:
         """DeleteObject: 204 even if there is no object."""

@@ -23,6 +23,7 @@ from api.s3.formats.headers import new_version_headers, parse_byte_count, parse_
 from api.s3.formats.lifecycle import abort_headers, expiration_headers
 from api.s3.formats.listing_parameters import parse_integer, parse_parameters
 from api.s3.formats.listing_xml import part_elements
+from api.s3.formats.originals import REVISION
 from api.s3.formats.owners import owner_element
 from api.s3.objects.put import describe
 from api.s3.permissions.new_objects import NewObjects
@@ -112,7 +113,10 @@ class UploadHandlers:
         ]
         document = xml.document("CompleteMultipartUploadResult", elements)
         expires = expiration_headers(await self.lifecycles.of_written(written, request.call))
-        return xml_response(document, *new_version_headers(written), *expires, *encryption_headers(written.encryption))
+        revision = () if request.call.original is None else [(REVISION, str(written.revision))]
+        return xml_response(
+            document, *new_version_headers(written), *expires, *revision, *encryption_headers(written.encryption)
+        )
 
     async def abort(self, request: S3Request) -> Response:
         """AbortMultipartUpload."""

@@ -13,6 +13,7 @@ from api.access.principal import Facts, common_facts, tag_facts
 from api.http.messages import Request
 from api.s3.formats.copy_source import parse_source
 from api.s3.formats.locks import parse_lock_headers
+from api.s3.formats.originals import ORIGINAL
 from api.s3.formats.tagging import parse_tagging_header
 from api.s3.protocol.request import Signature
 from cluster.errors import Refused
@@ -54,7 +55,7 @@ def request_facts(
     if operation in _CREATES_OBJECT:
         facts["s3:objectcreationoperation"] = _CREATES_OBJECT[operation]
         with suppress(Refused):  # the handler refuses an invalid lock
-            facts |= lock_facts(parse_lock_headers(headers, now), now)
+            facts |= lock_facts(parse_lock_headers(headers, 0 if ORIGINAL in headers else now), now)
     return facts | tag_facts(_header_tags(operation, headers))
 
 

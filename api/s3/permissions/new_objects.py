@@ -63,7 +63,8 @@ class NewObjects:
         self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context
     ) -> Lock | None:
         """The lock that a request asks for. Raises Refused (InvalidArgument, NoObjectLock, AccessDenied)."""
-        lock, access = parse_lock_headers(headers, time.time()), self.acls.access
+        now = time.time() if call.original is None else 0  # a copy also keeps a retention that has ended
+        lock, access = parse_lock_headers(headers, now), self.acls.access
         if lock is None:
             return None
         if lock == Lock(hold=False):  # some clients send this with every write, and it needs no right

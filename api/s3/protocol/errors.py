@@ -91,6 +91,7 @@ STATUS: dict[str, int] = {
     "OwnershipControlsNotFoundError": 404,
     "PreconditionFailed": 412,
     "ReplicaSuperseded": 409,
+    "VersionIdTaken": 409,
     "ReplicationConfigurationNotFoundError": 404,
     "RequestHeaderSectionTooLarge": 400,
     "RequestTimeTooSkewed": 403,

@@ -15,6 +15,7 @@ FORCE_CREATE = "x-minio-force-create"
 FORCE_DELETE = "x-minio-force-delete"
 
 _OF_MINIO = ("x-minio-", SNOWBALL)
+_COPIES = frozenset({"x-trilith-replica", "x-trilith-original"})
 _EXTENDED = {
     SNOWBALL: ("PutObject", "CopyObject"),
     FORCE_CREATE: ("CreateBucket",),
@@ -64,8 +65,8 @@ def refuse_unsupported(operation: Operation, request: Request) -> None:
     if operation.method == "PUT" and "content-range" in request.headers:  # RFC 9110 14.5
         raise Refused("InvalidRequest", "Content-Range is not allowed with PUT: an object can only be written whole")
     for name in _suspects(*request.headers):
-        if operation.name in _EXTENDED.get(name, ()) or (name == SNOWBALL and "x-trilith-replica" in request.headers):
-            continue  # a replica has the metadata of its original, which asks for nothing
+        if operation.name in _EXTENDED.get(name, ()) or (name == SNOWBALL and not _COPIES.isdisjoint(request.headers)):
+            continue  # a copy has the metadata of its original, which asks for nothing
         refuse_header(name, request.headers[name], operation)
         if name.startswith(_CONDITION) and not operation.acts_on(name) and operation.method not in ("GET", "HEAD"):
             raise not_implemented(f"the condition {name[:80]!r} of {operation.name}")

@@ -16,7 +16,7 @@ import trio
 
 from api.data.chunk_rows import Place, batches, read_rows
 from api.data.nodes import Nodes
-from api.http.version_ids import version_id
+from api.http.version_ids import id_of
 from api.steward.repair.replicas import Replicas
 from api.steward.repair.scanner import REMEMBERED_MAX
 from api.workers.states import LostObjects
@@ -144,4 +144,4 @@ def _name(reference: Reference) -> str:
         return f"{path} (upload in progress)"
     if reference.ended:
         return f"{path} (in a snapshot or the history)"
-    return path if reference.null else f"{path} (version {version_id(reference.revision, reference.null)})"
+    return path if reference.null else f"{path} (version {id_of(reference)})"

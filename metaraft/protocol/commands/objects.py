@@ -10,6 +10,7 @@ from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Body, Checksum, ChecksumAlgorithm, Which
+from metaraft.protocol.originals import Original
 from metaraft.protocol.replication import VersionOrigin
 from metaraft.protocol.results import ObjectDone, ObjectsDeleted
 
@@ -68,8 +69,10 @@ class PutObject(Command[ObjectDone], frozen=True, tag="put_object"):
     origin: VersionOrigin | None = None
     storage_class: str = ""
     """The name of a class that is defined (InvalidStorageClass), or empty for STANDARD."""
+    original: Original | None = None
+    """What the version keeps of its original. `metaraft.state.originals` has the rules and their refusals."""
 
-    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3, "origin": 3, "storage_class": 3}
+    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3, "origin": 3, "storage_class": 3, "original": 5}
     level_min, heavy, grows = 1, False, True
 
     @property
@@ -132,8 +135,10 @@ class DeleteObject(Command[ObjectDone], frozen=True, tag="delete_object"):
     owner: str = ""
     bypass: bool = False
     origin: VersionOrigin | None = None
+    original: Original | None = None
+    """As in PutObject, for a new delete marker."""
 
-    added: ClassVar = {"bypass": 3, "origin": 3}
+    added: ClassVar = {"bypass": 3, "origin": 3, "original": 5}
     level_min, heavy, grows = 1, False, False
 
     @property
@@ -182,7 +187,7 @@ class SetTags(Command[ObjectDone], frozen=True, tag="set_tags"):
     which: Which | None = None
     condition: Condition = Condition()
     sender_version: str = ""
-    """If another site replicates the change, the id that the version has there."""
+    """If another site replicates the change, the revision that the version has there, in 16 hex digits."""
 
     added: ClassVar = {"condition": 3, "sender_version": 4}
     level_min, heavy, grows = 1, False, True

@@ -9,6 +9,7 @@ from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Part, Which
+from metaraft.protocol.originals import Original
 from metaraft.protocol.replication import VersionOrigin
 from metaraft.protocol.results import ObjectDone, PartDone, UploadDone
 
@@ -103,8 +104,10 @@ class CompleteUpload(Command[ObjectDone], frozen=True, tag="complete_upload"):
     list_tag: bytes = b""
     sealed_checksums: bytes = b""
     """These two complete the `Encryption` of an encrypted upload."""
+    original: Original | None = None
+    """As in PutObject. If the key has that version already, the upload is discarded."""
 
-    added: ClassVar = {"list_tag": 3, "sealed_checksums": 3}
+    added: ClassVar = {"list_tag": 3, "sealed_checksums": 3, "original": 5}
     level_min, heavy, grows = 1, True, True
 
     @property

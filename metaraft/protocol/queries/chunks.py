@@ -95,6 +95,7 @@ class Reference(msgspec.Struct, frozen=True, array_like=True):
     scheme: Scheme
     chunk_ids: tuple[bytes, ...]
     ended: bool = False
+    stored_id: str = ""
 
 
 class ReferencesFound(msgspec.Struct, frozen=True, tag="references_found"):

@@ -60,6 +60,7 @@ class ListedVersion(msgspec.Struct, frozen=True, array_like=True):
     storage_class: str = STANDARD
     restored_until_ms: int = 0
     attributes: Version | None = None
+    stored_id: str = ""
 
 
 class VersionsFound(msgspec.Struct, frozen=True, tag="versions_found"):
@@ -148,6 +149,8 @@ class ListVersions(Query[VersionsFound], frozen=True, tag="list_versions"):
     limit: int = 1000
     with_details: bool = False
     with_attributes: bool = False
+    after_id: str = ""
+    """The id of the version after which the page starts. It takes the place of `after_revision`."""
 
 
 class ListObjects(Query[ObjectsFound], frozen=True, tag="list_objects"):

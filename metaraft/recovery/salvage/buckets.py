@@ -193,6 +193,14 @@ def _fill_backlogs(rows: Draft, counters: Counters, buckets: Mapping[int, Bucket
             for one in filter(None, map(version.delivery, bucket.replication)):
                 old = rows.get(SCRATCH + replication.waiting_key(bucket.space, one.link, name, version.revision))
                 if old or one.state == "pending":
-                    new = Waiting(name, version.revision, version.null, version.size, version.created_ms, 0)
+                    new = Waiting(
+                        name,
+                        version.revision,
+                        version.null,
+                        version.size,
+                        version.written_ms,
+                        0,
+                        stored_id=version.stored_id,
+                    )
                     put_waiting(counters, bucket.space, one.link, None, replication.decode_waiting(old) if old else new)
     rows.clear(SCRATCH)

@@ -19,6 +19,7 @@ from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES
 from metaraft.rows.lookups import decode_stripe, decode_upload, decode_version, find_part
 from metaraft.rows.named_keys import find_named_key, named_key_key
 from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, object_key_of, prefix
+from metaraft.rows.version_ids import given_id_key
 from metaraft.state.counters import Counters
 from metaraft.state.objects import invalid_part
 
@@ -79,6 +80,14 @@ def hide_outdated(rows: Draft, counters: Counters, bucket: Bucket, report: Repor
             is_newest, has_null = False, has_null or version.null
 
 
+def index_given_ids(rows: Draft) -> None:
+    """Write the GIVEN_ID rows of the versions that stay."""
+    rows.clear(Kind.GIVEN_ID)
+    for key, value in rows.each(Kind.VERSION, Kind.PAST):
+        if (id_row := given_id_key(key, decode_version(value))) is not None:
+            rows.put(id_row, b"")
+
+
 def _bucket_beside(rows: Draft, counters: Counters, old: Bucket) -> Bucket:
     state, name = counters.state, f"lost-found-{old.name}"[:63].rstrip(".-")
     new = Bucket(name, state.next_bucket_id, old.space, state.date_ms, NOBODY, old.scheme, "enabled")
@@ -89,7 +98,7 @@ def _bucket_beside(rows: Draft, counters: Counters, old: Bucket) -> Bucket:
 def _set_aside(rows: Draft, bucket: Bucket, key: bytes, version: Version) -> None:
     """It gets a legal hold if it may have got one, or a longer retention, since."""
     lock = replace(version.lock or Lock(), hold=True) if bucket.lock else None
-    moved = replace(version, owner=NOBODY, null=False, acl=None, lock=lock, replicas=None, ended=0)
+    moved = replace(version, owner=NOBODY, null=False, acl=None, lock=lock, replicas=None, ended=0, stored_id="")
     rows.store(rows_of(bucket, Kind.VERSION) + key[VERSION_HEAD_BYTES:], moved)
 
 

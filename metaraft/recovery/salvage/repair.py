@@ -8,7 +8,7 @@ from metaraft.recovery.salvage.counts import count_anew
 from metaraft.recovery.salvage.draft import Draft
 from metaraft.recovery.salvage.findings import Closed, Report, Surroundings, name_gaps
 from metaraft.recovery.salvage.gaps import below
-from metaraft.recovery.salvage.objects import hide_outdated, sort_out
+from metaraft.recovery.salvage.objects import hide_outdated, index_given_ids, sort_out
 from metaraft.recovery.salvage.replay import skip_revisions
 from metaraft.recovery.salvage.rules import Loss, kinds_with
 from metaraft.recovery.salvage.snapshots import repair_snapshots
@@ -66,6 +66,7 @@ def repair(rows: Draft, around: Surroundings, report: Report) -> None:
         hide_outdated(rows, counters, bucket, report)
         buckets[number] = repair_snapshots(rows, counters, bucket, report)
         rows.store(rows_of(bucket), buckets[number])
+    index_given_ids(rows)
     if STATE_KEY in rows.gaps:  # the latest date may come from a wrong clock
         state.clock = Clock(state.date_ms, min((one.created_ms for one in buckets.values()), default=0))
         report(Closed("clock", "of retention and expiry", "the time that has certainly passed is lost"))
@@ -78,7 +79,7 @@ def _latest(rows: Draft) -> tuple[int, int]:
     revision, date_ms = decode_space(row).revision if (row := rows.get(_SPACE_KEY)) else 0, 0
     for _, value in rows.each(Kind.VERSION, Kind.PAST):
         version = decode_version(value)
-        revision, date_ms = max(revision, version.revision, version.ended), max(date_ms, version.created_ms)
+        revision, date_ms = max(revision, version.revision, version.ended), max(date_ms, version.written_ms)
     for key, _ in rows.each(Kind.SNAPSHOT, Kind.CHANGE, Kind.FORMER):
         revision = max(revision, int.from_bytes(key[-8:]))
     return revision, date_ms

@@ -13,6 +13,7 @@ import msgspec
 from metaraft.protocol.commands.objects import Condition, PutObject
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.model import DEFAULT_SPACE, Usage, Which
+from metaraft.protocol.originals import revision_in
 from metaraft.protocol.results import Failed, ObjectDone, Result
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import is_batch
@@ -127,7 +128,7 @@ class _CarefulMachine(Machine):
         versions = versions_key(envelope.space, command.bucket_id, command.key.encode())
         row_key = version_key(versions, result.revision)
         if unknown:
-            is_plain = command.condition == Condition() and command.origin is None and not envelope.objects
+            is_plain = command.condition == Condition() and not (command.origin or command.original or envelope.objects)
             if not is_plain or result.versioning == "suspended" or rows.first(versions, row_key):
                 return False
             rows.gaps.add(below(bytes([Kind.PAST]) + versions[1:]))
@@ -146,7 +147,10 @@ class _CarefulMachine(Machine):
             is_repeated
             or unknown - _COUNTED
             or any(one.code not in _CERTAIN_REFUSALS for one in _nested(result, Failed))
-            or any((one.revision or 0) > rows.exact_until for one in _nested(envelope.command, Which))
+            or any(
+                (one.revision or revision_in(one.version_id)) > rows.exact_until
+                for one in _nested(envelope.command, Which)
+            )
         ):
             written = (only(key) for key in self._watched.former if key[0] not in _COUNTED)
             for keys in [*Footprint(rows, envelope).of(envelope.command), *written]:

@@ -86,6 +86,7 @@ RULES: dict[Kind, Rule] = {
     # `metaraft.recovery.salvage.objects`
     Kind.VERSION: Rule(Loss.GUARDED, "objects"),  # a delete marker hides the older versions; a lock is in the same row
     Kind.NULL: _INDEXED,
+    Kind.GIVEN_ID: _INDEXED,
     Kind.UPLOAD: Rule(Loss.DROPPED, "unfinished uploads"),
     Kind.PART: _GUARDED,  # the object is lost
     Kind.PART_CHUNKS: _GUARDED,

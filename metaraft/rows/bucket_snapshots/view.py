@@ -39,6 +39,7 @@ from metaraft.rows.schema import (
     versions_key,
     versions_stop,
 )
+from metaraft.rows.version_ids import candidates
 
 type Row = tuple[bytes, bytes]
 
@@ -124,8 +125,12 @@ class View:
         """The row of the version that `which` names. A null version cannot be named by its revision."""
         if which.revision is None:
             return self._null(key)
-        row = self._at(key, which.revision)
-        return None if row is None or _decode_version(row[1]).null else row
+        for revision in candidates(self.rows, self._versions_of(key), which):
+            if (row := self._at(key, revision)) is not None:
+                version = _decode_version(row[1])
+                if which.names(revision, version.null, version.stored_id):
+                    return row
+        return None
 
     def version(self, row: Row) -> Version:
         """The version in a row, with the tags, ACL and lock that it had."""

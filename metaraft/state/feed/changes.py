@@ -40,6 +40,7 @@ def record(counters: Counters, bucket: Bucket, key: str, version: Version, kind:
         key=key,
         version=version.revision,
         null=version.null,
+        stored_id=version.stored_id,
         is_marker=isinstance(version.body, DeleteMarker),
         versioned=bucket.versioning != "off",
         size=version.size,

@@ -280,7 +280,7 @@ async def test_a_copy_returns_its_source_version_and_its_own(tmp_path: Path) -> 
         first, second = await o.put("a", b"1"), await o.put("a", b"2")
         assert first.version_id is not None
         written = await copy(o, Source("bucket", "a", Which(first.revision)), "b")
-        assert (written.source_version_id, written.version_id) == (first.version_id, f"{written.revision:016x}")
+        assert (written.source_version_id, written.version_id[:16]) == (first.version_id, f"{written.revision:016x}")
         assert await o.get("b") == b"1"
         assert (await copy(o, Source("bucket", "a"), "b")).source_version_id == second.version_id
         marker = await o.do.objects.delete("bucket", "a", NO_CONDITION, o.call())

@@ -8,11 +8,12 @@ from hypothesis import strategies as st
 
 from api.http.conditions import NO_CONDITION
 from api.http.digests import ExpectedDigests
-from api.http.version_ids import parse_version, version_id, which_id
+from api.http.version_ids import parse_version, which_id
 from api.operations.values import Deleted, Description, NewObject, parse_upload_id, shown_version, upload_id
 from cluster.errors import Refused
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.model import Which
+from metaraft.protocol.originals import version_id
 from metaraft.protocol.queries.objects import ListedVersion
 from tests.api.local_operations import PLAIN, Body, LocalOperations, running_operations
 from tests.api.refusals import refusal
@@ -20,18 +21,18 @@ from tests.api.refusals import refusal
 
 @given(st.integers(0, 2**64 - 1))
 def test_version_ids_are_parsed_back(revision: int) -> None:
-    text = version_id(revision, null=False)
+    text = version_id(revision, null=False, stored_id="")
     assert len(text) == 16
-    assert parse_version(text) == Which(revision)
+    assert parse_version(text) == Which(revision, text)
     assert which_id(Which(revision)) == text
 
 
 def test_the_null_version_has_the_id_null() -> None:
-    assert version_id(7, null=True) == which_id(Which(None)) == "null"
+    assert version_id(7, null=True, stored_id="") == which_id(Which(None)) == "null"
     assert parse_version("null") == Which(None)
 
 
-@pytest.mark.parametrize("text", ["", "Null", "0", "0" * 15, "0" * 17, "A" * 16, "g" * 16, "٣" * 16, "0" * 16 + "\n"])
+@pytest.mark.parametrize("text", ["", "Null", "0", "0" * 15, "0" * 201, "<" * 16, "٣" * 16, "0" * 16 + "\n"])
 def test_an_invalid_version_id_is_refused(text: str) -> None:
     with pytest.raises(Refused, match="Invalid version id specified") as caught:
         parse_version(text)
@@ -216,7 +217,7 @@ async def test_all_versions_are_listed_in_pages_newest_first(tmp_path: Path, lim
             if page.next_after is None:
                 break
             key, revision = page.next_after
-            after = None if revision is None else parse_version(version_id(revision, null=False))
+            after = None if revision is None else Which(revision)
         assert [(one.key, one.null, one.latest, one.delete_marker) for one in seen] == [
             ("a", False, True, True),
             ("a", False, False, False),

@@ -20,6 +20,7 @@ from api.s3.formats.regions import Regions
 from api.s3.permissions.acls import Acls
 from api.s3.permissions.bucket_rules import BucketRuleHandlers
 from api.s3.permissions.new_buckets import NewBuckets
+from api.s3.permissions.originals import Originals
 from api.s3.protocol.request import Authenticated, Handler
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.command_and_query import Command
@@ -86,7 +87,7 @@ class Dialect:
         regions, acls = Regions(region), Acls(access_over(meta, buckets))
         cors = CorsHandlers(buckets)
         self.handlers: dict[str, Handler] = {
-            **BucketHandlers(buckets, NewBuckets(acls), regions).table(),
+            **BucketHandlers(buckets, NewBuckets(acls), regions, Originals(meta, acls.access.authorizer)).table(),
             **BucketRuleHandlers(acls).table(),
             **ListingHandlers(buckets, listing, regions, acls.access.authorizer).table(),
             **ConfigurationHandlers(buckets).table(),

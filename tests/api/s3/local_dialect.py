@@ -25,6 +25,7 @@ from api.s3.permissions.acls import Acls
 from api.s3.permissions.bucket_rules import BucketRuleHandlers
 from api.s3.permissions.new_buckets import NewBuckets
 from api.s3.permissions.new_objects import NewObjects
+from api.s3.permissions.originals import Originals
 from api.s3.protocol.long_responses import LongResponses
 from cluster.limits import Limits
 from metaraft.protocol.client import AccessMetadata
@@ -47,7 +48,7 @@ class Caller:
         access, cors = access_over(meta, buckets), CorsHandlers(buckets)
         acls = Acls(access)
         handlers = {
-            **BucketHandlers(buckets, NewBuckets(acls), Regions()).table(),
+            **BucketHandlers(buckets, NewBuckets(acls), Regions(), Originals(meta, acls.access.authorizer)).table(),
             **BucketRuleHandlers(acls).table(),
             **ListingHandlers(buckets, operations.listing, Regions(), access.authorizer).table(),
             **ConfigurationHandlers(buckets).table(),

@@ -324,6 +324,14 @@ FIELDS_OF_4 = {
     "Resume": [],
 }
 
+FIELDS_OF_5 = {
+    "Original": ["version_id", "created_ms", "etag", "is_sent_anew"],
+    "PutObject": ["original"],
+    "DeleteObject": ["original"],
+    "CompleteUpload": ["original"],
+    "Delivery": ["revision"],
+}
+
 CRC, NEW = {"CRC32": Checksum(b"1234")}, {"XXHASH64": Checksum(b"12345678")}
 UPLOAD = b"u" * 16
 
@@ -380,8 +388,8 @@ def test_additions_to_users_and_keys_need_version_2() -> None:
 
 
 def test_every_field_of_a_command_has_a_version() -> None:
-    known = dict(FIELD_NAMES_OF_1)
-    for name, fields in (*FIELDS_OF_2.items(), *FIELDS_OF_3.items(), *FIELDS_OF_4.items()):
+    known = FIELD_NAMES_OF_1 | {"Which": ["revision", "version_id"]}
+    for name, fields in (*FIELDS_OF_2.items(), *FIELDS_OF_3.items(), *FIELDS_OF_4.items(), *FIELDS_OF_5.items()):
         known[name] = known.get(name, []) + fields
     assert {kind.__name__: list(kind.__struct_encode_fields__) for kind in structs_in(AnyCommand)} == known
     for kind in structs_in(AnyCommand):
@@ -414,17 +422,17 @@ def level_in_bb3c8c7(command: Any) -> int:
     return 1 if {"MD5", "SHA256", "BLAKE3", "CRC64NVME", "CRC32", "CRC32C", "SHA1"}.issuperset(algorithms) else 2
 
 
-def is_of_level_4(value: Any) -> bool:
-    """Whether a value has a struct or uses a field that dbe15e1d does not know."""
+def uses(later: dict[str, list[str]], value: Any) -> bool:
+    """Whether a value has a struct or uses a field of these additions."""
     if not isinstance(value, msgspec.Struct):
-        return isinstance(value, tuple) and any(map(is_of_level_4, value))
-    added = FIELDS_OF_4.get(type(value).__name__)
+        return isinstance(value, tuple) and any(uses(later, one) for one in value)
+    added = later.get(type(value).__name__)
     fields = [field for field in msgspec.structs.fields(value) if field.name in added] if added else []
     uses_added = added == [*value.__struct_fields__] or any(
         getattr(value, one.name) != (one.default_factory() if callable(one.default_factory) else one.default)
         for one in fields
     )
-    return uses_added or is_of_level_4(msgspec.structs.astuple(value))
+    return uses_added or uses(later, msgspec.structs.astuple(value))
 
 
 def is_of_level_3(command: Any) -> bool:
@@ -452,7 +460,8 @@ def test_random_commands_need_the_level_that_the_last_release_computed() -> None
     draw = Random(1)
     for _ in range(10_000):
         command = drawn(AnyCommand, draw)
-        level = 4 if is_of_level_4(command) else 3 if is_of_level_3(command) else level_in_bb3c8c7(command)
+        level = 4 if uses(FIELDS_OF_4, command) else 3 if is_of_level_3(command) else level_in_bb3c8c7(command)
+        level = 5 if uses(FIELDS_OF_5, command) else level
         assert version_needed(command) == (1 if command == Resume() else level), command
 
 

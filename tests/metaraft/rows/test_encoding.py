@@ -151,7 +151,9 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
             return encode(released_fields(value))
         case Membership(assignments, index):
             return encode([{slot: released_fields(one) for slot, one in assignments.items()}, index])
-        case Link() | RewriteProgress():
+        case Change():
+            return encode([*astuple(value)[:10], released_fields(value.origin), *released_fields(value)[11:]])
+        case Link() | RewriteProgress() | Waiting():
             return encode(released_fields(value))
         case Rules(document, targets, routes):
             return encode([document, targets, [*map(released_fields, routes)]])
@@ -177,7 +179,8 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
             return encode(msgspec.structs.replace(value, results=[*map(msgspec.Raw, map(encode_row, value.results))]))
         case ObjectsDeleted():
             refused = {number: msgspec.Raw(encoded_by_bb3c8c7(one)) for number, one in value.refused.items()}
-            return encode(msgspec.structs.replace(value, refused=refused))
+            done = {number: released_fields(one) for number, one in value.done.items()}
+            return encode(msgspec.structs.replace(value, done=done, refused=refused))
         case Failed(kind, code, message):
             return encode({"type": "failed", "kind": kind, "code": code, "message": message})
         case BucketDone(bucket):

@@ -21,6 +21,7 @@ const RIGHTS = [
   ["list", "List names"],
   ["past", "Read snapshots"],
   ["snapshot", "Take snapshots"],
+  ["import", "Import ids and dates"],
   ["all", "Everything, also settings"],
 ];
 const DAY_MS = 86400000;

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from api.access.policies.actions import SNAPSHOT_ACTIONS
+from api.access.policies.actions import PAST_ACTIONS
 from api.access.policies.document import parse
 from api.access.rights import Grant, policy_of, rights_in, rights_of
 from api.iam.entities.aws_policies import DOCUMENTS
@@ -17,7 +17,7 @@ def covered(kind, effect, element, action, level=3):
     statement = {"Effect": effect, element: action, "Resource": "arn:aws:s3:::photos*"}
     statement |= {"Principal": "*"} if kind == "bucket" else {}
     policy = parse(json.dumps({"Statement": statement}), kind, "photos", level=level)
-    return policy.statements[0].actions & SNAPSHOT_ACTIONS
+    return policy.statements[0].actions & PAST_ACTIONS
 
 
 @pytest.mark.parametrize(

@@ -268,7 +268,7 @@ async def test_1000_versions_take_four_commits(tmp_path: Path, keys: int) -> Non
     async with running_dialect(tmp_path, disks=False) as s3:
         await s3.versioning()
         names = [f"key-{number % keys}" for number in range(1000)]
-        ids = [f"{s3.do.meta.state.do(put(name, bucket='bucket')).revision:016x}" for name in names]
+        ids = [s3.do.meta.state.do(put(name, bucket="bucket")).stored_id for name in names]
         found = await delete(s3, document(entry(name, VersionId=one) for name, one in zip(names, ids, strict=True)))
         assert found.texts("Deleted", "VersionId") == ids
         assert deletes(s3) == [DeleteObjects] * 4

@@ -1,0 +1,66 @@
+"""The ids of versions, and what a copy keeps of its original in another store. Pure.
+
+| a version that | has the id |
+|---|---|
+| was written while versioning was not enabled | `null` |
+| was written below level 5 | its revision in 16 hex digits |
+| was written from level 5 on | these digits, and 16 more that tell its bucket from the buckets of all clusters |
+| an import or replication wrote with an `Original` | of that original, which is called a **given** id |
+
+Only the last two kinds are stored, in a field `stored_id`. No two versions of a key have the same id. The revision
+orders the versions of a key, whatever their ids and dates are.
+"""
+
+import re
+
+import msgspec
+
+ORIGINALS_LEVEL = 5
+
+NULL = "null"
+
+REVISION_DIGITS = 16
+
+DATE_MS_MAX = 253_402_300_799_999
+"""The end of the year 9999."""
+
+# These characters need no escaping in XML, JSON or a header. The lengths are chosen: ids of other stores have 16 to
+# some 100 characters, and a shorter text is more likely a client's mistake.
+_ID = re.compile(r"[\w.~:+/=-]{16,200}", re.ASCII)
+_ETAG = re.compile(r"[\w.~:+/=-]{0,128}", re.ASCII)
+_REVISION = re.compile(r"[0-9a-f]{16}")
+
+
+class Original(msgspec.Struct, frozen=True, array_like=True):
+    """The id, date and ETag that a new version gets. An empty id or ETag is made as for any other version.
+
+    `is_sent_anew` marks a replica that must become the newest version even if its key has that version already.
+    """
+
+    version_id: str
+    created_ms: int
+    etag: str = ""
+    is_sent_anew: bool = False
+
+    def invalid(self) -> str | None:
+        """Why no version can have these properties, or None."""
+        if self.version_id and not is_version_id(self.version_id):
+            return "a version id is null, or has 16 to 200 letters, digits and characters of _.~:+/=-"
+        if not _ETAG.fullmatch(self.etag):
+            return "an ETag has up to 128 letters, digits and characters of _.~:+/=-"
+        return None if 0 <= self.created_ms <= DATE_MS_MAX else "the date of a version is in the years 1970 to 9999"
+
+
+def is_version_id(text: str) -> bool:
+    """Whether a version can have this id."""
+    return text == NULL or _ID.fullmatch(text) is not None
+
+
+def version_id(revision: int, null: bool, stored_id: str) -> str:
+    """The id of a version."""
+    return NULL if null else stored_id or f"{revision:016x}"
+
+
+def revision_in(text: str) -> int:
+    """The revision with which an id begins, or 0. In a given id that number means nothing."""
+    return int(text[:REVISION_DIGITS], 16) if _REVISION.match(text) else 0
