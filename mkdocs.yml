@@ -114,6 +114,7 @@ nav:
       - internals/mirrors.md
       - internals/salvage.md
       - internals/bucket-snapshots.md
+      - internals/version-ids.md
       - internals/garbage-collection.md
       - internals/repair.md
       - internals/packs.md

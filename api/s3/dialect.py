@@ -73,11 +73,11 @@ class Components:
     cors: CorsHandlers
     posts: FormPosts
     listening: Listening
-    originals: Originals
     handlers: Mapping[str, Handler]
     domains: tuple[str, ...]
     host_id: str
     regions: Regions
+    originals: Originals
     now: Callable[[], float] = time.time
     extensions: Mapping[str, Extension] = field(default_factory=dict)
     like_minio: bool = False

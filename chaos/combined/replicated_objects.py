@@ -1,5 +1,5 @@
 """Objects in a bucket that is replicated to another bucket of the same cluster, so the faults hit both sides. In the
-end the second bucket must have the versions of the first: each once, and each key's in their order."""
+end the second bucket must have the versions of the first: each once, in order, with its id and date."""
 
 from contextlib import suppress
 from random import Random
@@ -61,12 +61,12 @@ class ReplicatedObjects:
         if await self._versions(_SOURCE) != await self._versions(_TARGET):
             self._site.violation(f"{_TARGET} has other versions than {_SOURCE}, or has them in another order")
 
-    async def _versions(self, bucket: str) -> list[tuple[str, str | None]]:
-        found: list[tuple[str, str | None]] = []
+    async def _versions(self, bucket: str) -> list[tuple[str, str, str, str | None]]:
+        found: list[tuple[str, str, str, str | None]] = []
         query = ""
         while True:
             page = await self._call("GET", f"{bucket_path(bucket)}/versions{query}")
-            found += ((one["key"], one.get("etag")) for one in page["versions"])
+            found += ((one["key"], one["version_id"], one["created"], one.get("etag")) for one in page["versions"])
             if page["cursor"] is None:
                 return found
             query = f"?cursor={page['cursor']}"

@@ -22,6 +22,7 @@ from chaos.combined.compressed_objects import CompressedObjects
 from chaos.combined.encrypted_objects import EncryptedObjects
 from chaos.combined.expiring_objects import ExpiringObjects
 from chaos.combined.faults import Inject
+from chaos.combined.imported_objects import ImportedObjects
 from chaos.combined.locked_objects import LockedObjects
 from chaos.combined.nodes import change_nodes
 from chaos.combined.notified_objects import NotifiedObjects
@@ -102,6 +103,7 @@ async def run(
         await encrypted.store()
         await expiring.set_rule()
         await locked.store()
+        await (imported := ImportedObjects(site)).set_rule()
         large = CodedObjects(site), RewrittenObjects(site), CompressedObjects(site)
         for bucket in large:
             await bucket.store()
@@ -113,10 +115,8 @@ async def run(
             async with trio.open_nursery() as loading:
                 loading.start_soon(context.load.run, interval_s)
                 loading.start_soon(shared.run, interval_s)
-                loading.start_soon(expiring.run)
-                loading.start_soon(locked.run)
-                for bucket in large:
-                    loading.start_soon(bucket.run)
+                for client in (expiring, locked, imported, *large):
+                    loading.start_soon(client.run)
                 loading.start_soon(encrypted.run)
                 loading.start_soon(notified.write, 0, max(interval_s, NOTIFIED_S))
                 loading.start_soon(watched.run)
@@ -130,7 +130,7 @@ async def run(
             await wait_recovered(site)
             await reported.check()  # a running report would change the usage
             await compare_usage(site)
-            for objects in (permanent, shared, expiring, locked, *large, encrypted, backups):
+            for objects in (permanent, shared, expiring, locked, imported, *large, encrypted, backups):
                 await objects.check()
             await notified.check(RECOVERED_S_MAX, site.violation)
             await watched.check()

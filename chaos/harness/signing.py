@@ -24,7 +24,7 @@ class Signer:
         """The header lines that sign a request, each with its line end, without Host.
 
         The signature covers the body's SHA-256, as with most clients over HTTP, or no body if it is None. It also
-        covers `more`, the other header lines of the request, if their names begin with `x-amz-`.
+        covers `more`, the other header lines of the request, if their names begin with `x-amz-` or `x-trilith-`.
         """
         timestamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(self._now()))
         payload = _UNSIGNED_PAYLOAD if body is None else hashlib.sha256(body).hexdigest()
@@ -32,7 +32,9 @@ class Signer:
         fields = [("host", self._host), ("x-amz-content-sha256", payload), ("x-amz-date", timestamp)]
         if more:
             pairs = (line.split(": ", 1) for line in more.splitlines())
-            fields = sorted(fields + [(name, value) for name, value in pairs if name.startswith("x-amz-")])
+            fields = sorted(
+                fields + [(name, value) for name, value in pairs if name.startswith(("x-amz-", "x-trilith-"))]
+            )
         lines, signed = "".join(f"{name}:{value}\n" for name, value in fields), ";".join(name for name, _ in fields)
         canonical = f"{method}\n{path}\n{query}\n{lines}\n{signed}\n{payload}"
         scope = f"{timestamp[:8]}/{_REGION}/s3/aws4_request"

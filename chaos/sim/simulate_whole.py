@@ -27,7 +27,7 @@ FAULTS: dict[str, tuple[str, ...]] = {
 }
 FEATURES: dict[str, tuple[str, ...]] = {
     **dict.fromkeys(("large", "shared", "encrypted", "expiring", "locked"), LAYOUTS),
-    **dict.fromkeys(("watched", "reported", "replicated"), LAYOUTS),
+    **dict.fromkeys(("watched", "reported", "replicated", "imported"), LAYOUTS),
     **dict.fromkeys(("coded", "compressed", "rewritten"), (FOUR_DRIVES,)),
 }
 DISASTERS: dict[str, tuple[str, ...]] = {

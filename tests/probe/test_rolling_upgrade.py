@@ -249,6 +249,23 @@ def exchange_rows_of_level_4(roles: Roles, stage: int) -> None:
         assert json.loads(rest(next_api, "GET", bucket))["compressed_bytes"] < len(data)
 
 
+def exchange_version_ids(roles: Roles, stage: int) -> dict[str, bytes]:
+    """Each API writes two versions, and the next API deletes the newer one by its id. Returns the other versions."""
+    apis, kept = [Http(roles.access(api=api)) for api in range(len(HOSTS))], {}
+    rest(apis[0], "PUT", "/buckets/versions", again=409)
+    rest(apis[0], "PUT", "/buckets/versions/versioning", b'{"versioning": "enabled"}')
+    for number, api in enumerate(apis):
+        key, next_api = f"{stage}-{number}", apis[(number + 1) % len(apis)]
+        older, newer = (
+            json.loads(rest(api, "PUT", f"/buckets/versions/objects/{key}", body))["version_id"]
+            for body in (key.encode(), b"")
+        )
+        s3(next_api, "DELETE", f"/versions/{key}?versionId={newer}")
+        s3(next_api, "DELETE", f"/versions/{key}?versionId={older}{'0' * 16}", again=400)
+        kept[f"/versions/{key}?versionId={older}"] = key.encode()
+    return kept
+
+
 def rest(api: Http, method: str, target: str, body: bytes | None = None, *, again: int = 200) -> bytes:
     """Like `s3`, for the REST API."""
     response = block_until(lambda: api(method, target, body), lambda response: response.status != 503)
@@ -274,6 +291,7 @@ def s3(api: Http, method: str, target: str, body: bytes = b"", *, again: int = 2
 )
 def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(roles: Roles, release: Path) -> None:
     load, former_level = Clients(roles), BY_COMMIT[release.name].level
+    by_id = {}
     with load.running():
         for host in HOSTS:
             load.wait(BETWEEN)
@@ -290,11 +308,13 @@ def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(r
                 exchange_rows_of_level_3(roles, host)
             if former_level >= 4:
                 exchange_rows_of_level_4(roles, host)
+            by_id |= exchange_version_ids(roles, host)
             if host == 1:
                 older = f"{BY_COMMIT[release.name].version}  older than {__version__}"
                 assert versions(roles) == {"meta-1": __version__, "meta-2": older, "meta-3": older}
         load.wait(BETWEEN)
         raise_level(roles, former_level)
+        by_id |= exchange_version_ids(roles, 0)
         load.wait(BETWEEN)
     assert load.failed == []
     assert nodes_running(roles, release) == set()
@@ -302,5 +322,6 @@ def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(r
     assert ended == []  # a member ends if its rows differ from those of the others
     assert levels(roles)[0] == LEVEL
     http_to = Http(roles.access())
+    assert {target: s3(http_to, "GET", target) for target in by_id} == by_id
     for key, data in load.stored.items():
         assert http_to("GET", f"/objects/{key}").body == data

@@ -12,6 +12,7 @@ from random import Random
 from typing import NamedTuple
 from unittest.mock import patch
 
+from api.http.version_ids import id_of
 from chaos.sim.bucket_snapshots.model import (
     Copy,
     Object,
@@ -254,7 +255,11 @@ class SnapshotState(CheckedState):
         for key in KEYS:
             self._read_version(GetObject(alias, key, False), next((one for one in copy if one.key == key), None))
         for one in copy:
-            self._read_version(GetObject(alias, one.key, False, Which(None if one.null else one.revision)), one)
+            self._read_version(GetObject(alias, one.key, False, Which.of(one.version_id)), one)
+        for key, later in sorted(
+            {(one.key, one.version_id) for one in past.present} - {(one.key, one.version_id) for one in copy}
+        ):
+            self._read_version(GetObject(alias, key, False, Which.of(later)), None)
         old, new, diff = objects_of(copy), objects_of(past.present), self.answer(DiffBucket(name, point))
         changed = [one.key for one in diff.differences] if isinstance(diff, DiffFound) else diff
         self._expect(f"the diff of {alias}", changed, [key for key in KEYS if old.get(key) != new.get(key)])
@@ -281,7 +286,7 @@ class SnapshotState(CheckedState):
 
 def _shown(key: str, version: Version) -> Shown:
     found = None if isinstance(version.body, DeleteMarker) else Object(version.etag, tuple(version.tags.items()))
-    return Shown(key, version.revision, version.null, version.size, found)
+    return Shown(key, version.revision, id_of(version), version.size, found)
 
 
 def _all_objects(copies: dict[str, Copy]) -> Objects:

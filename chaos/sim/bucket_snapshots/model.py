@@ -23,7 +23,7 @@ class Shown(NamedTuple):
 
     key: str
     revision: int
-    null: bool
+    version_id: str
     size: int
     object: Object | None
 

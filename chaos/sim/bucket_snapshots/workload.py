@@ -1,4 +1,4 @@
-"""Adds transactions and renames to the clients of rewrites, and an operator who takes snapshots, restores and
+"""Adds transactions, renames and imports to the clients of rewrites, and an operator who takes snapshots, restores and
 erases."""
 
 from collections.abc import Awaitable, Callable
@@ -15,10 +15,11 @@ from metaraft.protocol.commands.jobs import AdvanceJob, StartJob
 from metaraft.protocol.commands.objects import Condition, DeleteObject, PutObject, SetTags
 from metaraft.protocol.commands.transactions import CheckObject, Operation, RenameObject, Transact
 from metaraft.protocol.jobs import BucketJob, Scope, Starter
-from metaraft.protocol.model import Parts
+from metaraft.protocol.model import Inline, Parts, Which
+from metaraft.protocol.originals import NULL, Original
 from metaraft.protocol.queries.bucket_snapshots import GetSnapshots, SnapshotsFound
 from metaraft.protocol.queries.jobs import ListJobs, ListPairs
-from metaraft.protocol.queries.objects import ListObjects
+from metaraft.protocol.queries.objects import GetObject, ListObjects
 
 SNAPSHOTS = 4
 """The approximate limit of snapshots in one bucket."""
@@ -32,7 +33,8 @@ class SnapshotWorkload(Workload):
 
     def acts(self) -> list[Act]:
         """What a client does with a key."""
-        return [*super().acts(), *3 * [self._transact], self._rename, self._hide, self._tag, self._copy_back]
+        own = [self._rename, self._hide, self._tag, self._copy_back, self._import, self._import]
+        return [*super().acts(), *3 * [self._transact], *own]
 
     def operators(self) -> list[Callable[[], Awaitable[None]]]:
         """What runs beside the clients."""
@@ -91,6 +93,18 @@ class SnapshotWorkload(Workload):
 
     async def _hide(self, name: str, key: str) -> None:
         await self._meta.commit(DeleteObject(name, key))
+
+    async def _import(self, name: str, key: str) -> None:
+        """Give one of a few ids, often after deleting its version. An id may look like the revision of another one."""
+        found, data = await self._meta.read(GetObject(name, key)), self._random.randbytes(20)
+        ids = (NULL, "of-another-store", "of-another-store", f"{found.version.revision:016x}")
+        original = Original(NULL if found.bucket.versioning == "off" else self._random.choice(ids), 1)
+        if self._world.chance(0.6):
+            await self._meta.commit(DeleteObject(name, key, which=Which.of(original.version_id)))
+        put = PutObject(name, found.bucket.bucket_id, key, len(data), data.hex(), "", Inline(data), original=original)
+        marker = DeleteObject(name, key, original=original)
+        await self._meta.commit(marker if self._world.chance(0.2) else put)
+        self._world.counts["given ids"] += original.version_id != NULL
 
     async def _copy_back(self, name: str, key: str) -> None:
         """Copy an object out of a snapshot or the history, which may be trimmed meanwhile."""

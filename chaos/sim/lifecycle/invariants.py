@@ -1,7 +1,7 @@
 """The invariants of lifecycle. They have their own reading of the rules, and know the true time.
 
 * Whatever an `Expire` command removes or hides is due by the rules that the bucket has at that moment, by the versions
-  that its key has at that moment, and by the true times of their creation.
+  that its key has at that moment, and by the true times of their creation, or their given dates.
 * When all faults have ended, everything that is due goes, unless it is locked (`chaos.sim.lifecycle.locks`).
 """
 
@@ -60,7 +60,11 @@ class Judge:
                 continue
             if index > 0:
                 due = old is not None and index > (old.newer_noncurrent_versions or 0)
-                due = due and old is not None and self._is_older(versions[index - 1], old.noncurrent_days)
+                due = (
+                    due
+                    and old is not None
+                    and all(self._is_older(one, old.noncurrent_days) for one in (versions[index - 1], version))
+                )
             elif expiration.days:
                 due = self._is_older(version, expiration.days)
             elif isinstance(version.body, DeleteMarker):
@@ -149,6 +153,8 @@ class LifecycleChecker:
             self._world.fail("never early", f"one of the {what} went at {self._world.true_ms}: {details}")
 
     def _truly_made_ms(self, one: Version | Upload) -> int:
+        if isinstance(one, Version) and one.arrived_ms:
+            return one.created_ms
         return self._true_ms[one.revision if isinstance(one, Version) else int.from_bytes(one.upload_id[:8])]
 
     def overdue(self, bucket: str) -> str | None:

@@ -10,6 +10,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from api.http.version_ids import id_of
 from chaos.sim.lifecycle.invariants import Contents
 from chaos.sim.lifecycle.metadata import ClockedWorld
 from metaraft.protocol.clock import TOLERANCE_MS
@@ -18,7 +19,7 @@ from metaraft.protocol.commands.locks import SetLegalHold
 from metaraft.protocol.commands.objects import DeleteObjects
 from metaraft.protocol.commands.uploads import CompleteUpload
 from metaraft.protocol.locks import DAY_MS, DefaultRetention, Lock
-from metaraft.protocol.model import Bucket, DeleteMarker, Version
+from metaraft.protocol.model import Bucket, DeleteMarker, Version, Which
 from metaraft.rows.lookups import find_bucket
 from metaraft.rows.schema import Reader
 
@@ -89,4 +90,4 @@ class LockChecker:
 def _bypasses(command: AnyCommand, version: Version) -> bool:
     if not isinstance(command, DeleteObjects):
         return bool(getattr(command, "bypass", False))
-    return any(one and one.bypass and one.which and one.which.revision == version.revision for one in command.deletions)
+    return any(one and one.bypass and one.which == Which.of(id_of(version)) for one in command.deletions)

@@ -1,10 +1,11 @@
-"""Clients that race lifecycle on a few keys: they write, tag, lock and delete versions, and change the rules."""
+"""Clients that race lifecycle on a few keys: they write, import, tag, lock and delete versions, and change rules."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 import trio
 
+from api.http.version_ids import id_of
 from api.operations.lifecycle import stored
 from api.operations.lifecycle.configuration import parse
 from chaos.sim.lifecycle.invariants import DAY_MS
@@ -18,6 +19,7 @@ from metaraft.protocol.commands.objects import CopyObject, DeleteObject, DeleteO
 from metaraft.protocol.commands.uploads import CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.locks import BucketLock, DefaultRetention, Lock, Mode, Retention
 from metaraft.protocol.model import Inline, Part, Replicated, Which
+from metaraft.protocol.originals import NULL, Original
 from metaraft.protocol.queries.objects import ListVersions
 
 BUCKETS = ("plain", "versioned", "locked")
@@ -38,6 +40,7 @@ class Workload:
         self._ids: dict[str, int] = {}
         weights: dict[Callable[[str, str], Awaitable[object]], int] = {
             self._put: 30,
+            self._import: 8,
             self._delete: 10,
             self._delete_version: 16,
             self._tag: 12,
@@ -71,6 +74,18 @@ class Workload:
         await self._meta.commit(
             PutObject(bucket, self._ids[bucket], key, len(data), "", "", Inline(data), tags=self._tags())
         )
+
+    async def _import(self, bucket: str, key: str) -> None:
+        """Write a version or a marker with an old date, and with one of a few ids."""
+        date_ms = (self._world.true_ms // DAY_MS - self._random.randrange(4)) * DAY_MS
+        original = Original(self._random.choice((NULL, "a" * 16, "b" * 32, "of-another-store")), date_ms)
+        if self._world.chance(0.2):
+            await self._meta.commit(DeleteObject(bucket, key, original=original))
+        else:
+            await self._meta.commit(
+                PutObject(bucket, self._ids[bucket], key, 0, "", "", Inline(b""), original=original)
+            )
+        self._world.counts["imported versions"] += 1
 
     async def _delete(self, bucket: str, key: str) -> None:
         await self._meta.commit(DeleteObject(bucket, key))
@@ -159,4 +174,4 @@ class Workload:
         if not found.versions:
             return None
         version = self._random.choice(found.versions)
-        return Which(None if version.null else version.revision)
+        return Which.of(id_of(version))

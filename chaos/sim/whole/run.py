@@ -33,6 +33,7 @@ from chaos.combined.coded_objects import CodedObjects
 from chaos.combined.compressed_objects import CompressedObjects
 from chaos.combined.encrypted_objects import EncryptedObjects
 from chaos.combined.expiring_objects import ExpiringObjects
+from chaos.combined.imported_objects import ImportedObjects
 from chaos.combined.locked_objects import LockedObjects
 from chaos.combined.replicated_objects import ReplicatedObjects
 from chaos.combined.reported_objects import ReportedObjects
@@ -77,6 +78,7 @@ _CLIENTS: dict[str, tuple[Any, Callable[[Any], Awaitable[None]]]] = {
     "watched": (WatchedObjects, WatchedObjects.switch_on),
     "reported": (ReportedObjects, ReportedObjects.store),
     "replicated": (ReplicatedObjects, ReplicatedObjects.set_rule),
+    "imported": (ImportedObjects, ImportedObjects.set_rule),
 }
 
 
@@ -128,7 +130,8 @@ async def _run(cluster: Cluster, plan: Plan, seconds: float) -> None:
     for bucket in (load.bucket, BUCKET):
         response = await Connection(cluster.access(), s3=True).request("PUT", f"/{bucket}")
         assert response.status == 200, response.body
-    clients = [await _prepare(cluster, name) for name in plan.features if name != "large"]
+    features = {name: await _prepare(cluster, name) for name in plan.features if name != "large"}
+    clients = [*features.values()]
     clients += [(partial(load.run, INTERVAL_S), load.read_back), (partial(kept.run, INTERVAL_S), kept.check)]
     async with trio.open_nursery() as nursery:
         for work, _ in clients:
@@ -147,6 +150,9 @@ async def _run(cluster: Cluster, plan: Plan, seconds: float) -> None:
         await trio.to_thread.run_sync(getattr(disasters, name), cluster)
         await kept.check()
         await load.read_back()
+        if "imported" in features:
+            _, check_ids = features["imported"]
+            await check_ids()
     _check_history(cluster, load)
 
 

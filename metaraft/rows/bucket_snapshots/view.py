@@ -159,7 +159,7 @@ class View:
         if current is None or _decode_version(current[1]).null:
             return current
         versions = self._versions_of(key)
-        if (heads := heads_after(self.rows, versions, self.revision)) is not None:
+        if self._past is not None and (heads := heads_after(self.rows, versions, self.revision)) is not None:
             return self._at(key, heads.null)
         if (named := self.rows.get(null_key(self.bucket.space, self.bucket.bucket_id, key))) is not None:
             return self._at(key, _decode_revision(named))

@@ -103,6 +103,7 @@ class Dialect:
             ("s3.test",),
             "host-1",
             regions,
+            Originals(meta, acls.access.authorizer),
         )
         self._dialect = S3Dialect(parts)
 

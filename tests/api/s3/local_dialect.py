@@ -67,6 +67,7 @@ class Caller:
             DOMAINS,
             "host-1",
             Regions(),
+            Originals(meta, acls.access.authorizer),
         )
         self.dialect = S3Dialect(parts)
 

@@ -15,6 +15,7 @@ from metaraft.protocol.iam.model import ACCESS_SETTINGS, AccessKey, Entity, Grou
 from metaraft.protocol.iam.queries import GetIdentity
 from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import DeleteMarker, Which
+from metaraft.protocol.originals import Original
 from metaraft.protocol.results import Failed
 from metaraft.raft.log import Entry
 from metaraft.recovery.rebuild import entries_after
@@ -95,6 +96,7 @@ class History:
 
     def _set_up(self):
         self._do(steward.RaiseLevel(4))
+        self._do(steward.RaiseLevel(5))
         self.ids = {
             name: self._do(buckets.CreateBucket(name, "root", COPIES, lock=lock)).bucket.bucket_id
             for name, lock in (("flat", None), ("deep", None), ("held", BucketLock()))
@@ -116,8 +118,9 @@ class History:
             bucket, key, draw = choice([*self.ids]), f"k{self.random.randrange(25):02}", self.random.random()
             if draw < 0.6 or not self.versions:
                 data = self.random.randbytes(choice((10, 300, 900, 900, 4096)))
-                done = self._do(put(key, data, bucket=bucket, bucket_id=self.ids[bucket]))
-                self.versions += [(bucket, key, Which(done.revision))] * (bucket != "flat")
+                original = Original(f"given-{len(self.log):010}", 1) if draw < 0.2 and bucket != "flat" else None
+                done = self._do(replace(put(key, data, bucket=bucket, bucket_id=self.ids[bucket]), original=original))
+                self.versions += [(bucket, key, Which.of(done.stored_id))] * (bucket != "flat")
                 continue
             old_bucket, old_key, which = choice(self.versions[-9:])
             label = str(len(self.log))

@@ -12,11 +12,14 @@ import trio
 from aws_lambda_powertools.utilities.data_classes import S3Event
 
 from api.cli.users.cluster_key import encrypt_again
+from api.s3.formats.originals import QUIET, original_header
 from cluster.identity import write_cluster_keys
 from cluster.limits import Limits
 from cluster.sealing import ClusterKeys
+from metaraft.protocol.originals import Original
 from tests.api.events.notifications.site import configuration, rule, running_site
-from tests.api.whole_cluster import ACCESS, CLUSTER_KEY
+from tests.api.s3.signed_client import Client
+from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET
 from tests.polling import until
 from tests.steady import skip_idle_time
 
@@ -225,3 +228,18 @@ async def test_a_webhook_with_one_worker_and_a_second_for_each_event_catches_up(
         await site.delivery(lambda one: not one["lag"])
     assert len(set(ids)) == 100
     assert len(ids) < 150
+
+
+async def test_a_quiet_request_sends_nothing_and_an_event_has_the_given_id():
+    async with running_site() as site:
+        await site.json("target", "add", "hook", site.inbox.url)
+        await site.s3("PUT", "/default?versioning", VERSIONING)
+        await site.s3("PUT", "/default?notification", configuration(rule(events=ALL)))
+        s3, quiet = Client(site.cluster, ACCESS, SECRET), {QUIET: "true"}
+        await s3("PUT", "/default/k", b"", quiet | original_header(Original(given := "of-another-store", 1)))
+        assert (await s3("PUT", "/default/k?tagging", TAGS.encode(), quiet)).status == 200
+        assert (await s3("DELETE", "/default/k", b"", quiet)).status == 204
+        await s3("DELETE", f"/default/k?versionId={given}")
+        await site.until(lambda: site.inbox.records)
+    events = [(one["eventName"], one["s3"]["object"]["versionId"]) for one in site.inbox.records]
+    assert events == [("ObjectRemoved:Delete", given)]

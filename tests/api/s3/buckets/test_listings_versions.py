@@ -56,7 +56,7 @@ async def test_pages_of_versions_are_together_all_versions(
     assert sorted({key for key, _ in found} | set(groups), key=str.encode) == entries
     alone = [key for key in [*puts, *deleted] if key in entries and key not in groups]
     assert len(found) == len(alone)
-    order = [(key.encode(), -(parse_version(version).revision or 0)) for key, version in found]
+    order = [(key.encode(), -(parse_version(version[:16]).revision or 0)) for key, version in found]
     assert order == sorted(set(order))
 
 

@@ -6,21 +6,15 @@ from urllib.parse import quote
 from api.client.s3_writes import tagging_document
 from api.http.version_ids import in_commit_key, parse_version
 from api.operations.values import Source
-from api.s3.formats.originals import KEEPS_ORIGINALS, ORIGINAL, QUIET, original_header
+from api.s3.formats.originals import KEEPS_ORIGINALS, ORIGINAL, QUIET
 from api.s3.protocol import xml
-from metaraft.protocol.originals import Original
+from tests.api.originals import DATE, KMS, UUID, given
 from tests.api.replication.sites import ENABLED
 from tests.api.s3.local_dialect import completion, crc32, md5
 from tests.api.s3.signed_client import Client, code
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 
-UUID, OF_AWS, OF_LEVEL_4 = "0b1f7e5c-93f4-4a4e-8d57-1f0e2a6c9b11", "3sL4kqtJlcpXroDTDmJ+rmSpXd3/IbrH", f"{5:016x}"
-DATE_MS, DATE = 1_600_000_000_123, "2020-09-13T12:26:40.123Z"
-KMS = {"x-amz-server-side-encryption": "aws:kms"}
-
-
-def given(version_id, etag="", date_ms=DATE_MS):
-    return original_header(Original(version_id, date_ms, etag))
+OF_AWS, OF_LEVEL_4 = "3sL4kqtJlcpXroDTDmJ+rmSpXd3/IbrH", f"{5:016x}"
 
 
 @asynccontextmanager

@@ -1,0 +1,130 @@
+"""Versions with given ids and dates, written as an import does: each write is repeated until it is acknowledged, and
+some once more. Each version must exist once, in its place, and be found by its id.
+
+The oldest version of each key must expire, because it is old by its given date. Snapshots must still find it.
+"""
+
+import itertools
+from contextlib import suppress
+from random import Random
+from typing import NamedTuple
+
+import msgspec
+import trio
+
+from api.client.paths import bucket_path
+from api.http.timestamps import iso_time
+from api.s3.formats.originals import ORIGINAL, original_header
+from chaos.combined.checks import RECOVERED_S_MAX
+from chaos.combined.site import ClientSite
+from chaos.harness.http_client import Connection, ConnectionFailed, Response
+from metaraft.protocol.originals import NULL, Original
+
+SNAPSHOTS = 10
+
+_BUCKET = "imported"
+_PATH = bucket_path(_BUCKET)
+_DATE_MS = 10**12
+_EXPIRING_BYTES = 6000
+_RULE = {
+    "Filter": {"ObjectSizeGreaterThan": _EXPIRING_BYTES - 1},
+    "Status": "Enabled",
+    "NoncurrentVersionExpiration": {"NoncurrentDays": 9000},  # a day has seconds here, so this is some hours
+}
+_PAUSE_S = 0.5
+
+
+class _Version(NamedTuple):
+    """A delete marker has an empty body."""
+
+    original: Original
+    body: bytes
+
+
+class ImportedObjects:
+    """The objects of one site."""
+
+    def __init__(self, site: ClientSite) -> None:
+        self._site = site
+        self._random = Random(f"{site.seed} imported")
+        self._versions: dict[str, list[_Version]] = {}  # of the keys that are complete, the oldest first
+
+    async def set_rule(self) -> None:
+        """Create the bucket with its rule."""
+        await self._send("PUT", _PATH)
+        await self._send("PUT", f"{_PATH}/versioning", b'{"versioning": "enabled"}')
+        response = await self._send("PUT", f"{_PATH}/lifecycle", msgspec.json.encode(_RULE))
+        assert response.status < 300, response.body
+
+    async def run(self) -> None:
+        """Import keys until cancelled."""
+        for number in itertools.count():
+            key, (oldest, *newer) = f"{number:06d}", self._history()
+            await self._write(key, oldest, "if-none-match: *\r\n")  # a late request must not undo the expiry
+            if number < SNAPSHOTS:
+                await self._send("POST", f"{_PATH}/snapshots", msgspec.json.encode({"label": f"with-{key}"}))
+            for version in (*newer, self._random.choice(newer)):
+                await self._write(key, version)
+            self._versions[key] = [oldest, *newer]
+            self._site.count("imported keys")
+            await trio.sleep(4 * _PAUSE_S)
+
+    async def check(self) -> None:
+        """Compare all versions. Differences are violations."""
+        for key, versions in self._versions.items():
+            with trio.move_on_after(RECOVERED_S_MAX) as scope:
+                await self._check_key(key, *versions)
+            if scope.cancelled_caught:
+                self._site.violation(f"{_BUCKET}/{key} cannot be read, or its oldest version has not expired")
+                return
+
+    def _history(self) -> list[_Version]:
+        """The ids have the forms of another store, of Trilith at level 5, and of Trilith at level 4."""
+        random = self._random
+        revision = f"{random.randrange(1000):016x}"
+        ids = random.sample(
+            [f"id-{random.randbytes(9).hex()}", revision + random.randbytes(8).hex(), revision, NULL], 4
+        )
+        sizes = [_EXPIRING_BYTES, *random.sample((0, 100, 5000), 3)]
+        return [
+            _Version(
+                Original(one, _DATE_MS + random.randrange(10**6), f"e{size}" if size else ""), random.randbytes(size)
+            )
+            for one, size in zip(ids, sizes, strict=True)
+        ]
+
+    async def _write(self, key: str, version: _Version, headers: str = "") -> None:
+        headers += f"{ORIGINAL}: {original_header(version.original)[ORIGINAL]}\r\n"
+        response = await self._send("PUT" if version.body else "DELETE", f"/{_BUCKET}/{key}", version.body, headers)
+        if response.status >= 300 or response.headers.get("x-amz-version-id", NULL) != version.original.version_id:
+            self._site.violation(f"the import of {key} as {version.original} returned {response.body!r}")
+
+    async def _check_key(self, key: str, oldest: _Version, *newer: _Version) -> None:
+        while (await self._read(_BUCKET, key, oldest)).status != 404:  # noqa: ASYNC110 - the steward expires it
+            await trio.sleep(_PAUSE_S)
+        page = msgspec.json.decode((await self._send("GET", f"{_PATH}/versions?prefix={key}")).body)
+        listed = [(one["version_id"], one["created"], one.get("etag") or "") for one in reversed(page["versions"])]
+        if listed != [(one.version_id, iso_time(one.created_ms), one.etag) for one, _ in newer]:
+            self._site.violation(f"{_BUCKET}/{key} has other versions than were imported: {listed}")
+        readable = [(_BUCKET, version) for version in newer if version.body]
+        if int(key) < SNAPSHOTS:
+            found = await self._send("GET", f"{_PATH}/alias?at=with-{key}")
+            readable.append((msgspec.json.decode(found.body)["alias"], oldest))
+        for bucket, version in readable:
+            if (await self._read(bucket, key, version)).body != version.body:
+                self._site.violation(f"{bucket}/{key} lacks the content of {version.original}")
+
+    async def _read(self, bucket: str, key: str, version: _Version) -> Response:
+        return await self._send("GET", f"/{bucket}/{key}?versionId={version.original.version_id}")
+
+    async def _send(self, method: str, target: str, body: bytes = b"", headers: str = "") -> Response:
+        """Repeat a request of either API until the cluster decides it."""
+        while True:
+            connection = Connection(self._site.access(), s3=not target.startswith(_PATH))
+            try:
+                with suppress(ConnectionFailed):
+                    if (response := await connection.request(method, target, body=body, headers=headers)).status < 500:
+                        return response
+            finally:
+                connection.close_nowait()
+            await trio.sleep(_PAUSE_S)
