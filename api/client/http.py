@@ -92,6 +92,13 @@ class Response:
                 raise Unavailable("BadAnswer", f"the response has more than {self.body_bytes_max} bytes")
         return b"".join(pieces)
 
+    def arrived(self) -> bytes:
+        """The next bytes of a stream, as soon as there are any. Empty if the stream has ended or broken."""
+        try:
+            return self._response.read1(PIECE_BYTES)
+        except (http.client.HTTPException, OSError):
+            return b""
+
     def beginning(self, bytes_max: int) -> bytes:
         """The first bytes of the body, or as many as there were."""
         try:

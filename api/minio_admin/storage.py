@@ -6,7 +6,7 @@ import msgspec
 
 from api.http.timestamps import iso_time
 from api.minio_admin.request import AdminRequest, Route, Routes
-from api.operator.schema import ChunkdFacts
+from api.operator.schema import ChunkdFacts, RoomFacts
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.queries.buckets import GetUsage, ListBuckets
@@ -80,6 +80,7 @@ async def _info(admin: AdminRequest) -> object:
         }
         for host, (name, state) in zip(status.hosts, states.items(), strict=True)
     ]
+    coded = await admin.parts.operations.buckets.first_coding(admin.call)
     online = sum(drive["state"] == "ok" for drive in drives.values())
     return {
         "mode": "offline" if status.state == "unavailable" else "online",
@@ -96,6 +97,9 @@ async def _info(admin: AdminRequest) -> object:
             "totalDrivesPerSet": [len(drives)],
         },
         "servers": servers,
+        "trilith": RoomFacts(
+            status.level, status.copies, coded, status.usable_bytes and status.usable_bytes * status.copies
+        ),
     }
 
 

@@ -133,6 +133,13 @@ class Buckets:
                     raise
         return await create(scheme or self._scheme)
 
+    async def first_coding(self, call: Call) -> str:
+        """The coding of a new bucket, like `4+2`. Empty if a new bucket keeps replicas."""
+        with suppress_refused("InvalidArgument"):
+            scheme = await self.coding(self._coded, call)
+            return f"{scheme.k}+{scheme.m}"
+        return ""
+
     async def first_compression(self) -> Compression | None:
         """The compression of a new bucket. A cluster whose level is too low for it still creates buckets."""
         if self._first_compression is not None:

@@ -227,6 +227,16 @@ class ProtectionFacts(msgspec.Struct):
     summary: list[str]
 
 
+class RoomFacts(msgspec.Struct):
+    """What the plan of an import needs to know. New buckets are `coded`, like `4+2`, or else keep `copies`.
+    `free_bytes` is the space that new replicas can use on all disks together; None means unknown."""
+
+    level: int
+    copies: int
+    coded: str
+    free_bytes: int | None
+
+
 class CodingFacts(msgspec.Struct):
     """An erasure coding that so many `buckets` use. Any `m` disks may be lost if the disks can carry it. `usable_bytes`
     estimates how many more bytes of objects fit with it; None means unknown. Without `buckets`, only objects that await

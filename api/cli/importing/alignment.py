@@ -3,8 +3,9 @@
 After an import, a key has the source's versions in the source's order. An import never replaces or deletes a version
 that came from elsewhere. It owns only the versions that are recorded as its copies (`copied`).
 
-The record may be missing after a kill or on another host. A version then counts as a copy if it has the same size, ETag
-and position as the source's version. A version that this cluster cannot read never counts as a copy.
+The record may be missing, for example on another host. A version then counts as a copy if it has the id, date, size and
+ETag of a version at the source. Copies by earlier releases have new ids and dates, and are recognized by their size,
+ETag and position. A version that this cluster cannot read never counts as a copy.
 """
 
 from collections.abc import Mapping
@@ -34,12 +35,18 @@ def mark_of_copy(version_id: str, etag: str) -> str:
     return f"{version_id} {etag}"
 
 
+def mark_of_losses(copy: str) -> str:
+    """The name under which the record has what the copy with this mark lacks, one feature in each line."""
+    return f" lost {copy}"
+
+
 @dataclass(frozen=True, slots=True)
 class Difference:
     """What to do for a key: first store `missing`, then delete `stale`.
 
-    `stale` has earlier copies of versions that the source no longer has. `foreign` has the versions that came from
-    elsewhere. `conflict` means that the missing versions would replace or hide a foreign version, so nothing may be
+    `stale` has earlier copies of versions that the source no longer has, or has at another position.
+    `foreign` has the versions that came from elsewhere.
+    `conflict` means that the missing versions would replace or hide a foreign version, so nothing may be
     stored. `found` has the copies without a record, as pairs of the copy's mark and the source's mark.
     """
 
@@ -53,7 +60,12 @@ class Difference:
 def compare(source: Versions, target: Versions, copied: Mapping[str, str], *, versioned: bool) -> Difference:
     """Compare the versions of one key. `copied` maps the marks of copies to the marks of their sources. `versioned`
     means that the source's bucket has or had versioning."""
+    if not target:
+        return Difference(source)
     matched = 0
+    by_id = {version.version_id: version for version in source}
+    originals = {each: one for each in target if (one := by_id.get(each.version_id)) and _is_exact_copy(one, each)}
+    exactly_copied = set(originals.values())
     stale: list[Version] = []
     foreign: list[Version] = []
     found: list[tuple[str, str]] = []
@@ -61,12 +73,21 @@ def compare(source: Versions, target: Versions, copied: Mapping[str, str], *, ve
     for version in target:
         mark = mark_of_copy(version.version_id, version.etag)
         known = copied.get(mark)
+        if known is None and version in originals:
+            known = mark_of_source(originals[version])
+            found.append((mark, known))
         wanted = source[matched] if matched < len(source) else None
         is_last_foreign = False
         counts, follows_loss = not version.unreadable, follows_loss or version.unreadable
         if counts and wanted is not None and known == mark_of_source(wanted) and wanted.size == version.size:
             matched += 1
-        elif counts and wanted is not None and known is None and _is_copy(wanted, version, versioned=versioned):
+        elif (
+            counts
+            and wanted is not None
+            and known is None
+            and wanted not in exactly_copied
+            and _is_copy(wanted, version, versioned=versioned)
+        ):
             found.append((mark, mark_of_source(wanted)))
             matched += 1
         elif known is not None:
@@ -80,10 +101,19 @@ def compare(source: Versions, target: Versions, copied: Mapping[str, str], *, ve
 
 
 def equal_pairs(source: Versions, target: Versions, difference: Difference) -> list[tuple[Version, Version]]:
-    """Pair each version of the source that has a copy with that copy. Delete markers are left out."""
+    """Pair each version of the source that has a copy with that copy."""
     others = {*difference.stale, *difference.foreign}
     copies = [version for version in target if version not in others]
-    return [pair for pair in zip(source[: len(copies)], copies, strict=True) if not pair[0].marker]
+    return list(zip(source[: len(copies)], copies, strict=True))
+
+
+def has_id_and_date(source: Version, copy: Version) -> bool:
+    """Whether a copy has the id and the date of its original. A listing may round dates down to the second."""
+    return source.version_id == copy.version_id and (source.modified_ms or 0) // 1000 == (copy.modified_ms or 0) // 1000
+
+
+def _is_exact_copy(source: Version, target: Version) -> bool:
+    return _has_same_content(source, target) and has_id_and_date(source, target)
 
 
 def _has_same_content(source: Version | None, target: Version) -> bool:

@@ -6,6 +6,7 @@ A proxy may replace the Server header, so the store is asked as an application w
 import contextlib
 from collections.abc import Iterator
 
+from api.cli.importing.direct import DirectClient
 from api.client.http import status_of
 from api.client.s3 import S3Client, path_of
 from api.operations.settings.cors import CorsRule
@@ -44,6 +45,8 @@ _OF_TRILITH = (
 
 def allows_every_origin(client: S3Client, bucket: str) -> bool:
     """Whether a page of an unknown site may upload to a bucket; without a name, to each bucket that has no rules."""
+    if isinstance(client, DirectClient):
+        return True
     with contextlib.suppress(Refused):
         return "access-control-allow-origin" in client.headers("OPTIONS", path_of(bucket), headers=_PREFLIGHT)
     return False
@@ -52,6 +55,8 @@ def allows_every_origin(client: S3Client, bucket: str) -> bool:
 def drops_leading_slashes(client: S3Client, bucket: str) -> bool:
     """Whether a store serves the key `/a` as `a`. For such a store, the key `/` is empty: it is refused as invalid, or
     names the bucket, which has no ETag."""
+    if isinstance(client, DirectClient):
+        return True
     try:
         return "etag" not in client.headers("HEAD", f"{path_of(bucket)}//")
     except Refused as error:

@@ -4,25 +4,33 @@ Memory use does not grow with the number of keys. The versions of one key are co
 copied in parallel. A bucket that fails is named in the report, and the next bucket is copied.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass
 from functools import cache, partial
 from typing import NamedTuple
 
-from api.cli.importing.alignment import Difference, compare, equal_pairs, mark_of_copy
+from api.cli.importing.alignment import Difference, compare, equal_pairs, has_id_and_date, mark_of_copy, mark_of_losses
 from api.cli.importing.behaviour import drops_leading_slashes
 from api.cli.importing.inventory import Inventory
 from api.cli.importing.key_copy import FATAL, KeyCopier
-from api.cli.importing.listing import Versions, keys
+from api.cli.importing.listing import Versions, keys, list_copies, versions_of
 from api.cli.importing.locks import hidden_parts
 from api.cli.importing.record import Record
 from api.cli.importing.report import NAMES_MAX, Count, Report
 from api.cli.importing.settings import Settings, versioning
 from api.cli.importing.source import is_from_source
 from api.cli.importing.source_settings import has_object_acls
+from api.cli.importing.tally import Tally
 from api.cli.importing.workers import Workers
 from api.client.s3 import S3Client, path_of
+from api.client.s3_writes import why_no_originals
 from cluster.errors import Corrupt, Refused, TrilithError
+
+WITHOUT_ORIGINALS = "copies get new ids and dates, and send events"
+NEW_IDS = "the ids or dates of versions, which their copies do not have"
+
+_SINGLE_KEYS_MIN = 1000
+"""A pass compares this many changed keys one by one, or a tenth of the bucket. For more, a listing is faster."""
 
 
 class Compared(NamedTuple):
@@ -32,14 +40,18 @@ class Compared(NamedTuple):
     source: Versions
     target: Versions
     difference: Difference
+    counted: Count
 
 
 def compared(inventory: Inventory, target: Iterator[tuple[str, Versions]], record: Record) -> Iterator[Compared]:
     """Each key of the source and of this cluster's listing `target`, in order."""
-    copies = record.scan(inventory.bucket)
+    copies = record.scan(inventory.bucket) if inventory.only is None else partial(record.copies, inventory.bucket)
     for key, there, here in _side_by_side(iter(inventory), target):
         known = copies(key) if here else {}
-        yield Compared(key, there, here, compare(there, here, known, versioned=inventory.versioned))
+        difference = compare(there, here, known, versioned=inventory.versioned)
+        yield Compared(
+            key, there, here, difference, _count_of(there, here, difference, known, versioned=inventory.versioned)
+        )
 
 
 def ends_import(error: TrilithError) -> bool:
@@ -67,13 +79,21 @@ def _side_by_side(
             ours, theirs = next(source, None), next(target, None)
 
 
+class _Findings(NamedTuple):
+    """What the passes so far have found in a bucket."""
+
+    total: Count
+    notes: list[str]
+
+
 @dataclass
 class Import:
     """Imports buckets.
 
-    With `deletes`, a copy is deleted when the source has deleted its original. With `tags`, the tags and locks of
-    earlier copies are compared too, which takes extra requests because listings do not show them. `opaque_etags` is
-    passed to `Transfer`.
+    With `deletes`, a copy is deleted when the source has deleted its original. Each pass compares the locks of earlier
+    copies, and their tags if the source lists them. With `tags`, it also asks for the tags that are not listed. Tags
+    and locks that differ are updated with `tags` or `deletes`, and reported otherwise. `opaque_etags` is passed to
+    `Transfer`. Passes over single keys need a `tally`.
     """
 
     source: S3Client
@@ -82,6 +102,7 @@ class Import:
     record: Record
     report: Report
     _: KW_ONLY
+    tally: Tally | None = None
     deletes: bool = False
     tags: bool = False
     opaque_etags: bool = False
@@ -89,18 +110,24 @@ class Import:
 
     def __post_init__(self) -> None:
         self._settings = Settings(self.source, self.target, self.record)
+        self._known: dict[str, _Findings] = {}
         self.finished = 0
         """The number of passes that have run to their end."""
 
-    def run(self, names: Iterable[str]) -> None:
-        """One pass through the buckets. Raises the errors for which `ends_import` is true."""
+    def run(self, names: Iterable[str], changed: Mapping[str, set[str] | None] | None = None) -> None:
+        """One pass through the buckets. Raises the errors for which `ends_import` is true.
+
+        `changed` has all keys that have changed at the source since the last pass began, or None for a whole bucket.
+        """
+        known, self._known = self._known, {}
         self.workers.reset()
         self.report.begin_pass()
         for name in names:
             try:
-                with Inventory(self.source, name) as inventory:
+                only = self._due(name, known.get(name), None if changed is None else changed.get(name, set()))
+                with Inventory(self.source, name, only) as inventory:
                     try:
-                        self._copy(inventory)
+                        self._copy(inventory, _Findings(Count(), []) if only is None else known[name])
                     except TrilithError:
                         self.workers.reset()  # the jobs use the inventory
                         raise
@@ -113,7 +140,13 @@ class Import:
         self.report.differences = [*self._settings.differences]
         self.finished += 1
 
-    def _copy(self, inventory: Inventory) -> None:
+    def _due(self, name: str, known: _Findings | None, changed: set[str] | None) -> list[str] | None:
+        """The keys that this pass must compare, None for all."""
+        if self.tally is None or known is None or changed is None or versioning(self.target, name) is None:
+            return None
+        return self.tally.take_due(name, changed, max(_SINGLE_KEYS_MIN, known.total.source // 10))
+
+    def _copy(self, inventory: Inventory, findings: _Findings) -> None:
         name, state = inventory.bucket, inventory.state
         present = versioning(self.target, name)
         if present is None:
@@ -129,71 +162,132 @@ class Import:
         if state and kept != state:
             self.report.settings.append(f"{name}: versioning: it is {state} at the source, and stays {kept} here")
         has_lock = kept == "Enabled" and self._settings.enable_lock(name)
+        if obstacle := why_no_originals(self.target, name):
+            self.report.settings.append(f"{name}: {WITHOUT_ORIGINALS}: {obstacle}")
         is_enabled = False
-
-        def before_change() -> None:
-            # Enable versioning as late as possible: Ctrl-C in a pass without changes must leave it suspended.
-            nonlocal is_enabled
-            if state and kept == "Suspended" and not is_enabled:
-                switch("Enabled")
-                is_enabled = True
-
-        self._copy_objects(inventory, before_change, has_lock=has_lock)
-        if is_enabled:
-            switch("Suspended")
-        self.report.hides_versions |= inventory.hides_versions
-        self.report.settings += inventory.notes
-        self.report.settings += self._settings.copy(name, partial(self._foreign_key, inventory))
-
-    def _copy_objects(self, inventory: Inventory, before_change: Callable[[], None], *, has_lock: bool) -> None:
-        """Copy the keys that differ, and add the bucket's count to the report."""
-        name, report = inventory.bucket, self.report
-        equal_before, copied_before = report.equal, report.copied
-        is_spared = inventory.is_empty and self.deletes
 
         @cache
         def copier() -> KeyCopier:
-            has_acls = has_object_acls(self.source, name)
-            return KeyCopier(inventory, self.record, report, self.deletes, has_acls, self.opaque_etags, has_lock)
+            return KeyCopier(
+                inventory,
+                self.record,
+                self.report,
+                deletes=self.deletes,
+                updates=self.tags or self.deletes,
+                has_acls=has_object_acls(self.source, name),
+                opaque_etags=self.opaque_etags,
+                has_lock=has_lock,
+                retains_by_default=has_lock and self._settings.retains_by_default(name),
+                keeps_originals=not obstacle,
+                versioned_here=bool(kept),
+                unsettle=partial(self._unsettle, name),
+            )
 
+        def before_change(difference: Difference) -> None:
+            # A copy with a new id needs versioning.
+            # Enable versioning as late as possible: Ctrl-C in a pass without changes must leave it suspended.
+            nonlocal is_enabled
+            if state and kept == "Suspended" and not is_enabled and not copier().keeps_ids(difference):
+                switch("Enabled")
+                is_enabled = True
+
+        self._copy_objects(inventory, findings, copier, before_change, has_lock=has_lock)
+        if is_enabled:
+            switch("Suspended")
+        self.report.hides_versions |= inventory.hides_versions
+        self.report.settings += inventory.notes + findings.notes
+        self.report.settings += self._settings.copy(name, partial(self._foreign_key, inventory))
+        if not inventory.notes and not inventory.damaged.count:
+            self._known[name] = findings
+
+    def _copy_objects(
+        self,
+        inventory: Inventory,
+        findings: _Findings,
+        copier: Callable[[], KeyCopier],
+        before_change: Callable[[Difference], None],
+        *,
+        has_lock: bool,
+    ) -> None:
+        """Copy the keys that differ, and add the bucket's count to `findings` and to the report."""
+        name, report, total = inventory.bucket, self.report, findings.total
+        equal_before, others_before = report.equal, report.copied + report.unequal
+        is_spared = inventory.is_empty and self.deletes
+        if self.tally is not None:
+            total.add(self.tally.take(name, inventory.only), -1)
         drops_slashes = cache(partial(drops_leading_slashes, self.target, name))
-        count, is_changed, asks_lock = Count(), False, has_lock
-        for each in compared(inventory, keys(self.target, name), self.record):
-            key, there, here, difference = each
-            if asks_lock and (sample := next((one for one in there if not one.marker), None)) is not None:
-                report.settings += hidden_parts(self.source, name, sample)
-                asks_lock = False
-            count.add(_count_of(each, versioned=inventory.versioned))
+        count, is_changed, asks_rights = Count(), False, not findings.notes
+        for each in self._compared(inventory, tags=True):
+            key, there, here, difference, _ = each
+            if asks_rights and (sample := next((one for one in there if not one.marker), None)) is not None:
+                findings.notes.extend(hidden_parts(self.source, name, sample, has_lock=has_lock))
+                asks_rights = False
+            count.add(each.counted)
             if difference.found:
                 self.record.add(name, key, difference.found)
-            equal = there[: len(there) - len(difference.missing)]
-            report.equal += len(equal)
-            report.equal_bytes += sum(version.size for version in equal)
-            for version, copy in equal_pairs(there, here, difference) if self.tags else ():
-                self.workers.submit(partial(copier().copy_tags, version, copy))
+            report.equal += each.counted.present
+            report.equal_bytes += sum(version.size for version in there[: each.counted.present])
+            self._compare_details(inventory, each, copier, has_lock=has_lock)
             if difference.missing and key.startswith("/") and drops_slashes():
                 report.add_failed(f"{name}/{key}", "with s3.like_minio, this cluster has no keys with a leading slash")
+                self._unsettle(name, key)
             elif difference.missing or (difference.stale and not is_spared):
-                before_change()
+                before_change(difference)
                 is_changed = True
                 self.workers.submit(partial(copier().copy, key, there, here))
+            elif difference.stale:
+                self._unsettle(name, key)
         self.workers.wait()
-        if is_changed:
-            count = self._count(inventory)
-            report.equal = equal_before + max(0, count.present - (report.copied - copied_before))
+        altered = total.altered + count.altered
+        total.add(self._count(inventory) if is_changed else count)
+        report.equal = equal_before + max(0, total.present - altered - (report.copied + report.unequal - others_before))
         if is_spared and count.surplus:
             report.settings.append(f"{name}: it is empty at the source, so nothing is deleted in this cluster")
-        report.count.add(count)
+        report.count.add(total)
+
+    def _compare_details(
+        self, inventory: Inventory, key: Compared, copier: Callable[[], KeyCopier], *, has_lock: bool
+    ) -> None:
+        """Start a job for each earlier copy whose tags or lock may differ from its original."""
+        for version, copy in equal_pairs(key.source, key.target, key.difference) if key.target else ():
+            if version.marker:
+                continue
+            if version.tags is not None and copy.tags is not None:
+                tags = version.tags != copy.tags
+            elif not (tags := self.tags or inventory.is_minio):
+                self.report.uncompared += 1
+            if (lock := has_lock and version.locked is not False) or tags:
+                self.workers.submit(partial(copier().compare_details, version, copy, tags=tags, lock=lock))
+
+    def _compared(self, inventory: Inventory, *, tags: bool = False) -> Iterator[Compared]:
+        """Compare the inventory with a new listing of this cluster, and keep the counts in the tally."""
+        name = inventory.bucket
+        if inventory.only is None:
+            here = keys(self.target, name, tags=tags)
+        else:
+            listing = partial(list_copies, tags=tags)
+            here = ((key, found) for key in inventory.only if (found := versions_of(self.target, name, key, listing)))
+        for each in compared(inventory, here, self.record):
+            if self.tally is not None:
+                self.tally.put(name, each.key, each.counted)
+            yield each
+
+    def _unsettle(self, name: str, key: str) -> None:
+        if self.tally is not None:
+            self.tally.unsettle(name, key)
 
     def _count(self, inventory: Inventory) -> Count:
         """List the bucket in this cluster again, and name each key that lacks a version of the source."""
         count, report = Count(), self.report
-        for each in compared(inventory, keys(self.target, inventory.bucket), self.record):
-            count.add(_count_of(each, versioned=inventory.versioned))
-            name = f"{inventory.bucket}/{each.key}"
-            has_all_names = max(report.failed.count, report.conflicts.count) < NAMES_MAX
-            if each.difference.missing and has_all_names and name not in report.conflicts.first:
-                report.add_failed(name, "it is missing in this cluster at the final count")
+        if self.tally is not None:
+            self.tally.take(inventory.bucket, inventory.only)
+        for each in self._compared(inventory):
+            count.add(each.counted)
+            if each.difference.missing:
+                self._unsettle(inventory.bucket, each.key)
+                name = f"{inventory.bucket}/{each.key}"
+                if max(report.failed.count, report.conflicts.count) < NAMES_MAX and name not in report.conflicts.first:
+                    report.add_failed(name, "it is missing in this cluster at the final count")
         return count
 
     def _foreign_key(self, inventory: Inventory) -> str | None:
@@ -207,8 +301,17 @@ class Import:
         return None
 
 
-def _count_of(key: Compared, *, versioned: bool) -> Count:
+def _count_of(
+    source: Versions, target: Versions, difference: Difference, copies: Mapping[str, str], *, versioned: bool
+) -> Count:
     """The count of one key. Without versioning at the source, only the current version in this cluster counts."""
-    missing, others = key.difference.missing, (*key.difference.stale, *key.difference.foreign)
-    surplus = len(others) if versioned else int(bool(others) and not missing and key.target[-1] in others)
-    return Count(len(key.source), len(key.source) - len(missing), surplus)
+    missing, others = difference.missing, (*difference.stale, *difference.foreign)
+    surplus = len(others) if versioned else int(bool(others) and not missing and target[-1] in others)
+    count = Count(len(source), len(source) - len(missing), surplus)
+    for version, copy in equal_pairs(source, target, difference) if target else ():
+        lost = copies.get(mark_of_losses(mark_of_copy(copy.version_id, copy.etag)), "").splitlines()
+        if not has_id_and_date(version, copy):
+            lost.append(NEW_IDS)
+        if lost:
+            count.add(Count(altered=1, lost=dict.fromkeys(lost, 1)))
+    return count

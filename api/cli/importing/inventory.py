@@ -6,30 +6,32 @@ temporary file. Where a listing is in doubt, HEAD decides (`Inventory.look_up`).
 """
 
 import contextlib
-import sqlite3
-import threading
 from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import Self
 
 import msgspec
 
 from api.cli.importing import listing
 from api.cli.importing.alignment import mark_of_source
+from api.cli.importing.hidden_keys import KEY_FILE, KEYS_PER_CALL_MAX, stored_keys
 from api.cli.importing.listing import (
     NULL,
     Version,
     Versions,
     head,
+    is_minio,
+    list_details,
     list_objects,
     list_versions,
     oldest_first,
     versions_of,
 )
 from api.cli.importing.report import Names
+from api.cli.importing.scratch import Scratch
 from api.cli.importing.settings import Versioning, versioning
 from api.client.http import status_of
-from api.client.s3 import S3Client
+from api.client.s3 import S3Client, path_of
+from api.s3.formats.replication import ACCEPTS_REPLICAS
 from cluster.errors import Corrupt, Refused, TrilithError
 
 UNLISTED = ""
@@ -42,7 +44,7 @@ _encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder(Version).decode_lines
 
 
-class Inventory:
+class Inventory(Scratch):
     """The keys of one bucket with their versions. Thread-safe. All methods may raise Refused (CannotRecord).
 
     `state` is the versioning to copy. `versioned` means that its versions are read by their ids. `notes` names what
@@ -50,8 +52,10 @@ class Inventory:
     `damaged` names the keys with versions that the source cannot read.
     """
 
-    def __init__(self, client: S3Client, bucket: str) -> None:
-        """List the bucket. Raises the errors of the source."""
+    def __init__(self, client: S3Client, bucket: str, only: Sequence[str] | None = None) -> None:
+        """List the bucket, or `only` some keys of a bucket in MinIO. Raises the errors of the source."""
+        super().__init__("CREATE TABLE keys (key TEXT PRIMARY KEY, versions TEXT) WITHOUT ROWID")
+        self.only = only
         self.bucket = bucket
         self.notes: list[str] = []
         self.hides_versions = False
@@ -60,27 +64,20 @@ class Inventory:
         self._is_ordered = True
         self._has_ids = False
         self._list = list_versions
-        self._lock = threading.Lock()
-        self._database = sqlite3.connect("", check_same_thread=False)  # SQLite removes the file, also after a kill
         try:
-            self._fill(client)
+            if only is None:
+                self._fill(client)
+            else:
+                self._fill_keys(client, only)
         except BaseException:
             self._database.close()
             raise
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        with self._lock:
-            self._database.close()
 
     def __iter__(self) -> Iterator[tuple[str, Versions]]:
         """Each key with its versions, sorted by UTF-8 bytes."""
         last, query = "", "SELECT key, versions FROM keys WHERE key > ? ORDER BY key LIMIT ?"
         while True:
-            with self._using() as database:
-                rows = database.execute(query, (last, _ROWS)).fetchall()
+            rows = self.execute(query, last, _ROWS)
             for key, lines in rows:
                 yield key, oldest_first(_decode(lines))
             if len(rows) < _ROWS:
@@ -120,17 +117,19 @@ class Inventory:
         return head(client, self.bucket, key, None if is_current else version_id)
 
     def _fill(self, client: S3Client) -> None:
-        with self._using() as database:
-            database.execute("PRAGMA journal_mode = OFF")
-            database.execute("CREATE TABLE keys (key TEXT PRIMARY KEY, versions TEXT) WITHOUT ROWID")
         state = self._read_state(client)
+        is_direct = isinstance(client, listing.ListsItself)
+        from_minio = not is_direct and is_minio(client, self.bucket)
+        self.is_minio = from_minio or is_direct
+        if from_minio or (not is_direct and _is_trilith(client, self.bucket)):
+            self._list = list_details
         appending = "UPDATE SET versions = versions || excluded.versions"
         try:
-            self._add(list_versions(client, self.bucket), appending)
+            self._add(self._list(client, self.bucket), appending)
         except TrilithError as error:
             is_refused = self.is_empty and status_of(error) in ("403", *_NOT_SUPPORTED)
             is_dispensable = state == "" and not self._has_ids and _is_answer(error)
-            if isinstance(client, listing.ListsItself) or not (is_refused or is_dispensable):
+            if is_direct or not (is_refused or is_dispensable):
                 raise
             self._list = list_objects
             self.hides_versions = bool(state) or (state is None and status_of(error) == "403")
@@ -141,8 +140,8 @@ class Inventory:
             self.notes.append(f"{self.bucket}: versioning: it is {state} at the source; enable it after the move")
             state = ""
         self.state: Versioning = state or ("Enabled" if self._has_ids else "")
-        self.versioned = bool(self.state) and self._list is list_versions
-        if isinstance(client, listing.ListsItself):
+        self.versioned = bool(self.state) and self._list is not list_objects
+        if is_direct:
             return
         has_pages = self._count >= listing.PAGE_KEYS
         current = list_objects(client, self.bucket)
@@ -156,6 +155,68 @@ class Inventory:
             self.notes.append(f"{self.bucket}: objects that only ListObjectsV2 shows: it fails with {error.code}")
         if self.versioned and has_pages and (not self._is_ordered or client.server.startswith("SeaweedFS")):
             self._list_each_key(client)
+        if from_minio and not self.is_empty:
+            self._add_hidden(client)
+
+    def _fill_keys(self, client: S3Client, keys: Sequence[str]) -> None:
+        self.state = versioning(client, self.bucket) or ""
+        self.versioned, self.is_minio, self._list = bool(self.state), True, list_details
+        for key in keys:
+            self._add_key(client, key)
+        if self.is_empty and keys:
+            page = client.document(path_of(self.bucket), {"versions": "", "max-keys": "1"})
+            self._count = len(page.all("Version") + page.all("DeleteMarker"))
+
+    def _add_key(self, client: S3Client, key: str) -> bool:
+        """Ask MinIO for one key, and return whether it exists."""
+        found = versions_of(client, self.bucket, key, self._list)
+        if not found and (shown := head(client, self.bucket, key)) is not None:
+            found = (replace(shown, version_id=UNLISTED if self.versioned else NULL),)
+        self._replace(key, found)
+        self._count += len(found)
+        return bool(found)
+
+    def _add_hidden(self, client: S3Client) -> None:
+        """Add the keys that MinIO's listings leave out, or note that they cannot be found."""
+        try:
+            for prefix in self._prefixes():
+                stored = stored_keys(client, self.bucket, prefix)
+                if not stored and any(one.key != prefix for one in self._list(client, self.bucket, prefix)):
+                    raise Corrupt("BadAnswer", "inspect-data does not show the listed keys")
+                for key in sorted(filter(self._is_hidden, stored)):
+                    # No prefix lists a hidden key whose name is the beginning of `xl.meta`.
+                    if not self._add_key(client, key) and KEY_FILE.startswith(key.rpartition("/")[2] or "/"):
+                        self.damaged.add(f"{self.bucket}/{key}", "MinIO does not list the versions of this deleted key")
+        except TrilithError as error:
+            if not _is_answer(error):
+                raise
+            if status_of(error) != "501":  # the layout of plain files lacks the call, and cannot have such keys
+                self.hides_versions = True
+                self.notes.append(
+                    f"{self.bucket}: keys such as a/b below an object a, if there are any: MinIO does not list them, "
+                    f"and the search for them, which needs the right admin:InspectData, fails with {error.code}"
+                )
+
+    def _is_hidden(self, key: str) -> bool:
+        def is_listed(name: str) -> bool:
+            return bool(self.execute("SELECT 1 FROM keys WHERE key = ?", name))
+
+        return not is_listed(key) and any(is_listed(key[:at]) for at, letter in enumerate(key) if letter == "/")
+
+    def _prefixes(self) -> Iterator[str]:
+        """Prefixes of at most `KEYS_PER_CALL_MAX` listed keys each, which together cover all that listed keys hide."""
+        query = "SELECT key FROM keys WHERE key >= ? ORDER BY key LIMIT 1 OFFSET ?"
+        waiting = [""]
+        while waiting:
+            prefix = waiting.pop()
+            if not any(key.startswith(prefix) for (key,) in self.execute(query, prefix, KEYS_PER_CALL_MAX)):
+                yield prefix
+                continue
+            longer, start = set(), prefix
+            while (rows := self.execute(query, start, 0)) and (key := rows[0][0]).startswith(prefix):
+                longer.add(f"{key}/"[: len(prefix) + 1])
+                start = f"{key}\1" if key == prefix else max(f"{key}\1", f"{key[: len(prefix) + 1]}\U0010ffff")
+            waiting += (each for each in longer if not each.endswith("//"))
 
     def _list_each_key(self, client: S3Client) -> None:
         """List each key separately. A store that does not list in key order skips versions between two pages, but
@@ -202,14 +263,11 @@ class Inventory:
         with self._using() as database:
             database.executemany(f"INSERT INTO keys VALUES (?, ?) ON CONFLICT DO {on_conflict}", rows())  # noqa: S608 - constants
 
-    @contextlib.contextmanager
-    def _using(self) -> Iterator[sqlite3.Connection]:
-        with self._lock:
-            try:
-                yield self._database
-            except sqlite3.Error as error:
-                message = f"the listing cannot be kept in a temporary file (TMPDIR): {error}"
-                raise Refused("CannotRecord", message) from error
+
+def _is_trilith(client: S3Client, bucket: str) -> bool:
+    with contextlib.suppress(TrilithError):
+        return ACCEPTS_REPLICAS in client.headers("HEAD", path_of(bucket), repeatable=False)
+    return False
 
 
 def _is_answer(error: TrilithError) -> bool:

@@ -1,24 +1,32 @@
 """Lists the versions or the objects in a bucket, with one page in memory at a time."""
 
+import contextlib
 import heapq
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from email.utils import parsedate_to_datetime
 from itertools import compress, groupby, takewhile
-from urllib.parse import unquote_plus
+from urllib.parse import parse_qsl, unquote_plus, urlencode
 from xml.etree import ElementTree
 
 from api.client.http import ATTEMPTS, status_of
 from api.client.s3 import S3Client, path_of
 from api.http.content_check import CHECK_CONTENT
 from api.http.timestamps import parse_iso_ms
-from cluster.errors import Corrupt, Refused, Unavailable
+from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 
 NULL = "null"
 """The version id of objects that were stored without versioning."""
 
 PAGE_KEYS = 1000
+
+_KEY_PAGE_KEYS = 20
+"""The first page for one key is short, because many other keys may begin with that key."""
+_MINIO_OWNER = "02d6176db174dc93cb1b899f7c6078f08654445fe8cf1b6ce98d8855f66bdbf4"
+"""The owner of all objects in every MinIO."""
+_DETAILS = {"metadata": "true"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +34,8 @@ class Version:
     """A version of an object, or a delete marker, which has neither size nor ETag.
 
     `listed_etag` is the ETag of the listing, and is set when HEAD has replaced `etag`. Only `list_copies` finds
-    that a version is `unreadable`. `damage` says why the source cannot read the version.
+    that a version is `unreadable`. `damage` says why the source cannot read the version. `tags` (see `tags_text`)
+    and `locked`, which means that the version has or had a lock, are None if the listing does not show them.
     """
 
     key: str
@@ -38,6 +47,16 @@ class Version:
     listed_etag: str | None = None
     unreadable: bool = False
     damage: str = ""
+    tags: str | None = field(default=None, compare=False)
+    locked: bool | None = field(default=None, compare=False)
+
+    @property
+    def modified_ms(self) -> int | None:
+        """The time of its last change in Unix milliseconds, None if it cannot be read."""
+        if (found := parse_iso_ms(self.modified)) is None:
+            with contextlib.suppress(ValueError, OverflowError):  # HEAD shows a date of HTTP
+                return int(parsedate_to_datetime(self.modified).timestamp()) * 1000
+        return found
 
     @property
     def modified_s(self) -> float:
@@ -60,6 +79,22 @@ class ListsItself(ABC):
     def versions(self, bucket: str, prefix: str) -> Iterator[Version]:
         """The versions of the key `prefix`, or of all keys if `prefix` is empty. Keys may have any order. The newest
         version of a key comes first."""
+
+
+def tags_text(tags: Mapping[str, str]) -> str:
+    """Tags as a text that does not depend on their order."""
+    return urlencode(sorted(tags.items()))
+
+
+def is_minio(client: S3Client, bucket: str) -> bool:
+    """Whether the client's last response came from MinIO. A proxy may replace the Server header, so the owner in a
+    listing counts too."""
+    if client.server.startswith("MinIO"):
+        return True
+    with contextlib.suppress(TrilithError):
+        page = client.call("GET", path_of(bucket), query={"versions": "", "max-keys": "1"}, repeatable=False).body()
+        return f"<ID>{_MINIO_OWNER}</ID>".encode() in page
+    return False
 
 
 def list_buckets(client: S3Client) -> Iterator[str]:
@@ -96,9 +131,14 @@ def list_versions(client: S3Client, bucket: str, prefix: str = "") -> Iterator[V
     return _pages(client, bucket, {"versions": ""}, prefix)
 
 
-def list_copies(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Version]:
+def list_details(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Version]:
+    """As `list_versions`, for MinIO and Trilith, which can also list tags."""
+    return _pages(client, bucket, {"versions": "", **_DETAILS}, prefix, first_keys=_KEY_PAGE_KEYS)
+
+
+def list_copies(client: S3Client, bucket: str, prefix: str = "", *, tags: bool = False) -> Iterator[Version]:
     """As `list_versions`, for this cluster, which also says what it cannot read."""
-    return _pages(client, bucket, {"versions": ""}, prefix, CHECK_CONTENT)
+    return _pages(client, bucket, {"versions": ""} | (_DETAILS if tags else {}), prefix, CHECK_CONTENT, _KEY_PAGE_KEYS)
 
 
 def list_objects(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Version]:
@@ -106,11 +146,11 @@ def list_objects(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Ve
     return _pages(client, bucket, {"list-type": "2"}, prefix)
 
 
-def keys(client: S3Client, bucket: str, prefix: str = "") -> Iterator[tuple[str, Versions]]:
+def keys(client: S3Client, bucket: str, prefix: str = "", *, tags: bool = False) -> Iterator[tuple[str, Versions]]:
     """Yield each key with its versions, sorted by UTF-8 bytes. Raises Corrupt (BadListing) if the store lists keys in
     another order, because keys would then seem to be missing."""
     last: str | None = None
-    for key, found in groupby(list_copies(client, bucket, prefix), lambda version: version.key):
+    for key, found in groupby(list_copies(client, bucket, prefix, tags=tags), lambda version: version.key):
         if last is not None and key <= last:
             raise Corrupt("BadListing", f"{bucket} lists the key {key!r} after {last!r}")
         last = key
@@ -144,6 +184,8 @@ def head(client: S3Client, bucket: str, key: str, version_id: str | None = None)
         if status_of(error) == "405" and version_id is not None:
             return Version(key, version_id, "", marker=True)
         raise
+    if len(header("ETag", "")) >= 96 and key.endswith("/"):  # only MinIO's GET unseals the ETag of an encrypted folder
+        header = client.headers("GET", path_of(bucket, key), query=query).get
     if not (size := header("Content-Length", "")).isdecimal():
         raise Corrupt("BadAnswer", f"HEAD of {bucket}/{key} has the length {size!r}")
     modified, etag = header("Last-Modified", ""), header("ETag", "").strip('"')
@@ -151,12 +193,18 @@ def head(client: S3Client, bucket: str, key: str, version_id: str | None = None)
 
 
 def _pages(
-    client: S3Client, bucket: str, kind: dict[str, str], prefix: str, headers: dict[str, str] | None = None
+    client: S3Client,
+    bucket: str,
+    kind: dict[str, str],
+    prefix: str,
+    headers: dict[str, str] | None = None,
+    first_keys: int = 0,
 ) -> Iterator[Version]:
+    """With a prefix, the first page has `first_keys` entries, if that is given."""
     query = {"encoding-type": "url", "max-keys": str(PAGE_KEYS), **kind} | ({"prefix": prefix} if prefix else {})
-    markers: dict[str, str] = {}
+    markers = {"max-keys": str(first_keys)} if prefix and first_keys else {}
     while True:
-        page = _parse(_read_page(client, bucket, query | markers, headers))
+        page = _page(client, bucket, query | markers, headers)
         namespace = page.tag[: page.tag.rfind("}") + 1]
         decode = unquote_plus if page.findtext(f"{namespace}EncodingType") == "url" else str
         kinds = {f"{namespace}{name}" for name in ("Version", "DeleteMarker", "Contents")}
@@ -193,6 +241,16 @@ def _interleaved(entries: list[Version], latest: set[Version]) -> Iterator[Versi
         yield from heapq.merge(*kinds, key=lambda entry: (entry in latest, entry.modified_s), reverse=True)
 
 
+def _page(client: S3Client, bucket: str, query: dict[str, str], headers: dict[str, str] | None) -> ElementTree.Element:
+    try:
+        return _parse(_read_page(client, bucket, query, headers))
+    except Corrupt:
+        if "metadata" not in query:
+            raise
+    # MinIO makes an element of each name of user metadata, even if XML does not allow the name.
+    return _page(client, bucket, {name: value for name, value in query.items() if name != "metadata"}, headers)
+
+
 def _read_page(client: S3Client, bucket: str, query: dict[str, str], headers: dict[str, str] | None) -> bytes:
     """The client repeats a request that fails, but not one whose body breaks."""
     for _ in range(ATTEMPTS - 1):
@@ -219,6 +277,12 @@ def _version(node: ElementTree.Element, namespace: str, decode: Callable[[str], 
     key, size = text(f"{namespace}Key"), text(f"{namespace}Size") or "0"
     if not key or not size.isdecimal():
         raise Corrupt("BadListing", f"a version in a listing has the key {key!r} and the size {size!r}")
+    tags = locked = None
+    if (metadata := node.find(f"{namespace}UserMetadata")) is not None:
+        tags = text(f"{namespace}UserTags") or ""
+        tags = tags and tags_text(dict(parse_qsl(tags, keep_blank_values=True)))
+        if node.find(f"{namespace}Internal") is not None:  # only MinIO has this element, and lists locks
+            locked = any("x-amz-object-lock-" in each.tag.lower() for each in metadata)
     return Version(
         decode(key),
         text(f"{namespace}VersionId") or NULL,
@@ -227,4 +291,6 @@ def _version(node: ElementTree.Element, namespace: str, decode: Callable[[str], 
         int(size),
         node.tag.endswith("DeleteMarker"),
         unreadable=text(f"{namespace}Unreadable") == "true",
+        tags=tags,
+        locked=locked,
     )

@@ -4,11 +4,11 @@ import contextlib
 import time
 from collections.abc import Iterator, Mapping
 
-from api.cli.importing.listing import Version
+from api.cli.importing.listing import Version, tags_text
 from api.cli.importing.source_settings import read_acl
 from api.client.http import Response, status_of
 from api.client.s3 import S3Client, forwarded_header, path_of
-from api.client.s3_writes import lasting_lock, lock_in, put_document, tagging_document, tagging_header
+from api.client.s3_writes import lasting_lock, lock_in, tagging_header
 from api.http.storage_classes import STORAGE_CLASS
 from api.s3.formats.headers import CONTENT_HEADERS, METADATA, REDIRECT
 from api.s3.formats.locks import lock_headers
@@ -50,16 +50,14 @@ def describe(
     return headers, lost
 
 
-def copy_tags(
+def differing_tags(
     source: S3Client, target: S3Client, bucket: str, original: Version, copy: Version, *, versioned: bool
-) -> bool:
-    """Give a copy the tags of its source, and return whether the tags differed. Raises the errors of both."""
-    path, here = path_of(bucket, original.key), {"versionId": copy.version_id}
+) -> dict[str, str] | None:
+    """The tags of the original, or None if its copy has the same. Raises the errors of both stores."""
+    path = path_of(bucket, original.key)
     wanted = _tags(source, path, {"versionId": original.version_id} if versioned else {})
-    if wanted == _tags(target, path, here):
-        return False
-    put_document(target, path, here | {"tagging": ""}, tagging_document(wanted))
-    return True
+    is_equal = tags_text(wanted) == copy.tags or wanted == _tags(target, path, {"versionId": copy.version_id})
+    return None if is_equal else wanted
 
 
 @contextlib.contextmanager
@@ -76,7 +74,7 @@ def _tags(client: S3Client, path: str, which: dict[str, str]) -> dict[str, str]:
     try:
         tags = client.document(path, which | {"tagging": ""}).find("TagSet")
     except Refused as error:
-        if error.code != "NoSuchTagSet":  # AWS returns an empty set instead of this error
+        if error.code not in ("NoSuchTagSet", "NotImplemented"):  # AWS returns an empty set instead
             raise
         return {}
     return {tag.value("Key") or "": tag.value("Value") or "" for tag in (() if tags is None else tags.children)}

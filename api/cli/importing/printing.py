@@ -71,6 +71,7 @@ def print_plan(plan: Plan, *, as_json: bool = False) -> None:
             click.echo(f"{shown(each.name)}: cannot be copied: {shown(each.error)}")
             continue
         there = f"; {each.equal:,} are equal already" if each.equal else ""
+        there += f"; {each.altered:,} are copied with differences" if each.altered else ""
         there += f"; {each.conflicts:,} keys have another object here" if each.conflicts else ""
         click.echo(f"{shown(each.name)}: {each.objects:,} objects to copy, {human_bytes(each.bytes)}{there}")
     left_out = [text for each in plan.buckets for text in each.not_supported]
@@ -87,6 +88,7 @@ def _document_of(plan: BucketPlan) -> dict[str, object]:
         "objects",
         "bytes",
         "equal",
+        "altered",
         "conflicts",
         "not_supported",
         "error" if plan.error else "differences",
@@ -106,6 +108,8 @@ def print_report(report: Report, *, as_json: bool = False) -> None:
             "equal": report.equal,
             "at_source": report.count.source,
             "present": report.count.present,
+            "altered": report.count.altered,
+            "tags_not_compared": report.uncompared,
             "only_here": report.count.surplus,
             "retagged": report.retagged,
             "deleted": report.deleted,
@@ -130,6 +134,8 @@ def print_report(report: Report, *, as_json: bool = False) -> None:
             f"{report.read_twice:,} copies were only compared with a second reading, because their ETags cannot be "
             "computed; that does not find damage on the disks of the source"
         )
+    if report.uncompared:
+        click.echo(f"the tags of {report.uncompared:,} earlier copies were not compared; --tags does that")
     if report.outdated:
         click.echo(f"{report.outdated:,} copies are of objects deleted at the source since; --follow deletes them too")
     _print_list("not copied with them:", report.not_copied)

@@ -62,6 +62,7 @@ class Record:
             self._database = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
             self._database.execute("PRAGMA journal_mode = WAL")
             self._database.execute("PRAGMA synchronous = NORMAL")
+            self._database.execute("PRAGMA cache_size = -512")
             self._database.executescript(_TABLES)
         except sqlite3.Error as error:
             os.close(self._lock_descriptor)
@@ -76,7 +77,7 @@ class Record:
             os.close(self._lock_descriptor)
 
     def copies(self, bucket: str, key: str) -> dict[str, str]:
-        """Map the mark of each copy of a key to the mark of its source."""
+        """Map the mark of each copy of a key to the mark of its source. See also `mark_of_losses`."""
         query = "SELECT copy, source FROM copied WHERE bucket = ? AND key = ?"
         return dict(self._execute(query, (bucket, key)))
 

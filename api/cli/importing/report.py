@@ -7,7 +7,6 @@ thread lists the source and counts all objects. No time is shown until that thre
 import contextlib
 import threading
 import time
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
@@ -46,20 +45,37 @@ class Names:
 
 @dataclass(slots=True)
 class Count:
-    """The final count of objects: at the source, present here as copies, and present only here."""
+    """The final count of objects: at the source, present here as copies, and present only here. `altered` copies lack
+    something of their originals, and `lost` counts them by what they lack."""
 
     source: int = 0
     present: int = 0
     surplus: int = 0
+    altered: int = 0
+    lost: dict[str, int] = field(default_factory=dict)
 
-    def add(self, other: "Count") -> None:
-        """Add the count of a bucket."""
-        self.source += other.source
-        self.present += other.present
-        self.surplus += other.surplus
+    def add(self, other: "Count", times: int = 1) -> None:
+        """Add the count of a bucket or a key."""
+        self.source += times * other.source
+        self.present += times * other.present
+        self.surplus += times * other.surplus
+        self.altered += times * other.altered
+        for what, count in other.lost.items():
+            self.lost[what] = self.lost.get(what, 0) + times * count
 
 
-_OF_A_PASS = ("equal", "equal_bytes", "outdated", "failed", "conflicts", "settings", "count", "hides_versions")
+_OF_A_PASS = (
+    "equal",
+    "equal_bytes",
+    "unequal",
+    "uncompared",
+    "outdated",
+    "failed",
+    "conflicts",
+    "settings",
+    "count",
+    "hides_versions",
+)
 
 
 class Report:
@@ -75,12 +91,13 @@ class Report:
         self.retagged = 0
         self.deleted = 0
         self.differences: list[str] = []
-        self.lost: Counter[str] = Counter()
 
     def begin_pass(self) -> None:
         """Reset the findings that each pass collects anew."""
         self.equal = 0
         self.equal_bytes = 0
+        self.unequal = 0
+        self.uncompared = 0
         self.outdated = 0
         self.failed = Names()
         self.conflicts = Names()
@@ -103,18 +120,22 @@ class Report:
         with self._lock:
             self.transferred_bytes += size
 
-    def add_copied(self, size: int, lost: list[str], *, read_twice: bool) -> None:
+    def add_copied(self, size: int, *, read_twice: bool) -> None:
         """An object was copied. `read_twice` means that the copy was verified only by reading the source again."""
         with self._lock:
             self.copied += 1
             self.copied_bytes += size
             self.read_twice += read_twice
-            self.lost.update(lost)
 
     def add_retagged(self) -> None:
         """An earlier copy got the current tags of its source."""
         with self._lock:
             self.retagged += 1
+
+    def add_unequal(self) -> None:
+        """An earlier copy keeps other tags or another lock than its source has."""
+        with self._lock:
+            self.unequal += 1
 
     def add_deleted(self) -> None:
         """An earlier copy was deleted."""
@@ -139,7 +160,9 @@ class Report:
     @property
     def not_copied(self) -> list[str]:
         """A line for each setting, and for each feature of objects, that was not copied."""
-        return self.settings + [f"{what} ({count:,} objects)" for what, count in sorted(self.lost.items())]
+        return self.settings + [
+            f"{what} ({count:,} objects)" for what, count in sorted(self.count.lost.items()) if count
+        ]
 
     @property
     def is_complete(self) -> bool:
@@ -147,7 +170,7 @@ class Report:
         return not self.failed.count and not self.conflicts.count and self.count.present == self.count.source
 
     def verdict(self, *, kept_buckets: int) -> str:
-        """How this cluster compares with the source after a pass. It says "equal" only if all objects are.
+        """How this cluster compares with the source after a pass. It says "equal" only if no difference is known.
         `kept_buckets` counts the buckets that the source has deleted."""
         if not self.is_complete:
             missing = max(self.failed.count + self.conflicts.count, self.count.source - self.count.present)
@@ -158,6 +181,10 @@ class Report:
             return f"all objects copied, and {self.count.surplus:,} more are in this cluster,"
         if kept_buckets:
             return f"all objects copied, and {kept_buckets:,} more buckets are in this cluster,"
+        if differing := len(self.not_copied):
+            return f"all objects copied, but {differing:,} settings or features differ,"
+        if self.uncompared:
+            return "equal to the source except for changed tags, which only --tags compares,"
         return "equal to the source"
 
 

@@ -6,21 +6,31 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from api.cli.importing.buckets import Import, compared, ends_import
+from api.cli.importing.buckets import WITHOUT_ORIGINALS, Import, compared, ends_import
 from api.cli.importing.inventory import Inventory
 from api.cli.importing.listing import keys, list_buckets
 from api.cli.importing.record import Record
 from api.cli.importing.report import Names, Report, Total, progress
+from api.cli.importing.room import Sizes, lack_of_space, read_room
 from api.cli.importing.settings import Settings, unsupported, versioning
 from api.cli.importing.source import Source
 from api.cli.importing.source_settings import read_settings
+from api.cli.importing.tally import Tally
 from api.cli.importing.workers import Workers
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
+from api.client.s3_writes import why_no_originals
+from api.operator.schema import RoomFacts
 from cluster.errors import Refused, TrilithError
+from metaraft.protocol.originals import ORIGINALS_LEVEL
 
 JOBS_DEFAULT = 8
 JOBS_MAX = 64
+
+_UNKNOWN_ROOM = (
+    "this cluster does not show its free space and feature level to this key, so the plan cannot say whether the "
+    "copies fit and keep their ids; see `trilith status`"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,10 +39,12 @@ class Options:
 
     `jobs` objects are copied at the same time. `Import` explains `deletes`, `tags` and `opaque_etags`. `record` is a
     folder for the record, instead of the user's state folder. `progress` gets a line every `progress_s` seconds.
-    `prepare_bucket` is called in each pass, after a bucket exists and before its objects are copied.
+    `prepare_bucket` is called in each pass, after a bucket exists and before its objects are copied. `follows` implies
+    `deletes`, and allows passes over single keys.
     """
 
     jobs: int = JOBS_DEFAULT
+    follows: bool = False
     deletes: bool = False
     tags: bool = False
     opaque_etags: bool = False
@@ -46,13 +58,12 @@ _DEFAULTS = Options()
 
 
 @dataclass(slots=True)
-class BucketPlan:
-    """What an import of one bucket would do. `objects` and `bytes` are still to copy."""
+class BucketPlan(Sizes):
+    """What an import of one bucket would do. `objects` and `bytes` are still to copy. `altered` counts the
+    copies that lack something of their originals."""
 
-    name: str
-    objects: int = 0
-    bytes: int = 0
     equal: int = 0
+    altered: int = 0
     equal_bytes: int = 0
     conflicts: int = 0
     not_supported: list[str] = field(default_factory=list)
@@ -96,7 +107,13 @@ def plan_import(
         if access is None:
             return Plan([_plan_bucket(reader, name, None) for name in names])
         with S3Client(access) as writer, Record(source.name, access.endpoint, options.record) as record:
-            return Plan([_plan_bucket(reader, name, (writer, record)) for name in names])
+            planned, room = [_plan_bucket(reader, name, (writer, record)) for name in names], read_room(access)
+            for plan in (each for each in planned if each.objects and not each.error):
+                if room is None or room.free_bytes is None:
+                    plan.differences.append(_UNKNOWN_ROOM)
+                if obstacle := _why_no_originals(writer, plan.name, room):
+                    plan.not_supported.append(f"{plan.name}: {WITHOUT_ORIGINALS}: {obstacle}")
+            return Plan(planned, lack_of_space(writer, room, [*planned]))
 
 
 def run_import(
@@ -136,7 +153,8 @@ def opened_import(
             workers,
             record,
             report,
-            deletes=options.deletes,
+            tally=stack.enter_context(Tally()) if options.follows else None,
+            deletes=options.deletes or options.follows,
             tags=options.tags,
             opaque_etags=options.opaque_etags,
             prepare_bucket=options.prepare_bucket,
@@ -145,7 +163,7 @@ def opened_import(
 
 def _total(source: Source, names: Sequence[str], plan: Plan | None) -> Total:
     if plan is not None:
-        objects = plan.objects + sum(each.equal for each in plan.buckets)
+        objects = plan.objects + sum(each.equal + each.altered for each in plan.buckets)
         return Total(objects, plan.bytes + sum(each.equal_bytes for each in plan.buckets), is_known=True)
     total = Total()
     threading.Thread(target=total.count, args=(source.connect(), names), daemon=True).start()
@@ -168,6 +186,14 @@ def _require_bucket(client: S3Client, name: str) -> None:
         raise Refused("NoSuchBucket", f"the source has no bucket {name!r}")
 
 
+def _why_no_originals(target: S3Client, name: str, room: RoomFacts | None) -> str:
+    if versioning(target, name) is not None:
+        return why_no_originals(target, name)
+    if room is not None and room.level < ORIGINALS_LEVEL:
+        return f"this cluster has the feature level {room.level}, and needs {ORIGINALS_LEVEL}"
+    return ""
+
+
 def _plan_bucket(source: S3Client, name: str, cluster: tuple[S3Client, Record] | None) -> BucketPlan:
     plan = BucketPlan(name)
     try:
@@ -175,15 +201,16 @@ def _plan_bucket(source: S3Client, name: str, cluster: tuple[S3Client, Record] |
             plan.damaged, plan.not_supported = inventory.damaged, [*inventory.notes]
             if cluster is None or versioning(cluster[0], name) is None:
                 for _, there in inventory:
-                    plan.objects += len(there)
-                    plan.bytes += sum(version.size for version in there)
+                    for version in there:
+                        plan.add(version.size)
             else:
-                for _, there, _, difference in compared(inventory, keys(cluster[0], name), cluster[1]):
+                for _, there, _, difference, count in compared(inventory, keys(cluster[0], name), cluster[1]):
                     equal = there[: len(there) - len(difference.missing)]
                     plan.conflicts += difference.conflict
-                    plan.objects += len(difference.missing)
-                    plan.bytes += sum(version.size for version in difference.missing)
-                    plan.equal += len(equal)
+                    for version in difference.missing:
+                        plan.add(version.size)
+                    plan.equal += count.present - count.altered
+                    plan.altered += count.altered
                     plan.equal_bytes += sum(version.size for version in equal)
         if cluster is None:
             plan.not_supported += unsupported(name, read_settings(source, name))

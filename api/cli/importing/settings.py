@@ -128,6 +128,10 @@ class Settings:
             return False
         return True
 
+    def retains_by_default(self, bucket: str) -> bool:
+        """Whether the bucket in this cluster has a default retention."""
+        return b"<DefaultRetention>" in self._document(bucket, LOCK)
+
     def copy(self, bucket: str, foreign_key: Callable[[], str | None]) -> Iterator[str]:
         """Copy all settings, and yield a line for each setting that was not copied.
 
@@ -141,9 +145,10 @@ class Settings:
             try:
                 if name in found.documents:
                     why = self._set(bucket, name, found.documents[name], foreign_key)
+                elif setting.title in found.unreadable:
+                    why = ""
                 else:
-                    is_withdrawn = setting.withdrawn and setting.title not in found.unreadable
-                    why = self._withdraw(bucket, name) if is_withdrawn else ""
+                    why = self._withdraw(bucket, name) if setting.withdrawn else self._outlasting(bucket, name)
             except Refused as error:
                 why = reason_of(error)
             if why:
@@ -234,7 +239,8 @@ class Settings:
             self._target.send("PUT", path_of(bucket), document, {name: ""}).body()
         except Refused as error:
             if name != "lifecycle" or error.code != "InvalidStorageClass":
-                self._refused[bucket, name] = document, reason_of(error)
+                if name not in ("notification", "encryption", "policy"):  # their targets, keys and users may be added
+                    self._refused[bucket, name] = document, reason_of(error)
                 raise
             rest, _ = lifecycle.copyable(document, transitions=False)
             failed = self._set(bucket, name, rest, foreign_key) if rest else ""
@@ -243,6 +249,12 @@ class Settings:
         self._record.set_setting(bucket, name, CopiedSetting(wanted, wanted))  # a policy may forbid the next read
         self._record.set_setting(bucket, name, CopiedSetting(wanted, self._present(bucket, name)))
         return ""
+
+    def _outlasting(self, bucket: str, name: str) -> str:
+        """A line if the copy of a setting stays although the source has removed the setting, else an empty string."""
+        copied = self._record.setting(bucket, name)
+        stays = copied is not None and copied.source and copied.copy == self._present(bucket, name)
+        return "the source has removed it, and it stays in this cluster" if stays else ""
 
     def _withdraw(self, bucket: str, name: str) -> str:
         """Delete the copy of a setting that the source does not have. Returns a line to report if a public policy

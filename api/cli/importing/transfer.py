@@ -2,8 +2,8 @@
 
 An object that was stored in one request is sent with the source's ETag as Content-MD5, so this cluster stores exactly
 these bytes or nothing. The ETag of a multipart object is the MD5 of the parts' MD5s, and is compared before the upload
-is completed. Parts under 5 MiB, which S3 does not allow, are joined. The copy then has another ETag, and a second read
-compares it with the source's ETag.
+is completed. The checksum that a client has stored is verified and kept in the same way. A cluster that accepts no
+`Original` refuses parts under 5 MiB, so they are joined, and a second read compares the copy with the source's ETag.
 
 Some ETags cannot be computed: those of encrypted objects, and of objects whose parts cannot be read one by one. Such an
 object is read a second time, and both reads must give the same bytes. That detects damage in transit, but not damage on
@@ -17,9 +17,12 @@ import hashlib
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass, field
+from email.message import Message
 from functools import partial
 
 from api.cli.importing.alignment import mark_of_copy, mark_of_source
+from api.cli.importing.checksums import SHOW_CHECKSUM, SourceChecksum, checksum_in, has_checksum
+from api.cli.importing.direct import VERIFIED
 from api.cli.importing.listing import NULL, Version, head
 from api.cli.importing.metadata import ENCRYPTION, describe
 from api.cli.importing.record import Record
@@ -31,13 +34,18 @@ from api.client.s3_writes import (
     SINGLE_BYTES_MAX,
     begin_upload,
     complete_upload,
+    lock_in,
     md5_header,
     part_element,
     stored_parts,
 )
 from api.http.storage_classes import STORAGE_CLASS
+from api.s3.formats.locks import HOLD, MODE, lock_headers
+from api.s3.formats.originals import original_header
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.limits import MIB
+from metaraft.protocol.locks import Lock
+from metaraft.protocol.originals import Original
 
 _MD5 = re.compile(r"[0-9a-f]{32}")
 _IN_PARTS = re.compile(r"[0-9a-f]{32}-([0-9]{1,5})")
@@ -82,6 +90,10 @@ class _SmallPart(Exception):
     """A part other than the last is smaller than this cluster allows."""
 
 
+class _WrongChecksum(Exception):
+    """The bytes may not match the source's checksum, but the ETag can verify them."""
+
+
 @dataclass
 class Transfer:
     """Copies one version.
@@ -89,7 +101,8 @@ class Transfer:
     `versioned` means that the source's bucket has or had versioning. `condition` has the conditional headers for the
     write that makes the copy visible. `on_bytes` is called with the size of each piece. `opaque_etags` means that the
     source's ETags may not be MD5s, even if they look like MD5s. With `has_acls`, the object's ACL is read, so that
-    the report can name it. With `has_lock`, the copy gets the object's retention and legal hold.
+    the report can name it. With `has_lock`, the copy gets the object's retention and legal hold. `original` has the id,
+    date and ETag for the copy. `retains_by_default` means that the bucket here has a default retention.
     """
 
     stores: Stores
@@ -100,14 +113,19 @@ class Transfer:
     versioned: bool
     condition: Mapping[str, str]
     on_bytes: Callable[[int], None]
+    original: Original | None = None
     opaque_etags: bool = False
     has_acls: bool = False
     has_lock: bool = False
+    retains_by_default: bool = False
 
     def __post_init__(self) -> None:
         self._path = path_of(self.bucket, self.version.key)
         self._which = {"versionId": self.version.version_id} if self.versioned else {}
-        self._stays_plain = self._stays_standard = False
+        self._stays_plain = self._stays_standard = self._drops_checksum = False
+        self._final = {**self.condition, **(original_header(self.original) if self.original else {})}
+        self._checksum: SourceChecksum | None = None
+        self._has_checksum = False
 
     def run(self) -> Copied:
         """Copy the version. Raises Corrupt (ChecksumMismatch) and the errors of both stores. `PreconditionFailed` or
@@ -116,22 +134,26 @@ class Transfer:
             while True:
                 try:
                     return self._run()
+                except _WrongChecksum:
+                    self._drops_checksum = True
                 except Refused as error:
                     is_of_target = (error.detail or {}).get("method") in ("PUT", "POST")
                     if error.code == "NotImplemented" and is_of_target and not self._stays_plain:
                         self._stays_plain = True  # this cluster is at a feature level without encryption
                     elif error.code == "InvalidStorageClass" and not self._stays_standard:
                         self._stays_standard = True
+                    elif error.code == "BadDigest":
+                        raise self._mismatch("its bytes do not match their MD5 or their checksum") from error
                     else:
                         raise
-                    self.stores.source.close()
+                self.stores.source.close()
         except BaseException:
             self.stores.source.close()  # a response may be unread
             raise
 
     def _run(self) -> Copied:
         if self.version.marker:
-            response = self.stores.target.call("DELETE", self._path)
+            response = self.stores.target.call("DELETE", self._path, headers=self._final)
             response.body()
             return Copied(_mark(response, ""))
         if _IN_PARTS.fullmatch(self.version.etag) or self.version.size > SINGLE_BYTES_MAX:
@@ -139,10 +161,11 @@ class Transfer:
         return self._whole()
 
     def _get(self, part: _Part | None = None) -> Response:
-        query, headers = ({}, {}) if part is None else (part.query, part.headers)
+        query, headers = ({}, SHOW_CHECKSUM) if part is None else (part.query, part.headers)
         etag = self.version.etag
         # SeaweedFS compares If-Match with the current version, even if the request names another.
-        condition = {"If-Match": f'"{etag}"'} if etag and not self._which else {}
+        # MinIO compares it with a sealed ETag for an encrypted folder.
+        condition = {"If-Match": f'"{etag}"'} if etag and not self._which and not self._path.endswith("/") else {}
         response = self.stores.source.call("GET", self._path, query=self._which | query, headers=condition | headers)
         shown = _etag(response)
         is_of_part = "x-amz-mp-parts-count" in response.headers and not _IN_PARTS.fullmatch(shown)
@@ -154,16 +177,45 @@ class Transfer:
     # ---- stored by one request
 
     def _whole(self) -> Copied:
-        first = self._get()
-        is_md5 = _MD5.fullmatch(self.version.etag) and "kms" not in first.headers.get(ENCRYPTION, "")
-        if is_md5 and not self.opaque_etags:
-            expected = self.version.etag
-        else:
+        first, etag = self._get(), self.version.etag
+        self._read_checksum(first.headers, in_parts=False)
+        is_md5 = bool(_MD5.fullmatch(etag)) and "kms" not in first.headers.get(ENCRYPTION, "") and not self.opaque_etags
+        is_verified = is_md5 or self._checksum is not None or VERIFIED in first.headers
+        expected = etag
+        if not is_md5:
             expected = _read(first)
             first = self._get()
         headers, lost = self._description(first)
-        response = self._send({}, {**headers, **self.condition}, first, self._get, expected)
-        return Copied(_mark(response, _etag(response)), lost, read_twice=expected != self.version.etag)
+        headers |= self._final | (self._checksum.header if self._checksum else {})
+        try:
+            response = self._send({}, headers, first, self._get, expected)
+        except Refused as error:
+            if error.code != "BadDigest":
+                raise
+            if self._checksum and (is_md5 or VERIFIED in first.headers):
+                raise _WrongChecksum from error
+            if is_md5 and VERIFIED in first.headers:
+                self.opaque_etags, self._drops_checksum = True, False
+                return self._whole()
+            raise
+        lost += self._changed(headers, response, _etag(response))
+        return Copied(_mark(response, _etag(response)), lost, read_twice=not is_verified and expected != etag)
+
+    def _read_checksum(self, headers: Message, *, in_parts: bool) -> None:
+        self._has_checksum = has_checksum(headers)
+        is_kept = self._has_checksum and not self._drops_checksum
+        self._checksum = checksum_in(headers, in_parts=in_parts) if is_kept else None
+
+    def _changed(self, sent: Mapping[str, str], response: Response, etag: str) -> Iterator[str]:
+        """How the stored copy differs from its original."""
+        if self.version.etag not in ("", etag):
+            yield "ETags of objects"
+        if self._has_checksum and self._checksum is None:
+            yield "checksums that this cluster cannot compute from the bytes"
+        if self.retains_by_default and MODE not in sent:
+            yield "the lack of a retention, because the bucket's default retention applies to later copies"
+        if ENCRYPTION in response.headers and ENCRYPTION not in sent:
+            yield "the lack of encryption, because this cluster encrypts by default"
 
     def _send(
         self,
@@ -173,13 +225,14 @@ class Transfer:
         again: Callable[[], Response],
         expected: str | None,
     ) -> Response:
-        """PUT the body of `first`, or of `again` in further attempts. Raises Corrupt (ChecksumMismatch)."""
+        """PUT the body of `first`, or of `again` in further attempts. Raises Refused (BadDigest) unless the body has
+        the `expected` MD5."""
         readings: list[_Reading] = []
 
         def body() -> _Reading:
             if readings:
                 self.stores.source.close()  # the previous response may be unread
-            readings.append(_Reading((again() if readings else first).pieces(), self.on_bytes))
+            readings.append(_Reading((again() if readings and size else first).pieces(), self.on_bytes))
             return readings[-1]
 
         if expected is not None:
@@ -187,24 +240,21 @@ class Transfer:
         size = _length(first)
         if size < 0:
             raise self._mismatch("the source does not state its length")
-        try:
-            response = self.stores.target.call("PUT", self._path, query=query, headers=headers, body=body, size=size)
-        except Refused as error:
-            if error.code == "BadDigest":
-                raise self._mismatch(f"its bytes do not have the MD5 {expected}") from error
-            raise
-        response.body()
         if not size:
-            readings[-1].read(1)  # http.client must read the empty body before the next request
-        is_verified = expected is not None and response.headers.get(ENCRYPTION) == "aws:kms"
-        if not is_verified and _etag(response) != readings[-1].md5:
-            raise self._mismatch(f"this cluster has stored {_etag(response)} for the MD5 {readings[-1].md5}")
+            first.body()  # http.client must read the empty body before the next request
+        response = self.stores.target.call("PUT", self._path, query=query, headers=headers, body=body, size=size)
+        response.body()
         return response
 
     def _description(self, response: Response) -> tuple[dict[str, str], list[str]]:
         headers, lost = describe(
             response, self.stores.extra, self._path, self._which, has_acls=self.has_acls, has_lock=self.has_lock
         )
+        if self.original is not None:
+            headers |= original_header(self.original)
+            if self.has_lock:  # such a write may also have a retention that has ended
+                hold = {"ON": True, "OFF": False}.get(response.headers.get(HOLD, "").upper())
+                headers.update(lock_headers(Lock(lock_in(response.headers).retention, hold)))
         if self._stays_plain:
             headers = {name: value for name, value in headers.items() if not name.startswith(ENCRYPTION)}
             lost.append("server-side encryption of objects")
@@ -233,6 +283,13 @@ class Transfer:
         source = mark_of_source(self.version)
         if self.version.listed_etag is not None:
             source += f" {self.version.etag}"  # parts of an earlier object with the same listing are not reused
+        self._read_checksum(
+            self.stores.source.headers("HEAD", self._path, query=self._which, headers=SHOW_CHECKSUM), in_parts=True
+        )
+        if self._checksum is not None:
+            for earlier in (source, f"{source} in ranges"):  # earlier releases began uploads without the checksum
+                self._abort(earlier)
+            source += f" {self._checksum.algorithm}"
         in_ranges = source + " in ranges"  # so that a later run never resumes this upload with numbered parts
         ranges = self._ranges()
         with suppress_refused(*_NO_SUCH_PART):
@@ -250,7 +307,7 @@ class Transfer:
         """Store the parts. `first` is the open response for the first part. The upload is recorded under the mark
         `source`. `originals` are the parts at the source, as far as they are known."""
         headers, lost = self._description(first)
-        upload, stored = self._open_upload(headers, source)
+        upload, stored = self._open_upload(headers | (self._checksum.upload_headers if self._checksum else {}), source)
         if 1 in stored:
             self.stores.source.close()  # `first` is not read
         etags, md5s, hides_md5 = [], [], self._hides_md5(headers)
@@ -260,7 +317,7 @@ class Transfer:
                 md5s.append(_read(self._get(part)) if hides_md5 else stored[number])
                 continue
             opened = first if number == 1 else self._get(part)
-            if part.query and number < len(parts) and 0 <= _length(opened) < PART_BYTES_MIN:
+            if self.original is None and part.query and number < len(parts) and 0 <= _length(opened) < PART_BYTES_MIN:
                 raise _SmallPart
             query, again = {"partNumber": str(number), "uploadId": upload}, partial(self._get, part)
             md5 = _read(opened) if hides_md5 else None
@@ -268,27 +325,42 @@ class Transfer:
             md5s.append(md5 or etags[-1])
         etag, is_md5 = etag_of_parts(etags), self._has_md5_of(originals, first)
         is_equal = etag_of_parts(md5s) == self.version.etag
-        if not is_equal:
+        if not is_equal and not (hides_md5 and VERIFIED in first.headers):
             try:
                 self._verify(parts, md5s, originals, upload, is_md5=is_md5)
             except Corrupt:
                 self._abort(source)
                 raise
-            if parts != originals:
-                lost.append("ETags of objects with parts under 5 MiB")
-        response = self._complete(upload, etags, etag)
+        is_verified = is_equal or is_md5 or VERIFIED in first.headers
+        if not is_equal and not parts[0].query and _IN_PARTS.fullmatch(self.version.etag):
+            lost.append("the sizes of parts")
+        etag = (self.original and self.original.etag) or etag
+        try:
+            response = self._complete(upload, etags, etag)
+        except Refused as error:
+            if error.code in ("BadDigest", "VersionIdTaken"):
+                self._abort(source)
+            # A composite checksum depends on the sizes of the parts.
+            if (
+                error.code == "BadDigest"
+                and self._checksum
+                and (is_verified or (self._checksum.is_composite and not parts[0].query))
+            ):
+                raise _WrongChecksum from error
+            raise
+        lost += self._changed(headers, response, etag)
         self.record.set_upload(self.bucket, self.version.key, source, None)
         mark = _mark(response, etag)
         if "x-amz-version-id" not in response.headers:  # the header is missing after a slow completion
             copy = head(self.stores.target, self.bucket, self.version.key)
             mark = mark if copy is None or copy.etag != etag else mark_of_copy(copy.version_id, etag)
-        return Copied(mark, lost, read_twice=not is_equal and not is_md5)
+        return Copied(mark, lost, read_twice=not is_verified and self._checksum is None)
 
     def _has_md5_of(self, parts: list[_Part], first: Response) -> bool:
         """Whether the source's ETag was computed from exactly these parts. Compression does not matter, because MinIO
         computes the ETag before it compresses."""
         found = _IN_PARTS.fullmatch(self.version.etag)
-        if found is None or self.opaque_etags or ENCRYPTION in first.headers:
+        if found is None or self.opaque_etags or ENCRYPTION in first.headers or VERIFIED in first.headers:
             return False
         return parts == [_by_number(number) for number in range(1, int(found[1]) + 1)]
 
@@ -352,40 +424,40 @@ class Transfer:
 
     def _complete(self, upload: str, etags: list[str], etag: str) -> Response:
         parts = [part_element(number, part) for number, part in enumerate(etags, 1)]
-        response, stored = complete_upload(self.stores.target, self._path, upload, parts, self.condition)
+        response, stored = complete_upload(
+            self.stores.target,
+            self._path,
+            upload,
+            parts,
+            self._final | (self._checksum.header if self._checksum else {}),
+        )
         if stored != etag:
             raise self._mismatch(f"this cluster has stored {stored} instead of {etag}")
         return response
 
 
 class _Reading:
-    """A body that is hashed while it is read."""
+    """A body in pieces, as a file."""
 
     def __init__(self, pieces: Iterator[bytes], on_bytes: Callable[[int], None]) -> None:
         self._pieces = pieces
         self._left = b""
-        self._hash = hashlib.md5(usedforsecurity=False)
         self._on_bytes = on_bytes
-
-    @property
-    def md5(self) -> str:
-        """The MD5 of all bytes read so far."""
-        return self._hash.hexdigest()
 
     def read(self, size: int, /) -> bytes:
         """Up to `size` bytes, empty at the end. Raises Unavailable (BrokenBody)."""
         piece = self._left or next(self._pieces, b"")
         self._left, piece = piece[size:], piece[:size]
-        self._hash.update(piece)
         self._on_bytes(len(piece))
         return piece
 
     def md5_of_next(self, size: int) -> str:
         """Read up to `size` bytes, and return the MD5 of these bytes alone."""
-        self._hash = hashlib.md5(usedforsecurity=False)
+        found = hashlib.md5(usedforsecurity=False)
         while size and (piece := self.read(size)):
+            found.update(piece)
             size -= len(piece)
-        return self.md5
+        return found.hexdigest()
 
 
 def _read(response: Response) -> str:

@@ -29,16 +29,16 @@ def put_parts(client: S3Client, bucket: str, key: str, *parts: bytes, **headers:
 
 
 def content(client: S3Client, bucket: str) -> Iterator[tuple[object, ...]]:
-    """All that must be equal: versions in order, with bytes, metadata and tags."""
+    """All that must be equal: versions in order, with ids, dates, bytes, checksums, metadata and tags."""
     for key, versions in keys(client, bucket):
         for version in versions:
             if version.marker:
-                yield key, "marker"
+                yield key, version.version_id, version.modified
                 continue
             query = {"versionId": version.version_id}
-            response = client.call("GET", path_of(bucket, key), query=query)
+            response = client.call("GET", path_of(bucket, key), query=query, headers={"x-amz-checksum-mode": "ENABLED"})
             kept = {name.lower(): value for name, value in response.headers.items()}
-            for name in ("date", "last-modified", "x-amz-version-id", "x-amz-request-id", "x-amz-id-2", "x-request-id"):
+            for name in ("date", "x-amz-request-id", "x-amz-id-2", "x-request-id"):
                 kept.pop(name, None)
             digest = hashlib.sha256(response.body()).hexdigest()
             tags = client.call("GET", path_of(bucket, key), query=query | {"tagging": ""}).body()

@@ -7,14 +7,14 @@ import pytest
 
 from api.cli.importing.buckets import Import
 from api.cli.importing.listing import versions_of
-from api.cli.importing.locks import copy_lock
 from api.cli.importing.record import Record
 from api.cli.importing.report import Report
+from api.cli.importing.run import Options, run_import
+from api.cli.importing.source import Source
 from api.cli.importing.workers import Workers
 from api.client.s3 import S3Client
 from api.s3.formats.locks import BYPASS
 from cluster.config import S3Config
-from cluster.errors import Refused
 from tests.api.cli.importing.between_clusters import _environment, in_thread, read, run, two_clusters  # noqa: F401 - a fixture
 from tests.api.cli.importing.buckets import content, put, put_parts
 from tests.api.s3.example_requests import HOLD, RETENTION
@@ -46,11 +46,12 @@ async def test_the_default_each_retention_and_each_hold_are_copied_and_never_wea
                 old.send("PUT", "/box/parts", stronger, {"retention": ""}, {BYPASS: "true"}).body()
                 old.send("PUT", "/box/free", HOLD.format("ON").encode(), {"legal-hold": ""}).body()
                 put(old, "box", "later", b"x")
+                assert set(json.loads(run(source, target, "--json").stdout)["errors"]) == {"box/parts", "box/free"}
                 assert json.loads(run(source, target, "--tags", "--json").stdout)["retagged"] == 2
                 assert list(content(new, "box")) == list(content(old, "box"))
 
                 old.send("PUT", "/box/held", HOLD.format("OFF").encode(), {"legal-hold": ""}).body()
-                assert json.loads(run(source, target, "--tags", "--json").stdout)["retagged"] == 0
+                assert "weaker lock" in json.loads(run(source, target, "--tags", "--json").stdout)["errors"]["box/held"]
                 assert b"ON" in new.call("GET", "/box/held", query={"legal-hold": ""}).body()
 
         await in_thread(test)
@@ -130,8 +131,8 @@ async def test_a_retention_that_the_key_may_not_read_in_this_cluster_is_not_shor
                 put(old, "box", "key", b"x", content_md5=md5(b"x"), **retained("GOVERNANCE"))
                 run(source, target)
                 new.send("PUT", "/box/key", RETENTION.format("GOVERNANCE", LATE).encode(), {"retention": ""}).body()
-                with S3Client(weak) as blind, pytest.raises(Refused, match="object lock"):
-                    copy_lock(old, blind, "box", *versions_of(old, "box", "key"), *versions_of(new, "box", "key"))
+                report = run_import(Source("old", lambda: S3Client(source)), weak, ["box"], Options(tags=True))
+                assert "object lock" in report.failed.first["box/key"]
                 assert LATE.encode() in new.call("GET", "/box/key", query={"retention": ""}).body()
 
         await in_thread(test)

@@ -92,7 +92,7 @@ async def test_each_object_is_verified() -> None:
             found = json.loads(done.stdout)
             assert set(found["errors"]) == {"odd/unstable", "odd/unstable parts", "odd/wrong"}, found
             assert all("ChecksumMismatch" in reason for reason in found["errors"].values())
-            assert (done.exit_code, found["copied"], found["not_copied"]) == (8, 5, [])
+            assert (done.exit_code, found["copied"], found["not_copied"]) == (8, 5, ["the sizes of parts (1 objects)"])
             assert found["read_twice"] == 2
             stored = {key: versions[0] for key, versions in keys(client, "odd")}
             assert list(stored) == ["broken", "encrypted", "encrypted parts", "parts", "umlaut"]
@@ -103,7 +103,7 @@ async def test_each_object_is_verified() -> None:
                 assert mode == ("aws:kms" if key.startswith("encrypted") else None)
             name = client.call("GET", "/odd/umlaut").headers["x-amz-meta-name"]
             assert name == "=?UTF-8?B?w7w=?="
-            assert json.loads(run(source, target).stdout)["equal"] == 5
+            assert json.loads(run(source, target).stdout)["equal"] == 4
         with odd_source({"a": objects["umlaut"], "parts": objects["parts"]}, has_versions=False) as source:
             assert json.loads(run(source, target).stdout)["copied"] == 1
         with odd_source({"d": objects["umlaut"], "c": objects["umlaut"]}) as source:  # out of order
@@ -158,7 +158,7 @@ async def test_an_encrypted_object_waits_for_its_key_and_parts_are_verified_unde
             assert "`trilith kms add pay`" in found["errors"]["odd/named"]
             arn = (await keyed.add("pay"))["arn"]
             found = json.loads((await trio.to_thread.run_sync(run, source, target)).stdout)
-            assert (set(found["errors"]), found["copied"], found["equal"]) == ({"odd/damaged"}, 1, 3)
+            assert (set(found["errors"]), found["copied"], found["altered"]) == ({"odd/damaged"}, 1, 2)
         for key in ("good", "named", "s3", "whole"):
             answer = await keyed.root("GET", f"/odd/{key}")
             assert (answer.body, answer.headers[SSE]) == (objects[key].body, "AES256" if key == "s3" else "aws:kms")
@@ -169,4 +169,4 @@ async def test_below_level_3_an_encrypted_object_is_stored_plain_and_reported() 
     async with running_cluster(level=2) as cluster, served(cluster) as target:
         with odd_source({"x": Stored(b"x", md5(b"x"), {SSE: "AES256"})}) as source:
             found = json.loads((await trio.to_thread.run_sync(run, source, target)).stdout)
-        assert (found["copied"], found["not_copied"]) == (1, ["server-side encryption of objects (1 objects)"])
+        assert (found["copied"], found["not_copied"][1]) == (1, "server-side encryption of objects (1 objects)")

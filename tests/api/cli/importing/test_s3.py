@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
-from api.cli.importing import s3_command
 from api.cli.importing.buckets import Import
 from api.cli.importing.inventory import Inventory
 from api.cli.importing.listing import keys, versions_of
@@ -183,13 +182,13 @@ async def test_following_copies_what_is_stored_changed_and_deleted() -> None:
 def follow(source: Access, target: Access, steps: Iterator[None], monkeypatch: pytest.MonkeyPatch) -> Result:
     """Run `--follow` with a step each time before it lists the source's bucket `box`; the last one ends with Ctrl-C."""
 
-    def listing(client: S3Client, bucket: str) -> object:
+    def listing(client: S3Client, bucket: str, only) -> object:
         if bucket == "box" and next(steps, "end"):
             raise KeyboardInterrupt
-        return Inventory(client, bucket)
+        return Inventory(client, bucket, only)
 
     monkeypatch.setattr("api.cli.importing.buckets.Inventory", listing)
-    monkeypatch.setattr(s3_command, "_FOLLOW_S", 0)
+    monkeypatch.setattr("api.cli.importing.follow._FOLLOW_S", 0)
     return run(source, target, "--follow", "--json")
 
 

@@ -209,7 +209,7 @@ def test_an_error_for_a_setting_an_object_or_a_bucket_ends_nothing_else(here):
         found = imported(source, here, *buckets, "zzz", exit_code=8)
         failed = {f"{bucket}/{key}" for bucket in ("odd", "zzz") for key in objects if key != "good"}
         assert set(found["errors"]) == {*buckets, *failed}
-        assert found["not_copied"][0] == "odd: settings that cannot be read at the source (InternalError): CORS rules"
+        assert "odd: settings that cannot be read at the source (InternalError): CORS rules" in found["not_copied"]
         assert bodies(here, "zzz") == {"good": b"1"}
         planned = imported(source, here, *buckets, "--plan", exit_code=8)["buckets"]
         assert tuple(each["name"] for each in planned if "error" in each) == buckets
@@ -271,7 +271,8 @@ def test_a_throttled_request_waits_as_long_as_the_source_asks(status, code):
 
 @pytest.mark.exhaustive
 @with_cluster
-def test_parts_under_5_mib_are_joined_and_verified_by_the_etag(here):
+def test_parts_under_5_mib_are_joined_and_verified_by_the_etag_below_level_5(here, monkeypatch):
+    monkeypatch.setattr("api.cli.importing.buckets.why_no_originals", lambda *_: "level 4")
     parts = (random_bytes(5 << 20), random_bytes(100), random_bytes(1 << 20), b"end")
     etag = md5(b"".join(hashlib.md5(part).digest() for part in parts)) + "-4"
     small = md5(hashlib.md5(b"a").digest() * 2) + "-2"
@@ -283,10 +284,10 @@ def test_parts_under_5_mib_are_joined_and_verified_by_the_etag(here):
     with odd_source(objects) as source:
         found = imported(source, here, exit_code=8)
         assert (set(found["errors"]), found["read_twice"]) == ({"odd/damaged", "odd/wrong ranges"}, 0)
-        assert found["not_copied"] == ["ETags of objects with parts under 5 MiB (1 objects)"]
+        assert "ETags of objects (1 objects)" in found["not_copied"]
         assert bodies(here) == {"good": b"".join(parts)}
         assert b"<Upload>" not in here.call("GET", "/odd", query={"uploads": ""}).body()
-        assert imported(source, here, exit_code=8)["equal"] == 1
+        assert imported(source, here, exit_code=8)["altered"] == 1
 
 
 @with_cluster

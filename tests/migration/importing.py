@@ -1,0 +1,50 @@
+"""Runs `trilith import` from a MinIO into the cluster in a folder."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from contextlib import contextmanager
+from datetime import datetime
+
+from tests.migration.stores import ROOT
+
+TRILITH = [sys.executable, "-m", "trilith"]
+
+
+def _environ(state):
+    keys = {"SOURCE_ACCESS_KEY_ID": ROOT[0], "SOURCE_SECRET_ACCESS_KEY": ROOT[1]}
+    return os.environ | keys | {"XDG_STATE_HOME": str(state)}
+
+
+def run_import(cluster, *words, exit_code=0):
+    """The report. The record is beside the cluster's folder."""
+    line = [*TRILITH, "import", *words, "--dir", cluster, "--json"]
+    done = subprocess.run(line, env=_environ(cluster.parent), capture_output=True, text=True, check=False)
+    assert done.returncode == exit_code, done.stdout + done.stderr
+    return json.loads(done.stdout)
+
+
+@contextmanager
+def following(cluster, url, state):
+    """Run `--follow`. Yields a function that waits for a verdict as of a later time, which must be "equal", and returns
+    the output until then."""
+
+    def await_equal():
+        began, said = datetime.now().astimezone(), ""
+        for text in process.stderr:
+            said += text
+            if found := re.search(r" as of (\d+):(\d+):(\d+)", text):
+                as_of = began.replace(hour=int(found[1]), minute=int(found[2]), second=int(found[3]), microsecond=0)
+                if (as_of - began).total_seconds() % 86400 < 43200:  # later, also across midnight
+                    assert "equal to the source as of" in text, said + process.stderr.readline()
+                    return said
+        raise AssertionError(said)
+
+    line = [*TRILITH, "import", "s3", url, "--follow", "--dir", cluster]
+    with subprocess.Popen(line, env=_environ(state), stderr=subprocess.PIPE, text=True) as process:
+        try:
+            yield await_equal
+        finally:
+            process.kill()
