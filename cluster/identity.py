@@ -57,6 +57,12 @@ _TOKEN = re.compile(rf"[A-Za-z0-9_-]{{{TOKEN_LENGTH_MIN},}}")
 _ACCESS_ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 _SECRET_ALPHABET = string.ascii_letters + string.digits
 
+ACCESS_KEY = re.compile(r"[A-Za-z0-9_.@+-]{3,128}")
+"""What a user's access key may be. IAM's AccessKeyId has 16 to 128 letters, digits and underscores; in MinIO it is the
+name of the user."""
+
+_SECRET_KEY = re.compile(r"[!-~]{8,128}")
+
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
@@ -311,6 +317,15 @@ def self_signed(name: str, *extensions: x509.ExtensionType) -> tuple[bytes, byte
     subject = x509.Name([x509.NameAttribute(oid.NameOID.COMMON_NAME, name)])
     certificate = sign_certificate(subject, subject, key.public_key(), key, *extensions)
     return certificate.public_bytes(serialization.Encoding.PEM), _pem(key)
+
+
+def invalid_key(key: Credentials) -> str | None:
+    """Why the key is not valid, or None. Never contains a part of the secret."""
+    if not ACCESS_KEY.fullmatch(key.access_key):
+        return f"access key {key.access_key[:140]!r} is not valid: 3 to 128 letters, digits and any of _.@+-"
+    if not _SECRET_KEY.fullmatch(key.secret_key):
+        return "the secret key is not valid: 8 to 128 printable ASCII characters without spaces"
+    return None
 
 
 def random_credentials() -> Credentials:

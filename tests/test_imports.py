@@ -92,6 +92,8 @@ api.admin.check < api.backup, api.recovery < api.cli
 api.cli < api.cli.check < api.cli.disks < api.cli.hosts
 api.cli.local < api.cli.metadata, api.cli.disks
 api.cli.check < api.cli.metadata < api.cli.hosts
+api.cli.minio_server.ranges, api.cli.minio_server.variables < api.cli.importing, api.cli.minio_server
+api.minio_admin, api.s3.minio < api.cli.importing
 api.cli.users < api.cli.events, api.cli.importing
 api.s3.settings < api.cli.importing
 chaos.harness < chaos.load < chaos.faults

@@ -6,7 +6,6 @@ process learns of a change. Whether it still exists, and what it may do, is deci
 `CACHE_S`. Misses are not cached: a new key works at once. Secrets appear in no repr, log or error.
 """
 
-import re
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field, replace
@@ -17,7 +16,7 @@ from api.access.principal import Principal
 from api.access.sessions import LdapUser, Session, check_expiry, open_session
 from api.admission.places import look_up_place
 from cluster.errors import Corrupt, Refused
-from cluster.identity import Credentials, random_credentials
+from cluster.identity import ACCESS_KEY, Credentials, random_credentials
 from cluster.log import get_logger
 from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
@@ -31,9 +30,6 @@ CACHE_S = 5.0
 CACHE_MAX = 1024
 """Cached keys; the oldest is evicted first (chosen)."""
 
-ACCESS_KEY = re.compile(r"[A-Za-z0-9_.@+-]{3,128}")
-"""What a user's access key may be. IAM's AccessKeyId has 16 to 128 letters, digits and underscores; in MinIO it is the
-name of the user."""
 
 _log = get_logger("access")
 

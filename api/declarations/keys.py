@@ -7,9 +7,8 @@ from api.declarations.rights import rights_document, written_rights
 from api.declarations.schema import KeyTable
 from api.declarations.site import Site
 from api.http.timestamps import iso_time, parse_iso_ms
-from api.operations.users import invalid_key
 from cluster.errors import Corrupt, Refused
-from cluster.identity import Credentials
+from cluster.identity import Credentials, invalid_key
 from metaraft.protocol.iam.commands import AddAccessKey, ChangeAccessKey
 from metaraft.protocol.iam.model import AccessKey
 from metaraft.protocol.iam.queries import GetIdentity

@@ -12,22 +12,18 @@ from typing import Any, Literal
 import msgspec
 
 from api.access.new_policies import parse_new
-from api.access.policies.minio import from_minio, merged_policy
+from api.access.policies.minio import ADMINISTRATOR, OF_ROOT, from_minio, merged_policy
 from api.http.timestamps import iso_time, parse_iso_ms
 from api.iam.entities.access_keys import add_key, change_key, delete_access_key
 from api.iam.entities.identity_policies import attach
 from api.iam.entities.users import create_user, delete_user_with_keys
 from api.minio_admin.request import AdminRequest, Route, Routes
-from api.operations.users import invalid_key
 from cluster.errors import Refused, suppress_refused
-from cluster.identity import Credentials, random_credentials
+from cluster.identity import Credentials, invalid_key, random_credentials
 from metaraft.protocol.iam.commands import ChangeAccessKey
 from metaraft.protocol.iam.model import AccessKey, User
 from metaraft.protocol.iam.queries import GetIdentity, IdentityFound, ListAccessKeys
 
-OF_ROOT = "/keys-of-root/"
-
-_ADMINISTRATOR = "arn:aws:iam::aws:policy/ClusterAdministrator"
 _NAMED = re.compile(r"\[([^\]]+)\] ?(.*)", re.DOTALL)
 
 
@@ -90,7 +86,7 @@ async def _add(admin: AdminRequest) -> object:
         is_left_over = found is not None and found.entity.path == OF_ROOT  # by a call that failed
         if not is_left_over or (await admin.read(ListAccessKeys(admin.entity("user", user)))).keys:
             await create_user(admin.iam("CreateUser", UserName=user, Path=OF_ROOT))
-        await attach("user", admin.iam("AttachUserPolicy", UserName=user, PolicyArn=_ADMINISTRATOR))
+        await attach("user", admin.iam("AttachUserPolicy", UserName=user, PolicyArn=ADMINISTRATOR))
     await admin.existing("user", user)
     key = await add_key(admin.iam("CreateAccessKey"), admin.entity("user", user), key)
     expiration = iso_time(key.expires_ms)

@@ -7,11 +7,11 @@ from typing import Literal
 
 import msgspec
 
+from api.access.policies.minio import DISABLED, DISABLING_POLICY, OF_ROOT
 from api.iam.entities.access_keys import add_key, change_key
 from api.iam.entities.identity_policies import delete_inline, put_inline
 from api.iam.entities.users import create_user, delete_user_with_keys
-from api.iam.sts.credentials import NOTHING
-from api.minio_admin.access_keys import OF_ROOT, find_key, new_key, new_secret
+from api.minio_admin.access_keys import find_key, new_key, new_secret
 from api.minio_admin.policies import policy_names
 from api.minio_admin.request import AdminRequest, Route, Routes
 from cluster.identity import Credentials
@@ -19,7 +19,6 @@ from metaraft.protocol.iam.commands import ChangeAccessKey
 from metaraft.protocol.iam.model import AccessKey
 from metaraft.protocol.iam.queries import EntityFound
 
-_DISABLED = "DisabledUser"
 _DETAILS = ("ListAttachedUserPolicies", "ListGroupsForUser")
 
 
@@ -56,10 +55,10 @@ async def _set_denial(admin: AdminRequest, name: str, *, denies: bool) -> None:
     found = await admin.existing("user", name)
     if denies:
         await put_inline(
-            "user", admin.iam("PutUserPolicy", UserName=name, PolicyName=_DISABLED, PolicyDocument=NOTHING)
+            "user", admin.iam("PutUserPolicy", UserName=name, PolicyName=DISABLED, PolicyDocument=DISABLING_POLICY)
         )
-    elif _DISABLED in found.inline:
-        await delete_inline("user", admin.iam("DeleteUserPolicy", UserName=name, PolicyName=_DISABLED))
+    elif DISABLED in found.inline:
+        await delete_inline("user", admin.iam("DeleteUserPolicy", UserName=name, PolicyName=DISABLED))
 
 
 async def _remove(admin: AdminRequest) -> None:
@@ -83,7 +82,7 @@ async def _list(admin: AdminRequest) -> object:
 async def _described(admin: AdminRequest, found: EntityFound) -> object:
     key = await _own_key(admin, found.entity.name)
     return {
-        "status": "disabled" if _DISABLED in found.inline or (key and not key.active) else "enabled",
+        "status": "disabled" if DISABLED in found.inline or (key and not key.active) else "enabled",
         "policyName": ",".join(policy_names(found)),
         "memberOf": sorted(group.name for group in found.groups),
     }

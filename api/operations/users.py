@@ -16,7 +16,7 @@ from api.access.authorizer import Authorizer
 from api.access.call import Call
 from api.access.check import Check
 from api.access.identities import identity_of
-from api.access.keyring import ACCESS_KEY, Keyring
+from api.access.keyring import Keyring
 from api.access.new_policies import parse_new
 from api.access.policies.actions import CREATE_SNAPSHOTS, IMPORT_VERSIONS, PAST_ACTIONS, READ_SNAPSHOTS
 from api.access.principal import Context
@@ -24,7 +24,7 @@ from api.access.rights import POLICY_NAME, Grant, Right, Rights, policy_of
 from api.operations.commits import commit, read
 from api.operations.names import may_exist
 from cluster.errors import Refused
-from cluster.identity import Credentials, random_credentials
+from cluster.identity import ACCESS_KEY, Credentials, invalid_key, random_credentials
 from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.iam.commands import (
@@ -46,7 +46,6 @@ EMAIL_CHARS_MAX = 254
 """RFC 5321 4.5.3.1.3, without the angle brackets."""
 
 _NAME = re.compile(r"[A-Za-z0-9_+=,.@-]{1,64}")
-_SECRET_KEY = re.compile(r"[!-~]{8,128}")
 _CANONICAL_ID = re.compile(r"[A-Za-z0-9._-]{1,128}")
 _EMAIL = re.compile(r"[!-?A-~]+@[!-?A-~]+")
 
@@ -337,15 +336,6 @@ def invalid_user(user: User) -> str | None:
     if user.email and not (len(user.email) <= EMAIL_CHARS_MAX and _EMAIL.fullmatch(user.email)):
         allowed = f"NAME@HOST, at most {EMAIL_CHARS_MAX} printable characters"
         return f"email address {user.email[:80]!r} is not valid: {allowed}"
-    return None
-
-
-def invalid_key(key: Credentials) -> str | None:
-    """Why the key is not valid, or None. Never contains a part of the secret."""
-    if not ACCESS_KEY.fullmatch(key.access_key):
-        return f"access key {key.access_key[:140]!r} is not valid: 3 to 128 letters, digits and any of _.@+-"
-    if not _SECRET_KEY.fullmatch(key.secret_key):
-        return "the secret key is not valid: 8 to 128 printable ASCII characters without spaces"
     return None
 
 

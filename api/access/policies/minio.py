@@ -14,6 +14,14 @@ from api.access.policies.faults import PolicyFault
 from cluster.errors import Refused
 from cluster.text import decode_json
 
+OF_ROOT = "/keys-of-root/"
+"""The path of the users that stand for further keys of the root user. They have the policy `ADMINISTRATOR`."""
+ADMINISTRATOR = "arn:aws:iam::aws:policy/ClusterAdministrator"
+
+DISABLED = "DisabledUser"
+"""The name of the inline policy of a disabled user."""
+DISABLING_POLICY = '{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","Resource":"*"}]}'
+
 _ON_VERSIONS = {
     "s3:DeleteObject": "s3:DeleteObjectVersion",
     "s3:DeleteObjectTagging": "s3:DeleteObjectVersionTagging",
@@ -74,11 +82,29 @@ def from_minio(text: bytes) -> str:
                     matching_actions(action)
     except (ValueError, msgspec.ValidationError, PolicyFault) as error:
         raise Refused("MalformedPolicy", f"the policy is not valid: {error}") from None
-    statements = json.loads(convert_policy(document)[0] or "{}").get("Statement", [])
-    statements += [added for statement in given for added in _administration(statement)]
-    if not statements:
+    if not (converted := convert_with_administration(document)[0]):
         raise Refused("MalformedPolicy", "the policy has no action that this server has")
-    return json.dumps({"Version": _VERSION, "Statement": statements})
+    return converted
+
+
+def convert_with_administration(document: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
+    """As `convert_policy`, but `admin:` actions become the actions that the same calls need here."""
+    given = _listed(document.get("Statement"))
+    if not all(isinstance(statement, dict) for statement in given):
+        raise Refused("MalformedPolicy", "a statement of the policy is not an object")
+    text, dropped = convert_policy(document)
+    statements = json.loads(text or "{}").get("Statement", [])
+    statements += [added for statement in given for added in _administration(statement)]
+    text = json.dumps({"Version": _VERSION, "Statement": statements}) if statements else ""
+    return text, tuple(action for action in dropped if not _administration({"Action": action}))
+
+
+def is_administrator(document: Mapping[str, Any]) -> bool:
+    """Whether a policy allows everything in MinIO, as the built-in `consoleAdmin` does."""
+    statements = _listed(document.get("Statement"))
+    general = [one for one in statements if not one.get("Condition") and _is_about_all(one)]
+    actions = [action for one in general if one.get("Effect") == "Allow" for action in _listed(one.get("Action"))]
+    return "admin:*" in actions and "s3:*" in actions and not has_deny(document)
 
 
 def convert_policy(document: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
@@ -99,7 +125,7 @@ def convert_policy(document: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
             if element in kept:
                 actions = _listed(kept[element])
                 kept[element] = _with_versions([action for action in actions if _is_known(action)])
-                dropped += [action for action in actions if action not in kept[element]]
+                dropped += [str(action) for action in actions if action not in kept[element]]
         for element in ("Resource", "NotResource"):
             if element in kept:
                 grants = (kept.get("Effect") == "Allow") == (element == "Resource")
@@ -119,7 +145,7 @@ def convert_policy(document: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
 
 def has_deny(document: Mapping[str, Any]) -> bool:
     """Whether the policy has a Deny statement. A user who loses such a policy may gain rights."""
-    return any(statement.get("Effect") == "Deny" for statement in _listed(document.get("Statement")))
+    return any(not isinstance(one, dict) or one.get("Effect") != "Allow" for one in _listed(document.get("Statement")))
 
 
 def merged_policy(documents: Iterable[str]) -> str:
@@ -135,9 +161,16 @@ def _administration(statement: Mapping[str, Any]) -> list[dict[str, Any]]:
     matched = [own for name, own in _ADMIN.items() if any(fnmatchcase(f"admin:{name}", one) for one in patterns)]
     actions = sorted({action if ":" in action else f"iam:{action}" for own in matched for action in own.split()})
     if statement.get("Effect") == "Deny":
+        if len(matched) == len(_ADMIN) or (statement.get("NotAction") and _is_about_all(statement)):
+            actions = ["iam:*", "trilith:*"]  # `consoleAdmin` allows more of these than `_ADMIN` has
         actions += [action for action in written if action.startswith("kms:")]
     kept = {name: statement[name] for name in ("Effect", "Condition") if statement.get(name)}
     return [kept | {"Action": actions, "Resource": ["*"]}] if actions else []
+
+
+def _is_about_all(statement: Mapping[str, Any]) -> bool:
+    resources = _listed(statement.get("Resource"))
+    return not statement.get("NotResource") and (not resources or "arn:aws:s3:::*" in resources)
 
 
 def _applying_somewhere(statement: dict[str, Any]) -> dict[str, Any]:

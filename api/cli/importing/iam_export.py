@@ -25,9 +25,6 @@ from cluster.text import decode_json
 _FILE_BYTES_MAX = 256 * MIB
 """The size limit of one JSON file after decompression. The ZIP file can be far smaller than its content."""
 
-BUILT_IN = frozenset({"consoleAdmin", "diagnostics", "readonly", "readwrite", "writeonly"})
-"""Policies that every MinIO cluster has."""
-
 
 class ExportedUser(msgspec.Struct, frozen=True):
     """A user. Its name is its access key."""
@@ -65,28 +62,33 @@ class ExportedKey(msgspec.Struct, frozen=True):
     def is_external(self) -> bool:
         """Whether the parent is a user of LDAP, OpenID Connect or an identity plugin."""
         is_named_so = "=" in self.parent or self.parent.startswith("custom:")
-        return is_named_so or not (self.claims or {}).keys().isdisjoint({"ldapUser", "iss", "roleArn"})
+        return is_named_so or not (self.claims or {}).keys().isdisjoint({"ldapUser", "iss", "roleArn", "sub"})
 
 
-class _Mapping(msgspec.Struct, frozen=True):
+class PolicyMapping(msgspec.Struct, frozen=True):
+    """The policies of a user or group."""
+
     policy: str = ""
 
     @property
     def names(self) -> tuple[str, ...]:
+        """The names of the policies."""
         return tuple(name.strip() for name in self.policy.split(",") if name.strip())
 
 
 @dataclass(frozen=True, slots=True)
 class Export:
-    """The content of the file."""
+    """The content of the file. `external` has the policies of users of LDAP and OpenID Connect. Only MinIO's drives
+    give `unreadable`, with reasons for entries such as `user NAME`, `policy NAME` and `policies of group NAME`."""
 
-    policies: Mapping[str, dict[str, Any]]
-    users: Mapping[str, ExportedUser]
-    groups: Mapping[str, ExportedGroup]
-    keys: Mapping[str, ExportedKey]
+    policies: Mapping[str, dict[str, Any]] = field(default_factory=dict)
+    users: Mapping[str, ExportedUser] = field(default_factory=dict)
+    groups: Mapping[str, ExportedGroup] = field(default_factory=dict)
+    keys: Mapping[str, ExportedKey] = field(default_factory=dict)
     user_policies: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     group_policies: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    external: tuple[str, ...] = ()
+    external: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    unreadable: Mapping[str, str] = field(default_factory=dict)
 
 
 def read_export(path: Path) -> Export:
@@ -107,8 +109,10 @@ def read_export(path: Path) -> Export:
                     raise Refused("NotAnExport", f"{name} in {path} has {entry.file_size} bytes")
                 return decode_json(archive.read(entry), dict[str, shape] | None) or {}  # type: ignore[valid-type, arg-type]
 
-            mappings = [load(f"{kind}_mappings.json", _Mapping) for kind in ("user", "group", "stsuser", "stsgroup")]
-            policies = [{name: each.names for name, each in found.items()} for found in mappings[:2]]
+            mappings = [
+                load(f"{kind}_mappings.json", PolicyMapping) for kind in ("user", "group", "stsuser", "stsgroup")
+            ]
+            policies = [{name: each.names for name, each in found.items()} for found in mappings]
             return Export(
                 load("policies.json", dict[str, Any]),
                 load("users.json", ExportedUser),
@@ -116,7 +120,7 @@ def read_export(path: Path) -> Export:
                 load("svcaccts.json", ExportedKey),
                 policies[0],
                 policies[1],
-                (*mappings[2], *mappings[3]),
+                policies[2] | policies[3],
             )
     except (zipfile.BadZipFile, NotImplementedError, RuntimeError) as error:
         raise Refused("NotAnExport", f"{path} is not a readable ZIP file: {error}") from error

@@ -11,6 +11,7 @@ from pathlib import Path
 from api.cli.local.folders.folder import Access
 from api.cli.local.folders.folder_set import HANG_S
 from api.cli.local.named_paths import start_as_owner
+from api.cli.minio_server.ranges import expand_ranges
 from api.operations.names import invalid_bucket
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, suppress_refused
@@ -24,7 +25,6 @@ from cluster.local.supervisor import RUN_NAME
 from cluster.local.waiting import refuse_waiting_host
 
 _IN_EVERY_IMAGE = (*range(100), 65534)  # the user ids of accounts such as `www-data` and `nobody`
-_RANGE = re.compile(r"\{([0-9]{1,9})\.\.\.([0-9]{1,9})\}")
 _OWN = re.compile(rf"(meta|chunk)-[0-9]+(\..*)?|{ASIDE}-.*|{RUN_NAME}|lost\+found|\..*")
 
 
@@ -51,14 +51,7 @@ def _expand(word: str) -> Iterator[str]:
     if "://" in word:
         command = "trilith autojoin FOLDER --hosts A,B,C --secret-file FILE"
         raise Refused("BadFolder", f"`trilith server` takes folders of this host, no URLs; hosts join by `{command}`")
-    if (found := _RANGE.search(word)) and int(found[1]) <= int(found[2]):
-        digits = len(found[2]) if found[1].startswith("0") and found[1] != "0" else 0
-        for number in range(int(found[1]), int(found[2]) + 1):
-            yield from _expand(word[: found.start()] + str(number).zfill(digits) + word[found.end() :])
-    elif not word or "{" in word or "}" in word:
-        raise Refused("BadFolder", f"{word!r} is neither a folder nor a rising range with three dots: /data{{1...4}}")
-    else:
-        yield word
+    return expand_ranges(word)
 
 
 def serve_as_owner(folders: Sequence[Path]) -> None:

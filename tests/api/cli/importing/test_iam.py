@@ -117,14 +117,13 @@ async def test_users_keep_their_keys_and_rights(export: Path, monkeypatch: pytes
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
 
     def test(access: Access, operator: Access) -> None:
+        monkeypatch.setenv("MINIO_ROOT_USER", "minioadmin")
         line = [str(export), "--endpoint", access.endpoint, "--operator-endpoint", operator.endpoint, "--json"]
         done = CliRunner().invoke(main, ["import", "iam", *line])
         found = json.loads(done.stdout)
-        assert found["created"] == {"users": 4, "keys": 5, "groups": 1, "policies": 3}, found
+        assert found["created"] == {"users": 4, "keys": 5, "groups": 1, "policies": 2}, found
         assert set(found["left_out"]) == {
-            "in policy consoleAdmin",
             "key LDAP0123456789",
-            "policy diagnostics",
             "uid=dillon,dc=min,dc=io",
             "user a user",
         }
@@ -149,7 +148,7 @@ async def test_users_keep_their_keys_and_rights(export: Path, monkeypatch: pytes
         assert refused.value.code == "InvalidAccessKeyId"
         again = json.loads(CliRunner().invoke(main, ["import", "iam", *line]).stdout)
         assert set(again["created"].values()) == {0}
-        assert len(again["existing"]) == 13
+        assert len(again["existing"]) == 12
 
     async with running_cluster() as cluster, served(cluster) as access, served(cluster, operator=True) as operator:
         await trio.to_thread.run_sync(test, access, operator)
@@ -179,7 +178,8 @@ async def test_what_is_left_out_gives_nobody_more_rights(tmp_path: Path, monkeyp
         assert CliRunner().invoke(main, ["import", "iam", *line]).exit_code == 8
         for prefix in ("", "of-"):
             assert allowed(access, f"{prefix}fine", secret, "GET", "/")
-            for name in names[2:]:
+            assert not allowed(access, "of-off", secret, "GET", "/")
+            for name in names[2:-1] if prefix else names[2:]:
                 with pytest.raises(Refused) as refused:
                     allowed(access, prefix + name, secret, "GET", "/")
                 assert refused.value.code == "InvalidAccessKeyId"
@@ -206,7 +206,7 @@ async def test_a_user_or_group_does_not_get_the_rights_of_one_that_is_spelt_othe
         file = write_export(tmp_path / "x.zip", assets)
         line = [str(file), "--endpoint", access.endpoint, "--operator-endpoint", operator.endpoint, "--json"]
         left_out = json.loads(CliRunner().invoke(main, ["import", "iam", *line]).stdout)["left_out"]
-        assert left_out.keys() == {"user Ann", "group Dev", "member Ann of group ops"}
+        assert left_out.keys() == {"user Ann", "group Dev"}
         assert not allowed(access, "ann", "the-secret", "GET", "/")
 
     async with running_cluster() as cluster, served(cluster) as access, served(cluster, operator=True) as operator:
