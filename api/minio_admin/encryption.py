@@ -8,14 +8,19 @@ empty piece with the number 0.
 import hashlib
 import os
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 import trio
 
-from api.data.buffers import BufferPool
 from cluster.errors import Refused, Unavailable
 from cluster.limits import KIB, MIB
 from cluster.memory import memory_budget
 from cluster.process import release_memory
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
+
+    from api.data.buffers import BufferPool
 
 WAITING_MAX = 32
 """Requests that wait for a key derivation (chosen). One runs at a time, because it takes 64 MiB."""
@@ -31,7 +36,7 @@ _PIECE_BYTES = 16 * KIB
 class Cipher:
     """Encrypts and decrypts in a thread. Raises Unavailable (SlowDown) if many requests wait or memory is short."""
 
-    def __init__(self, buffers: BufferPool) -> None:
+    def __init__(self, buffers: "BufferPool") -> None:
         self._buffers = buffers
         self._limiter = trio.CapacityLimiter(1)
         self._requests = 0
@@ -92,6 +97,11 @@ def _pieces(secret: str, head: bytes, data: bytes, *, seals: bool) -> bytes:
         argon2 = Argon2id(salt=salt, length=32, iterations=1, lanes=4, memory_cost=_ARGON2_BYTES // KIB)
         key = argon2.derive(secret.encode())
     aead = ChaCha20Poly1305(key) if algorithms == _ARGON2_CHACHA else AESGCM(key)
+    return convert_pieces(aead, nonce, data, seals=seals)
+
+
+def convert_pieces(aead: "AESGCM | ChaCha20Poly1305", nonce: bytes, data: bytes, *, seals: bool) -> bytes:
+    """Seal or open the pieces of a body. Raises InvalidTag."""
     tag = aead.encrypt(nonce + bytes(4), b"", None)
     convert, size = (aead.encrypt, _PIECE_BYTES) if seals else (aead.decrypt, _PIECE_BYTES + _TAG_BYTES)
     pieces = []

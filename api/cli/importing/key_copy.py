@@ -40,6 +40,7 @@ ATTEMPTS = 6
 
 FATAL = frozenset(
     {
+        "CannotRead",
         "CannotRecord",
         "ExpiredToken",
         "InvalidAccessKeyId",

@@ -2,7 +2,7 @@
 
 import contextlib
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 import click
@@ -34,9 +34,9 @@ def import_and_print(
     end_with(report, as_json=as_json)
 
 
-def end_with(report: Report, *, as_json: bool) -> None:
+def end_with(report: Report, *, as_json: bool, more: Mapping[str, object] = {}) -> None:
     """Print the report. Exits with INCOMPLETE if an object is not copied."""
-    print_report(report, as_json=as_json)
+    print_report(report, as_json=as_json, more=more)
     if not report.is_complete:
         raise SystemExit(CommandExit.INCOMPLETE)
 
@@ -58,11 +58,11 @@ def _replace_line(text: str) -> None:
     sys.stderr.flush()
 
 
-def print_plan(plan: Plan, *, as_json: bool = False) -> None:
-    """Print what an import would copy, and what it would leave out."""
+def print_plan(plan: Plan, *, as_json: bool = False, more: Mapping[str, object] = {}) -> None:
+    """Print what an import would copy, and what it would leave out. `more` has further fields for JSON."""
     if as_json:
         lack = {"lack_of_space": plan.lack_of_space} if plan.lack_of_space else {}
-        print_json({"buckets": [_document_of(each) for each in plan.buckets], **lack})
+        print_json({"buckets": [_document_of(each) for each in plan.buckets], **lack, **more})
         return
     damaged = Names()
     for each in plan.buckets:
@@ -98,8 +98,8 @@ def _document_of(plan: BucketPlan) -> dict[str, object]:
     )
 
 
-def print_report(report: Report, *, as_json: bool = False) -> None:
-    """Print what an import has done, and what it has left out."""
+def print_report(report: Report, *, as_json: bool = False, more: Mapping[str, object] = {}) -> None:
+    """Print what an import has done, and what it has left out. `more` has further fields for JSON."""
     if as_json:
         document = {
             "copied": report.copied,
@@ -120,7 +120,7 @@ def print_report(report: Report, *, as_json: bool = False) -> None:
             "not_copied": report.not_copied,
             "differences": report.differences,
         }
-        print_json(document)
+        print_json({**document, **more})
         return
     deleted = f", {report.deleted:,} deleted" if report.deleted else ""
     retagged = f", {report.retagged:,} of them got other tags or locks" if report.retagged else ""

@@ -1,0 +1,118 @@
+"""`trilith import minio`: copies the buckets and users in the folders of a stopped MinIO into this cluster."""
+
+import os
+from itertools import chain, islice
+from pathlib import Path
+
+import click
+
+from api.cli.importing.minio_drives.client import source_of
+from api.cli.importing.minio_drives.survey import Survey, survey
+from api.cli.importing.minio_drives.users import plan_users
+from api.cli.importing.minio_drives.volume import Volume
+from api.cli.importing.minio_drives.whole import import_surveyed
+from api.cli.importing.printing import end_with, print_plan, printed_progress
+from api.cli.importing.report import Report
+from api.cli.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, Plan, plan_import
+from api.cli.minio_server.ranges import expand_ranges
+from api.cli.options import reaches_cluster
+from api.client.endpoint import find
+from api.client.ports import find_operator
+from api.client.progress import shown
+from cluster.errors import Corrupt, Refused
+from cluster.exit_codes import CommandExit
+
+_FOLDERS_MAX = 4096
+
+
+@click.command("minio")
+@click.argument("folders", nargs=-1, required=True)
+@click.option("--bucket", "buckets", multiple=True, help="Copy only this bucket. Repeatable.")
+@click.option("--no-users", is_flag=True, help="Leave out users, groups, policies and keys.")
+@click.option("--plan", is_flag=True, help="Print what would be copied, and change nothing.")
+@click.option("--tags", is_flag=True, help="Give earlier copies the tags and locks that they have in MinIO.")
+@click.option(
+    "--jobs",
+    type=click.IntRange(1, JOBS_MAX),
+    default=JOBS_DEFAULT,
+    help=f"Objects at the same time (default {JOBS_DEFAULT}).",
+)
+@click.option("--operator-endpoint", help="URL of the operator port, if a proxy gives it another.")
+@reaches_cluster
+def minio(
+    folders: tuple[str, ...],
+    buckets: tuple[str, ...],
+    no_users: bool,
+    plan: bool,
+    tags: bool,
+    jobs: int,
+    operator_endpoint: str | None,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Copy the buckets and users in the FOLDERS of a stopped MinIO, with all versions.
+
+    Name the folders as for `minio server`, and set MINIO_ROOT_USER, MINIO_ROOT_PASSWORD and MINIO_KMS_SECRET_KEY as
+    they were. The command only reads the folders. Run it again to continue.
+    """
+    if endpoint is None and operator_endpoint is not None:
+        raise click.UsageError("--operator-endpoint needs --endpoint")
+    volume, buckets = Volume(_expanded(folders), os.environ), tuple(dict.fromkeys(buckets))
+    if unknown := {*buckets}.difference(volume.buckets()):
+        raise Refused("NoSuchBucket", f"MinIO's folders have no bucket {min(unknown)!r}")
+    access, options = find(directory, endpoint), Options(jobs=jobs, tags=tags)
+    operator = find_operator(directory, operator_endpoint or endpoint)
+    found = survey(volume, buckets, users=False)
+    found.notes += _name_config(volume)
+    if plan:
+        planned = plan_import(source_of(volume), access, buckets, options)
+        _end_with_plan(volume, found, planned, users=not no_users, as_json=as_json)
+        return
+    report = Report()
+    with printed_progress(options) as printing:
+        outcome = import_surveyed(volume, found, access, operator, printing, report, root=None if no_users else "")
+    report.settings += found.notes
+    if survey(volume, buckets, users=False).fingerprint != found.fingerprint:  # a running MinIO holds no lock
+        report.add_failed("MinIO's folders", "they have changed during the import; stop MinIO, and import again")
+    if outcome.created and not as_json:
+        click.echo("created: " + ", ".join(f"{count} {kind}" for kind, count in outcome.created.items()))
+    end_with(report, as_json=as_json, more={"created": outcome.created})
+
+
+def _expanded(words: tuple[str, ...]) -> list[Path]:
+    names = [*islice(chain.from_iterable(map(expand_ranges, words)), _FOLDERS_MAX + 1)]
+    if len(names) > _FOLDERS_MAX:
+        raise Refused("BadFolder", f"the ranges name more than {_FOLDERS_MAX} folders")
+    if any("://" in word for word in words):
+        raise Refused("BadFolder", "this command takes folders; `trilith import s3` takes the URL of a running store")
+    return [Path(name).absolute() for name in names]
+
+
+def _name_config(volume: Volume) -> list[str]:
+    """The names of what `mc admin config` has set. The values may be secrets."""
+    try:
+        names = sorted(volume.config())
+    except Corrupt as error:
+        return [f"MinIO's configuration: {error.message}"]
+    return [f"MinIO's configuration: {', '.join(names)}"] if names else []
+
+
+def _end_with_plan(volume: Volume, found: Survey, plan: Plan, *, users: bool, as_json: bool) -> None:
+    """Print the plan of the buckets, and what only the drives show. Exits with INCOMPLETE for any loss."""
+    named = {name for bucket in plan.buckets for name in bucket.damaged.first}
+    losses = {what: reason for what, reason in found.losses.first.items() if what not in named}
+    notes, counts = [*found.notes], {}
+    if users:
+        planned = plan_users(volume, "")
+        losses |= planned.losses
+        notes += [f"{what}: {reason}" for what, reason in planned.notes.items()]
+        counts = {"users": len(planned.users), "keys": len(planned.keys)}
+    print_plan(plan, as_json=as_json, more={**counts, "left_out": losses, "notes": notes})
+    if not as_json:
+        lines = [", ".join(f"{count} {kind}" for kind, count in counts.items())] if counts else []
+        lines += [f"not copied: {note}" for note in notes]
+        for line in [*lines, *(f"would fail: {what}: {reason}" for what, reason in losses.items())]:
+            click.echo(shown(line))
+    if losses or not plan.is_possible:
+        raise SystemExit(CommandExit.INCOMPLETE)

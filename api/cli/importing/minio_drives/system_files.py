@@ -1,0 +1,132 @@
+"""Parses MinIO's files about buckets, pools and its configuration. Pure. All functions raise Corrupt (Unreadable)."""
+
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
+
+import msgspec
+
+from cluster.errors import UNDECODABLE, Corrupt
+
+QUOTA = "quota"
+
+_DOCUMENTS = {
+    "policy": ("PolicyConfigJSON", "policy.json"),
+    "notification": ("NotificationConfigXML", "notification.xml"),
+    "lifecycle": ("LifecycleConfigXML", "lifecycle.xml"),
+    "object-lock": ("ObjectLockConfigXML", "object-lock.xml"),
+    "versioning": ("VersioningConfigXML", "versioning.xml"),
+    "encryption": ("EncryptionConfigXML", "bucket-encryption.xml"),
+    "tagging": ("TaggingConfigXML", "tagging.xml"),
+    "replication": ("ReplicationConfigXML", "replication.xml"),
+    QUOTA: ("QuotaConfigJSON", "quota.json"),
+}
+"""By S3's query parameter: the field in `.metadata.bin`, and the file of releases that had no `.metadata.bin`."""
+
+_OF_OLD_LOCK = {
+    "object-lock": b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>",
+    "versioning": b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>",
+}
+
+_DEFAULTS = {
+    "api": {"cors_allow_origin": "*", "root_access": "on"},
+    "region": {"name": ""},
+    "site": {"region": ""},
+    "storage_class": {"standard": ""},
+    "compression": {"enable": "off"},
+}
+"""The settings that clients notice. The other settings of these subsystems only tune MinIO."""
+
+_ADDRESSES = (
+    *("endpoint", "endpoints", "url", "config_url", "server_addr", "address", "nsqd_address", "broker", "brokers"),
+    *("connection_string", "dsn_string"),
+)
+"""A subsystem that calls another service is in effect only with one of these settings."""
+
+
+class BucketSettings(NamedTuple):
+    """`documents` has the settings that are set, by S3's query parameter. `unknown` names further settings."""
+
+    documents: dict[str, bytes]
+    created_ms: int = 0
+    unknown: tuple[str, ...] = ()
+
+
+class _Setting(msgspec.Struct):
+    key: str
+    value: str
+
+
+class _Removal(msgspec.Struct):
+    is_complete: bool = msgspec.field(name="cmp", default=False)
+
+
+class _Pool(msgspec.Struct):
+    folders: str = msgspec.field(name="cl")
+    removal: _Removal | None = msgspec.field(name="dec", default=None)
+
+
+class _Pools(msgspec.Struct):
+    pools: list[_Pool] = msgspec.field(name="pls")
+
+
+def bucket_settings(read: Callable[[str], bytes | None]) -> BucketSettings:
+    """The settings of a bucket. `read` returns one of MinIO's files about that bucket."""
+    if (raw := read(".metadata.bin")) is None:
+        return BucketSettings({name: found for name, (_, file) in _DOCUMENTS.items() if (found := read(file))})
+    with _parsing(".metadata.bin"):
+        fields = _unpacked(raw, dict[str, Any])
+        stored = {name: found for name, (field, _) in _DOCUMENTS.items() if (found := fields.pop(field, None))}
+        documents = (_OF_OLD_LOCK if fields.get("LockEnabled") else {}) | msgspec.convert(stored, dict[str, bytes])
+    others = [name for name, value in fields.items() if value and isinstance(value, bytes)]
+    unknown = tuple(name[:80] for name in others if not name.startswith("BucketTargets"))  # `replication` names those
+    return BucketSettings(documents, _time_ms(fields.get("Created")), unknown)
+
+
+def pools(raw: bytes) -> list[str]:
+    """The pools in `pool.bin` that have data, as MinIO's command line has named them."""
+    with _parsing("pool.bin"):
+        return [
+            pool.folders for pool in _unpacked(raw, _Pools).pools if not (pool.removal and pool.removal.is_complete)
+        ]
+
+
+def config_variables(raw: bytes) -> dict[str, str]:
+    """The settings in `config.json` that are in effect, as MinIO's variables."""
+    with _parsing("config.json"):
+        config = msgspec.json.decode(raw, type=dict[str, dict[str, list[_Setting] | None] | None])
+    return {
+        f"MINIO_{subsystem}_{name}".upper() + ("" if target == "_" else f"_{target}"): value
+        for subsystem, targets in config.items()
+        for target, settings in (targets or {}).items()
+        for name, value in _in_effect(subsystem, {one.key: one.value for one in settings or () if one.value}).items()
+    }
+
+
+def _in_effect(subsystem: str, values: dict[str, str]) -> dict[str, str]:
+    if defaults := _DEFAULTS.get(subsystem):
+        return {name: value for name, value in values.items() if value != defaults.get(name, value)}
+    if values.get("enable") == "off" or values.keys().isdisjoint(_ADDRESSES):
+        return {}
+    return {"enable": "on"} | {name: value for name, value in values.items() if value not in ("off", "0", "0s")}
+
+
+def _unpacked[T](raw: bytes, shape: type[T]) -> T:
+    if raw[:4] != b"\1\0\1\0":
+        raise ValueError(f"it begins with {raw[:4].hex()}")
+    return msgspec.msgpack.decode(raw[4:], type=shape)
+
+
+def _time_ms(value: object) -> int:
+    """A time has 64 bits of Unix seconds and 32 bits of nanoseconds. The result is 0 if the time is unknown."""
+    if not isinstance(value, msgspec.msgpack.Ext) or len(data := value.data) != 12 or any(data[:4]):
+        return 0
+    return int.from_bytes(data[:8]) * 1000 + int.from_bytes(data[8:]) // 1_000_000
+
+
+@contextlib.contextmanager
+def _parsing(name: str) -> Iterator[None]:
+    try:
+        yield
+    except (*UNDECODABLE, ValueError, TypeError, OverflowError) as error:
+        raise Corrupt("Unreadable", f"MinIO's {name} has an unknown format: {str(error)[:200]}") from None

@@ -1,0 +1,54 @@
+"""Runs `trilith import` against a cluster in the test's process, and compares the result with `facts.json`."""
+
+import json
+from typing import NamedTuple
+
+import trio
+from click.testing import CliRunner
+
+from api.cli.main import main
+from api.client.endpoint import Access
+from api.client.s3 import S3Client
+from tests.api.served_cluster import served
+from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
+from tests.minio_volumes.volumes import VARIABLES, access_of_keys, shown_version
+
+_KEY_ID = "x-amz-server-side-encryption-aws-kms-key-id"
+
+
+class Target(NamedTuple):
+    access: Access
+    operator: Access
+    state: str
+
+    def run(self, *words, **variables):
+        """The exit code and the output of `trilith import WORDS`, decoded if the words have `--json`."""
+        line = ["import", *map(str, words), "--endpoint", self.access.endpoint]
+        line += ["--operator-endpoint", self.operator.endpoint]
+        own = {"AWS_ACCESS_KEY_ID": ACCESS, "AWS_SECRET_ACCESS_KEY": SECRET, "XDG_STATE_HOME": self.state}
+        done = CliRunner().invoke(main, line, env=VARIABLES | own | variables, catch_exceptions=False)
+        return done.exit_code, json.loads(done.stdout) if "--json" in words and done.stdout else done.output
+
+    def assert_versions(self, versions):
+        with S3Client(self.access) as client:
+            for *which, expected in versions:
+                shown = shown_version(client, *which)
+                assert _comparable(shown, expected) == _comparable(expected, expected), (which, shown, expected)
+
+    def assert_access(self, expected):
+        """Only older releases of MinIO leave a member of a disabled group its own rights."""
+        assert (found := access_of_keys(self.access)) == expected | {"paused": []}, found
+
+
+async def with_target(test, folder):
+    """Call `test` with a `Target`, in a thread."""
+    async with running_cluster() as cluster, served(cluster) as access, served(cluster, operator=True) as operator:
+        await trio.to_thread.run_sync(test, Target(access, operator, str(folder / "state")))
+
+
+def _comparable(shown, expected):
+    """The facts that MinIO has shown. The ARN of a key has another form in this cluster."""
+    if shown is None or expected is None:
+        return shown
+    facts = {name: shown.get(name) for name in {*expected, *(one for one in shown if "-lock-" in one)}}
+    return facts | {_KEY_ID: shown.get(_KEY_ID, "").replace("/", ":").rpartition(":")[2]}

@@ -1,0 +1,85 @@
+"""Unpacks the volumes, and asks a store for the facts that `facts.json` has."""
+
+import hashlib
+import json
+import tarfile
+from base64 import b64encode
+from dataclasses import replace
+from pathlib import Path
+
+from api.client.http import status_of
+from api.client.s3 import S3Client, path_of
+from cluster.errors import Refused
+
+FOLDER = Path(__file__).parent
+
+ROOT, SECRET = "old-root", "old-secret"
+"""All users and keys have this secret key."""
+
+VARIABLES = {
+    "MINIO_ROOT_USER": ROOT,
+    "MINIO_ROOT_PASSWORD": SECRET,
+    "MINIO_KMS_SECRET_KEY": f"old-key:{b64encode(bytes(range(32))).decode()}",
+}
+
+_KEYS = (
+    *("admin", "limited", "auditor", "member", "writer", "disabled", "paused", "of-former-root", "of-root"),
+    *("narrow-of-root", "of-writer", "narrow-of-writer", "off-of-writer", "of-member", "of-disabled"),
+)
+_PATHS = ("/plain", "/plain/a", "/secret/kms", "/minio/admin/v3/groups")
+_HEADERS = (
+    *("content-", "cache-control", "expires", "etag", "last-modified", "x-amz-meta-", "x-amz-object-lock-"),
+    *("x-amz-checksum-crc", "x-amz-checksum-sha", "x-amz-server-side-encryption"),
+)
+
+
+def unpack(name, folder):
+    """Unpack `one-drive` or `four-drives`, and return the drives."""
+    with tarfile.open(FOLDER / f"{name}.tar.xz") as archive:
+        archive.extraction_filter = tarfile.fully_trusted_filter  # the other filters take most of a test's time
+        archive.extractall(folder)
+    return drives_in(folder)
+
+
+def drives_in(folder):
+    return sorted(folder.glob("d[0-9]*"))
+
+
+def facts_in(folder):
+    return json.loads((folder / "facts.json").read_text())
+
+
+def shown_version(client, bucket, key, version_id):
+    """The headers, tags and MD5 of a version; None for a delete marker."""
+    path, query = path_of(bucket, key), {"versionId": version_id}
+    try:
+        response = client.call("GET", path, query=query, headers={"x-amz-checksum-mode": "ENABLED"})
+    except Refused as error:
+        if status_of(error) == "405":
+            return None
+        raise
+    shown = {name.lower(): value for name, value in response.headers.items() if name.lower().startswith(_HEADERS)}
+    shown["md5"] = hashlib.md5(b"".join(response.pieces())).hexdigest()
+    tags = client.document(path, query | {"tagging": ""}).find("TagSet").children
+    return shown | {"tags": {tag.value("Key"): tag.value("Value") for tag in tags}}
+
+
+def access_of_keys(access):
+    """For each key, the paths that it may get."""
+    allowed = {key: [] for key in _KEYS}
+    for key in _KEYS:
+        with S3Client(replace(access, access_key=key, secret_key=SECRET)) as client:
+            for path in _PATHS:
+                try:
+                    client.send("GET", path, b"", {}).body()
+                    allowed[key].append(path)
+                except Refused as error:
+                    if status_of(error) != "403":
+                        raise
+    return allowed
+
+
+def flip(file, at):
+    content = bytearray(file.read_bytes())
+    content[at] ^= 1
+    file.write_bytes(content)
