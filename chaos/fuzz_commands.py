@@ -1,6 +1,8 @@
 """Commands that send damaged input to servers of their own, and watch their responses, logs and memory."""
 
 import functools
+import os
+import shutil
 import sys
 import tempfile
 from collections.abc import Callable
@@ -14,6 +16,7 @@ import trio
 from api.cli.output import say, unwrap_interrupt
 from chaos.fault_commands import drawn_seed
 from chaos.fuzz.frames import FrameFuzzer
+from chaos.fuzz.minio_drives import DriveFuzzer
 from chaos.fuzz.requests import RequestFuzzer
 from chaos.fuzz.run import DEADLINE_S, Fuzzer, run
 from chaos.fuzz.servers import RoleServers
@@ -67,6 +70,20 @@ def fuzz_documents(cases: int, seed: int | None) -> None:
 def fuzz_frames(cases: int, seed: int | None) -> None:
     """Frames to a metadata member and to chunk daemons."""
     _fuzz(lambda roles, seed: FrameFuzzer(roles.config, seed), cases, seed, with_api=False)
+
+
+@fuzz.command("minio")
+@click.argument("folders", nargs=-1, required=True, type=click.Path(exists=True, file_okay=False, path_type=Path))
+@_options
+def fuzz_minio(folders: tuple[Path, ...], cases: int, seed: int | None) -> None:
+    """Files in a temporary copy of the FOLDERS of a small MinIO, for `import minio`. Set MinIO's variables."""
+    drawn = drawn_seed(seed)
+    with tempfile.TemporaryDirectory(prefix="trilith-fuzz-") as name, unwrap_interrupt():
+        copies = [shutil.copytree(folder, Path(name, str(number))) for number, folder in enumerate(folders)]
+        fuzzer = DriveFuzzer(copies, os.environ, drawn)
+        report = trio.run(functools.partial(run, fuzzer, fuzzer, cases=cases, seed=drawn, say=say))
+    click.echo(report.text())
+    sys.exit(1 if report.fault else 0)
 
 
 def _requests(roles: Roles, seed: int, *, documents: bool = False) -> RequestFuzzer:

@@ -1,1 +1,1 @@
-"""Fuzzing of all that the servers parse: requests, documents, and frames between nodes."""
+"""Fuzzing of all that the servers parse: requests, documents, frames between nodes, and MinIO's files."""

@@ -1,0 +1,241 @@
+"""Damages one of MinIO's files at a time, and reads the drives as an import does. These are faults:
+
+* an error that is no TrilithError
+* another result than before, if the file is damaged on only one of several drives
+* other content than before, or a version that is gone without a report, unless the damage is forged
+
+Forged damage has a matching checksum, or is in metadata that has no checksum. So it reaches the parsers.
+"""
+
+import contextlib
+import hashlib
+import resource
+import traceback
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from random import Random
+from typing import Any, NamedTuple
+
+import msgspec
+import trio
+from xxhash import xxh64_intdigest
+
+from api.cli.importing.direct import VERIFIED
+from api.cli.importing.listing import Version
+from api.cli.importing.minio_drives.client import DriveClient
+from api.cli.importing.minio_drives.files import SYSTEM
+from api.cli.importing.minio_drives.users import plan_users
+from api.cli.importing.minio_drives.volume import Volume
+from api.cli.importing.source_settings import read_settings
+from api.client.parts import etag_of_parts
+from api.client.s3 import path_of
+from chaos.fuzz.damage import damage
+from chaos.fuzz.run import Sent
+from cluster.errors import UNDECODABLE, Corrupt, TrilithError, suppress_refused
+from cluster.limits import KIB
+
+_OBJECT_BYTES_MAX = 400 * KIB
+_TOKENS = (
+    b"\0" * 40,
+    b"\xff" * 8,
+    b"\xc0",
+    b"\xc6\x7f\xff\xff\xff",
+    b"\xdd\xff\xff\xff\xff",
+    b"\x91" * 5000,
+    b"[" * 5000,
+    b"/../",
+)
+_VALUES: tuple[object, ...] = (
+    None,
+    True,
+    -1,
+    0,
+    1,
+    2,
+    3,
+    17,
+    2**31,
+    2**63 - 1,
+    2**64 - 1,
+    0.5,
+    "",
+    "*",
+    b"",
+    [],
+    [[]],
+    {},
+    {"a": 1},
+)
+
+
+class Case(NamedTuple):
+    """The new content of a file below the drives, by the number of the drive."""
+
+    path: str
+    contents: dict[int, bytes]
+    is_forged: bool
+
+
+class DriveFuzzer:
+    """Changes the files in `folders`, and restores them after each case. It is its own `Servers`."""
+
+    def __init__(self, folders: Sequence[Path], variables: Mapping[str, str], seed: int) -> None:
+        self._folders, self._variables, self._seed = folders, variables, seed
+        self._subjects = dict(_subjects(Volume(folders, variables), folders[0]))
+        self._paths = sorted(self._subjects)
+        self._expected = {subject: self._read(*subject) for subject in {*self._subjects.values()}}
+
+    def faults(self) -> list[str]:
+        """`send` finds all faults."""
+        return []
+
+    def memory(self) -> dict[str, int]:
+        """The peak of this process."""
+        return {"the reader": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * KIB}
+
+    async def prepare(self, number: int) -> None:
+        """The cases need nothing."""
+
+    def case(self, number: int) -> Case:
+        """The same damage on one drive or on all."""
+        random = Random(f"{self._seed} {number}")
+        path, seed, is_forged = random.choice(self._paths), random.random(), random.random() < 0.5
+        holders = [at for at, folder in enumerate(self._folders) if (folder / path).exists()]
+        contents = {}
+        for at in holders if is_forged or random.random() < 0.5 else [random.choice(holders)]:
+            raw = (self._folders[at] / path).read_bytes()
+            contents[at] = _forged(Random(seed), raw) if is_forged else damage(Random(seed), raw, _TOKENS)
+        return Case(path, contents, is_forged or (path.startswith(SYSTEM) and not path.endswith("xl.meta")))
+
+    async def send(self, cases: Sequence[Case]) -> Sent:
+        """Read what each damaged file belongs to."""
+        sent = Sent()
+        for case in cases:
+            await trio.lowlevel.checkpoint()
+            try:
+                with self._applied(case):
+                    sent.responses[self._judge(case)] += 1
+            except Exception:  # noqa: BLE001 - each error is a finding
+                sent.fault = traceback.format_exc()
+        return sent
+
+    def smaller(self, case: Case) -> Iterator[Case]:
+        """The case on fewer drives."""
+        for at in case.contents:
+            yield case._replace(contents={other: raw for other, raw in case.contents.items() if other != at})
+
+    def show(self, case: Case) -> str:
+        """The file and its contents."""
+        return repr(case)
+
+    def _judge(self, case: Case) -> str:
+        subject = self._subjects[case.path]
+        if (found := self._read(*subject)) == self._expected[subject]:
+            return "equal"
+        if not case.is_forged:
+            assert len(case.contents) > 1 or len(self._folders) == 1, "the other drives have not made up for the damage"
+            assert found is None, "the damage has changed the result without a report"
+        return "reported" if found is None else "changed"
+
+    @contextlib.contextmanager
+    def _applied(self, case: Case) -> Iterator[None]:
+        with contextlib.ExitStack() as stack:
+            for at, raw in case.contents.items():
+                file = self._folders[at] / case.path
+                stack.callback(file.write_bytes, file.read_bytes())
+                file.write_bytes(raw)
+            yield
+
+    def _read(self, bucket: str, key: str) -> object:
+        """A key, the settings of a bucket, or a part of `.minio.sys`. None means that damage is reported."""
+        with contextlib.suppress(TrilithError):
+            client = DriveClient(volume := Volume(self._folders, self._variables))
+            if (bucket, key) == (SYSTEM, "users"):
+                plan = plan_users(volume, "")
+                return None if plan.export.unreadable else plan.export
+            if bucket == SYSTEM:
+                return volume.config(), volume.buckets()
+            if not key:
+                return volume.bucket_settings(bucket), read_settings(client, bucket)
+            return [(one.version_id, verified_md5(client, bucket, one)) for one in client.versions(bucket, key)]
+        return None
+
+
+def verified_md5(client: DriveClient, bucket: str, version: Version) -> str | None:
+    """The MD5 of the content that an import would accept; None for a delete marker. Raises Corrupt."""
+    if version.damage:
+        raise Corrupt("Unreadable", version.damage)
+    path, which = path_of(bucket, version.key), {"versionId": version.version_id}
+    while not version.marker:
+        queries = [which]
+        with suppress_refused("InvalidPartNumber"):
+            count = int(client.call("HEAD", path, query=which | {"partNumber": "1"}).headers["x-amz-mp-parts-count"])
+            queries = [which | {"partNumber": str(number + 1)} for number in range(count)]
+        answers = [client.call("GET", path, query=query) for query in queries]
+        bodies = [b"".join(answer.pieces()) for answer in answers]
+        whole, *parts = (hashlib.md5(body, usedforsecurity=False).hexdigest() for body in (b"".join(bodies), *bodies))
+        if VERIFIED in answers[0].headers or version.etag in (whole, etag_of_parts(parts)):
+            client.call("GET", path, query=which | {"tagging": ""})
+            return whole
+        if not client.read_differently(bucket, version):
+            raise Corrupt("ChecksumMismatch", "the content does not match its ETag")
+    return None
+
+
+def _subjects(volume: Volume, folder: Path) -> Iterator[tuple[str, tuple[str, str]]]:
+    """The files on one drive, each with the arguments of `DriveFuzzer._read` that read it."""
+    places = {f"{SYSTEM}/{name}": (SYSTEM, "") for name in ("format.json", "pool.bin", "config/config.json")}
+    places[f"{SYSTEM}/config/iam"] = SYSTEM, "users"
+    for bucket in volume.buckets():
+        places[f"{SYSTEM}/buckets/{bucket}/.metadata.bin"] = bucket, ""
+        for name, versions, _ in volume.drives.keys(bucket):
+            if sum(part.stored_bytes for one in versions for part in one.parts) <= _OBJECT_BYTES_MAX:
+                paths = [f"{bucket}/{name}/xl.meta", f"{SYSTEM}/buckets/{bucket}/{name}/fs.json"]
+                paths += [shard.path for one in versions if "etag" in one.metadata for shard in one.shards]
+                places |= dict.fromkeys(paths, (bucket, name))
+    for place, subject in places.items():
+        for file in filter(Path.is_file, [folder / place, *(folder / place).rglob("*")]):
+            yield str(file.relative_to(folder)), subject
+
+
+def unpack_xl_meta(raw: bytes) -> tuple[list[Any], bytes]:
+    """The three numbers and then the header and body of each version, and the inline data. For up to 127 versions."""
+    end = 13 + int.from_bytes(raw[9:13])
+    items = msgspec.msgpack.decode(b"\xdc" + (3 + 2 * raw[15]).to_bytes(2) + raw[13:end])
+    return [*items[:3], *map(msgspec.msgpack.decode, items[3:])], raw[end + 5 :]
+
+
+def pack_xl_meta(items: list[Any], inline: bytes) -> bytes:
+    """The reverse of `unpack_xl_meta`, with a matching checksum."""
+    encode = msgspec.msgpack.encode
+    raw = b"".join(map(encode, [*items[:3], *map(encode, items[3:])]))
+    return b"XL2 \1\0\3\0\xc6" + len(raw).to_bytes(4) + raw + b"\xce" + xxh64_intdigest(raw).to_bytes(8)[4:] + inline
+
+
+def _forged(random: Random, raw: bytes) -> bytes:
+    with contextlib.suppress(*UNDECODABLE):
+        if raw.startswith(b"XL2 \1\0\3\0"):
+            items, inline = unpack_xl_meta(raw)
+            at = random.choice([*range(3), *[*range(4, len(items), 2)] * 30])
+            return pack_xl_meta([*items[:at], _changed(random, items[at]), *items[at + 1 :]], inline)
+        if raw.startswith(b"\1\0\1\0"):
+            return raw[:4] + msgspec.msgpack.encode(_changed(random, msgspec.msgpack.decode(raw[4:])))
+        return msgspec.json.encode(_changed(random, msgspec.json.decode(raw)))
+    return damage(random, raw, _TOKENS)
+
+
+def _changed(random: Random, value: Any) -> Any:
+    """A value with one change, mostly deep inside it."""
+    if value and isinstance(value, (dict, list)) and random.random() < 0.95:
+        places = sorted(value) if isinstance(value, dict) else range(len(value))
+        weights = [8 if isinstance(value[place], dict) else 1 for place in places]
+        [place], copy = random.choices(places, weights), value.copy()
+        copy[place] = _changed(random, value[place])
+        if random.random() < 0.05:
+            del copy[place]
+        return copy
+    if isinstance(value, bytes) and random.random() < 0.7:
+        return damage(random, value, _TOKENS)
+    if isinstance(value, str) and random.random() < 0.6:
+        return damage(random, value.encode(), _TOKENS).decode("latin-1")
+    return random.choice(_VALUES)
