@@ -108,8 +108,10 @@ def equal_pairs(source: Versions, target: Versions, difference: Difference) -> l
 
 
 def has_id_and_date(source: Version, copy: Version) -> bool:
-    """Whether a copy has the id and the date of its original. A listing may round dates down to the second."""
-    return source.version_id == copy.version_id and (source.modified_ms or 0) // 1000 == (copy.modified_ms or 0) // 1000
+    """Whether a copy has the id and the date of its original."""
+    return source.version_id == copy.version_id and (
+        source.modified == copy.modified or source.modified_ms == copy.modified_ms
+    )
 
 
 def _is_exact_copy(source: Version, target: Version) -> bool:

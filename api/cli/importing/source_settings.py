@@ -203,7 +203,7 @@ def _reading(title: str, unreadable: dict[str, str]) -> Iterator[None]:
     try:
         yield
     except TrilithError as error:
-        if isinstance(error, Unavailable) and not status_of(error):
+        if error.code == "CannotRead" or (isinstance(error, Unavailable) and not status_of(error)):
             raise
         if status_of(error) not in _ABSENT or error.code == "NoSuchBucket":
             unreadable[title] = error.code

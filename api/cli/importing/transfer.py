@@ -86,6 +86,9 @@ class _Part:
     headers: dict[str, str]
 
 
+_WHOLE = _Part({}, {})
+
+
 class _SmallPart(Exception):
     """A part other than the last is smaller than this cluster allows."""
 
@@ -292,6 +295,8 @@ class Transfer:
             source += f" {self._checksum.algorithm}"
         in_ranges = source + " in ranges"  # so that a later run never resumes this upload with numbered parts
         ranges = self._ranges()
+        if not _IN_PARTS.fullmatch(self.version.etag):  # too large for one request here, but not at the source
+            return self._upload(ranges, self._get(ranges[0]), in_ranges, [_WHOLE])
         with suppress_refused(*_NO_SUCH_PART):
             first = self._get(_by_number(1))
             if count := int(first.headers.get("x-amz-mp-parts-count") or 0):
@@ -359,9 +364,10 @@ class Transfer:
     def _has_md5_of(self, parts: list[_Part], first: Response) -> bool:
         """Whether the source's ETag was computed from exactly these parts. Compression does not matter, because MinIO
         computes the ETag before it compresses."""
-        found = _IN_PARTS.fullmatch(self.version.etag)
-        if found is None or self.opaque_etags or ENCRYPTION in first.headers or VERIFIED in first.headers:
+        if self.opaque_etags or ENCRYPTION in first.headers or VERIFIED in first.headers:
             return False
+        if (found := _IN_PARTS.fullmatch(self.version.etag)) is None:
+            return bool(_MD5.fullmatch(self.version.etag))
         return parts == [_by_number(number) for number in range(1, int(found[1]) + 1)]
 
     def _ranges(self) -> list[_Part]:
@@ -412,7 +418,7 @@ class Transfer:
         for number, (size, etag) in enumerate(zip(sizes, etags, strict=True), 1):
             if reading.md5_of_next(size) != etag:
                 raise self._mismatch(f"two readings of part {number} differ")
-        if reading.read(1) or (is_md5 and etag_of_parts(of_originals) != self.version.etag):
+        if reading.read(1) or (is_md5 and self.version.etag not in (etag_of_parts(of_originals), *of_originals)):
             raise self._mismatch(f"its parts do not have the ETag {self.version.etag}")
 
     def _abort(self, source: str) -> None:

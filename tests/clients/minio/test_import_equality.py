@@ -25,7 +25,8 @@ def test_all_facts_are_equal_after_an_import_and_after_each_kind_of_change(tmp_p
         return Service([program("minio")], [tmp_path / "old"], VARIABLES | ENCODING, port=port)
 
     def assert_equal():
-        assert differences(read_facts(old, keys), read_facts(new, keys)) == {}
+        found = differences(read_facts(old, keys), read_facts(new, keys))
+        assert not found, "\n".join(map(str, found.items()))
 
     with minio() as first, Service(TRILITH, [tmp_path / "new"], VARIABLES | ENCODING) as server:
         old, new, cluster = first.ready(), server.ready(), tmp_path / "new"

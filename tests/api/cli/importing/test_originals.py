@@ -165,3 +165,12 @@ async def test_a_plan_refuses_what_exceeds_the_free_space_or_a_quota():
 def test_the_space_counts_replicas_and_parity():
     sizes = Sizes("box", bytes=410, small_bytes=10)
     assert (disk_bytes(sizes, 3, ""), disk_bytes(sizes, 3, "4+2")) == (1230, 630)
+
+
+async def test_an_object_that_is_too_large_for_one_request_is_verified_and_keeps_its_etag(monkeypatch):
+    monkeypatch.setattr("api.cli.importing.transfer.SINGLE_BYTES_MAX", 2)
+    monkeypatch.setattr("api.cli.importing.transfer.LARGE_PART_BYTES", 2)
+    async with running_cluster() as cluster, served(cluster) as target:
+        with odd_source({"bad": Stored(b"124", md5(b"123")), "good": Stored(b"123", md5(b"123"))}) as source:
+            report = await in_thread(imported, source, target)
+    assert (report.copied, report.read_twice, report.not_copied, list(report.failed.first)) == (1, 0, [], ["box/bad"])
